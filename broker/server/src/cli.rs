@@ -101,6 +101,10 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
             Ok(args) => Ok(Action::Client(Box::new(client::Command::Bridge(args)))),
             Err(error) => Err(wrong(&error)),
         },
+        Some(("kafka", matches)) => match client::kafka::Kafka::from_arg_matches(matches) {
+            Ok(args) => Ok(Action::Client(Box::new(client::Command::Kafka(args)))),
+            Err(error) => Err(wrong(&error)),
+        },
         Some(("doctor", matches)) => match Doctor::from_arg_matches(matches) {
             Ok(args) => Ok(Action::Doctor(args)),
             Err(error) => Err(wrong(&error)),
@@ -178,6 +182,10 @@ pub fn command() -> Command {
         .subcommand(explained::<client::args::Bridge>(
             "bridge",
             "Look at bridges to other MQTT brokers",
+        ))
+        .subcommand(explained::<client::kafka::Kafka>(
+            "kafka",
+            "Look at groups of Kafka consumers and their lag",
         ))
         .subcommand(explained::<Doctor>(
             "doctor",

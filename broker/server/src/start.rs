@@ -627,8 +627,8 @@ async fn start_admin(
     };
     front_mqtt::register(&mut registry, mqtt, operator.clone());
     front_stomp::register(&mut registry, stomp);
-    front_amqp::register(&mut registry, amqp, operator);
-    front_kafka::register(&mut registry, kafka);
+    front_amqp::register(&mut registry, amqp, operator.clone());
+    front_kafka::register(&mut registry, kafka, &front.node, operator);
     mainstem_bridge::register(&mut registry, bridges);
     registry.metrics(Arc::new(streams.clone()));
     registry.health("JETSTREAM", streams.health());

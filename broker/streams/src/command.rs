@@ -2,16 +2,28 @@
 //!
 //! A command is its kind, one byte, and a body whose form the kind says.
 
-use mainstem_record::{InvalidRecord, Reader, Record, Truncated, Writer};
+use mainstem_record::{EntryReader, InvalidRecord, Reader, Record, Truncated, Writer as _};
 
 use crate::config::{ConsumerConfig, InvalidConfig, StreamConfig};
 use crate::error::Error;
 
 mod moving;
+mod progress;
 mod publish;
+pub(crate) mod share;
+mod write;
 
 pub use moving::{Step, Summary, TakeIn};
+pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, Publish, Rollup};
+pub use share::Share;
+pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
+
+/// A command that stores a message.
+pub trait Storable {
+    /// Appends the command.
+    fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
+}
 
 /// A stream of a group. Never used again for another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,43 +32,6 @@ pub struct StreamId(pub u64);
 /// A consumer of a stream. Never used again for another one of that stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u64);
-
-/// A sequence of a consumer, and the stream's sequence of the message that had it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SeqPair {
-    pub consumer: u64,
-    pub stream: u64,
-}
-
-/// A message that was delivered and is not acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
-    pub stream_seq: u64,
-    /// Of its first delivery.
-    pub consumer_seq: u64,
-    /// When it was delivered last, nanoseconds since the Unix epoch.
-    pub delivered_ns: u64,
-    /// How often it was delivered.
-    pub count: u32,
-}
-
-/// How far a consumer has come since the last time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    pub stream: StreamId,
-    pub consumer: ConsumerId,
-    /// The last delivery.
-    pub delivered: SeqPair,
-    /// Messages up to here may have been delivered when the leader is gone.
-    pub reserved: u64,
-    /// Delivered for the first time, or again.
-    pub pending: Vec<Pending>,
-    /// Acknowledged, or terminated by the client: first and last stream sequence of each range. Messages that were not
-    /// delivered to the consumer may be in them, if they do not match its filters.
-    pub done: Vec<(u64, u64)>,
-    /// Delivered as often as allowed without being acknowledged, or no longer there.
-    pub given_up: Vec<u64>,
-}
 
 /// What an entry can ask for besides [`Publish`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +87,17 @@ pub enum Command {
         number: u64,
         step: Step,
     },
+    /// Begins or ends a transaction. Level 2.
+    Mark {
+        stream: StreamId,
+        marker: Marker,
+    },
+    /// Removes messages from the first to the last of each range, and keeps the note unless it is empty. Level 2.
+    Compact {
+        stream: StreamId,
+        ranges: Vec<(u64, u64)>,
+        note: Box<[u8]>,
+    },
 }
 
 /// What came of a command.
@@ -157,12 +143,18 @@ const DELETE_CONSUMER: u8 = 10;
 const PROGRESS: u8 = 11;
 const MOVING: u8 = 12;
 const TAKE_IN: u8 = 13;
+const WRITE: u8 = 14;
+const MARK: u8 = 15;
+const COMPACT: u8 = 16;
+const SHARE: u8 = 17;
 
 /// A command of an entry, in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded<'a> {
     Publish(StreamId, Publish<'a>),
     TakeIn(StreamId, TakeIn<'a>),
+    Write(StreamId, Box<Write<'a>>),
+    Share(StreamId, Share<'a>),
     Other(Box<Command>),
 }
 
@@ -178,23 +170,47 @@ impl<'a> Decoded<'a> {
                 let (stream, taken) = TakeIn::decode(&bytes[1..])?;
                 Ok(Self::TakeIn(stream, taken))
             }
+            Some(&WRITE) => {
+                Write::decode(&bytes[1..]).map(|(stream, write)| Self::Write(stream, Box::new(write)))
+            }
+            Some(&SHARE) => Share::decode(&bytes[1..]).map(|(stream, share)| Self::Share(stream, share)),
             _ => Ok(Self::Other(Box::new(Command::decode(bytes)?))),
         }
     }
 }
 
-/// The message that a command publishes or takes in; `None`: it does neither.
-pub fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
+/// The message that a command of an entry stores; `None`: it stores none, or was left out.
+pub fn record_in<'a>(
+    entry: &EntryReader<'a>,
+    ordinal: usize,
+) -> Result<Option<(StreamId, Record<'a>)>, InvalidCommand> {
+    let command = entry.command(ordinal).ok_or(InvalidCommand::Value)?;
+    match Share::of(command) {
+        Some((stream, share)) => Ok(Some((
+            stream,
+            share.publish(ordinal, |at| entry.command(at))?.record,
+        ))),
+        None => record_of(command),
+    }
+}
+
+/// The message that stands in a command.
+fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
     match command.first() {
         Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
         Some(&TAKE_IN) => TakeIn::decode(&command[1..]).map(|(stream, taken)| Some((stream, taken.record))),
+        Some(&WRITE) => {
+            Write::decode(&command[1..]).map(|(stream, write)| Some((stream, write.publish.record)))
+        }
         _ => Ok(None),
     }
 }
 
 /// The stream that a command publishes to; `None`: it publishes nothing.
 pub fn published_to(command: &[u8]) -> Option<StreamId> {
-    let body = command.strip_prefix(&[PUBLISH])?;
+    let [PUBLISH | WRITE | SHARE, body @ ..] = command else {
+        return None;
+    };
     Reader::new(body).varint().ok().map(StreamId)
 }
 
@@ -260,6 +276,15 @@ impl Command {
                 out.put_varint(consumer.0);
             }
             Self::Progress(progress) => progress.encode(out),
+            Self::Mark { stream, marker } => {
+                begin(out, MARK, *stream);
+                marker.encode(out);
+            }
+            Self::Compact { stream, ranges, note } => {
+                begin(out, COMPACT, *stream);
+                moving::put_ranges(out, ranges);
+                out.put_bytes(note);
+            }
             Self::Moving { stream, number, step } => {
                 begin(out, MOVING, *stream);
                 out.put_varint(*number);
@@ -315,6 +340,15 @@ impl Command {
                 consumer: ConsumerId(reader.varint()?),
             },
             PROGRESS => Self::Progress(Progress::decode(stream, reader)?),
+            MARK => Self::Mark {
+                stream,
+                marker: Marker::decode(reader)?,
+            },
+            COMPACT => Self::Compact {
+                stream,
+                ranges: moving::get_ranges(reader)?,
+                note: reader.bytes()?.into(),
+            },
             MOVING => Self::Moving {
                 stream,
                 number: reader.varint()?,
@@ -334,76 +368,4 @@ fn text(reader: &mut Reader<'_>) -> Result<Box<str>, InvalidCommand> {
     std::str::from_utf8(reader.bytes()?)
         .map(Box::from)
         .map_err(|_| InvalidCommand::Value)
-}
-
-impl Progress {
-    fn encode(&self, out: &mut Vec<u8>) {
-        begin(out, PROGRESS, self.stream);
-        out.put_varint(self.consumer.0);
-        out.put_varint(self.delivered.consumer);
-        out.put_varint(self.delivered.stream);
-        out.put_varint(self.reserved);
-        out.put_varint(self.pending.len() as u64);
-        for pending in &self.pending {
-            pending.encode(out);
-        }
-        out.put_varint(self.done.len() as u64);
-        for (first, last) in &self.done {
-            out.put_varint(*first);
-            out.put_varint(last.saturating_sub(*first));
-        }
-        out.put_varint(self.given_up.len() as u64);
-        for seq in &self.given_up {
-            out.put_varint(*seq);
-        }
-    }
-
-    fn decode(stream: StreamId, reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
-        Ok(Self {
-            stream,
-            consumer: ConsumerId(reader.varint()?),
-            delivered: SeqPair {
-                consumer: reader.varint()?,
-                stream: reader.varint()?,
-            },
-            reserved: reader.varint()?,
-            pending: {
-                let count = reader.varint()?;
-                (0..count)
-                    .map(|_| Pending::decode(reader))
-                    .collect::<Result<_, _>>()?
-            },
-            done: {
-                let count = reader.varint()?;
-                (0..count)
-                    .map(|_| {
-                        let first = reader.varint()?;
-                        Ok((first, first.saturating_add(reader.varint()?)))
-                    })
-                    .collect::<Result<_, InvalidCommand>>()?
-            },
-            given_up: {
-                let count = reader.varint()?;
-                (0..count).map(|_| reader.varint()).collect::<Result<_, _>>()?
-            },
-        })
-    }
-}
-
-impl Pending {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        out.put_varint(self.stream_seq);
-        out.put_varint(self.consumer_seq);
-        out.put_varint(self.delivered_ns);
-        out.put_varint(u64::from(self.count));
-    }
-
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
-        Ok(Self {
-            stream_seq: reader.varint()?,
-            consumer_seq: reader.varint()?,
-            delivered_ns: reader.varint()?,
-            count: u32::try_from(reader.varint()?).map_err(|_| InvalidCommand::Value)?,
-        })
-    }
 }

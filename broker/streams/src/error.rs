@@ -18,6 +18,19 @@ pub enum StoreRefusal {
     TooLarge,
 }
 
+/// Why a stream does not take what a writer sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum WriterRefusal {
+    #[error("another writer has taken its place")]
+    Fenced,
+    #[error("it is not the next one that the writer has numbered")]
+    OutOfOrder,
+    #[error("it belongs to no open transaction of the writer")]
+    NoTransaction,
+    #[error("too many transactions are open, or this one is too long")]
+    TooMuch,
+}
+
 /// Why something was refused. The number after a variant is nats-server's `err_code`. Errors go from node to node by the
 /// names of their variants: a node does not know those of a newer one, and says [`NotAvailable`](Error::NotAvailable).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -114,6 +127,9 @@ pub enum Error {
     /// 10077
     #[error(transparent)]
     StoreFailed(StoreRefusal),
+    /// 10003
+    #[error(transparent)]
+    Writer(WriterRefusal),
     /// 10077: the disk or what is on it.
     #[error("{0}")]
     StoreBroken(Cow<'static, str>),

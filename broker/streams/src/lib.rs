@@ -33,17 +33,18 @@ pub use config::CAPTURES_KEY;
 pub use engine::OWNED_KEY;
 pub use error::Error;
 pub use handle::{ConsumerRef, StreamRef};
+pub use keys::ledger::Period;
 pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
 pub use meta::{NodeState, Start};
 pub use outlet::{Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Status, Stored, Target};
 pub use peers::{Captured, CapturesChanged, Guest};
-pub use proposer::{PublishBatch, Publishing};
-pub use service::fetch::{Fetched, Growth, Kept};
+pub use proposer::{PublishBatch, Publishing, Sharing};
+pub use service::fetch::{Ends, Fetched, Growth, Kept};
 pub use service::messages::{Batch, BatchEnd};
 pub use service::tail::Tail;
 pub use service::{
-    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Member, MembersChanged, NodeError, NodeInfo,
-    NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams, accept_loss,
+    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Member, MembersChanged, NodeError,
+    NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams, accept_loss,
 };
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, GetBatch, GetMessage,

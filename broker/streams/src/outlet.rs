@@ -109,6 +109,13 @@ pub trait Outlet: Send + Sync + 'static {
         let _ = (batch, from, show);
     }
 
+    /// The data of a batch without the messages of these numbers, which are in order. The others keep theirs. `None`: it would be
+    /// no shorter. Called by who cleans the log.
+    fn thin(&self, batch: &Batch<'_>, gone: &[u64]) -> Option<Vec<u8>> {
+        let _ = (batch, gone);
+        None
+    }
+
     /// The same front of another node asks something, by [`Streams::ask_front`](crate::Streams::ask_front). `None`: it
     /// can not be answered here, and nothing took effect.
     fn asked(&self, question: Bytes) -> Asked {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mainstem_record::{Batch, EntryBuilder, EntryReader, Native, Record};
 use mainstem_storage::StorageError;
 
-use crate::command::{Conditions, Publish, StreamId, record_of};
+use crate::command::{Conditions, Publish, StreamId, record_in};
 use crate::outlet::Outlet;
 
 /// Messages that are taken out of a batch at once, and bytes from which on it is enough.
@@ -35,7 +35,7 @@ pub(crate) fn find(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageErr
     if command.is_empty() {
         return Ok(Found::Nothing);
     }
-    match record_of(command).map_err(|error| damaged(error.to_string()))? {
+    match record_in(&reader, ordinal).map_err(|error| damaged(error.to_string()))? {
         Some((_, Record::Native(native))) => Ok(Found::Message(native)),
         Some((_, Record::Batch(batch))) => Ok(Found::Batch(batch)),
         _ => Err(damaged("a command publishes no message of its own".into())),

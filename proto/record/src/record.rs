@@ -52,6 +52,7 @@ pub struct Batch<'a> {
     pub origin: Origin,
     pub messages: u32,
     pub subject: &'a [u8],
+    /// Empty; or, where it was written anew without messages that were removed, how long `data` was at first, as a varint.
     pub properties: &'a [u8],
     pub data: &'a [u8],
 }
@@ -140,6 +141,13 @@ impl Native<'_> {
 }
 
 impl Batch<'_> {
+    /// How long its data was when it was stored: that is what counts for it, on every replica.
+    pub fn first_bytes(&self) -> usize {
+        Reader::new(self.properties)
+            .varint()
+            .map_or(self.data.len(), |bytes| bytes as usize)
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(BATCH);
         out.put_u8(self.origin.0);

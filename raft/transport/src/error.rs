@@ -64,6 +64,10 @@ pub enum StreamError {
     Cluster { theirs: String, ours: String },
     #[error("it has this node's own id, {0}")]
     Same(NodeId),
+    #[error(
+        "its version understands formats of level {theirs}, and the cluster uses level {used}: upgrade it"
+    )]
+    Level { theirs: u32, used: u32 },
     #[error("node {found} listens there")]
     Other { found: NodeId },
     #[error("the node was removed from the cluster")]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -103,6 +104,8 @@ pub struct Shared {
     deaf_to: ArcSwap<BTreeSet<NodeId>>,
     /// Nodes that are no part of the cluster any more.
     gone: ArcSwap<BTreeSet<NodeId>>,
+    /// Nodes that understand less are no peers.
+    required_level: AtomicU32,
     /// Told when a node has opened a stream.
     pub opened: Notify,
     /// Nodes that did, and where they are reached.
@@ -152,6 +155,13 @@ impl Shared {
         }
         if greeting.node_id == self.options.node_id {
             return Err(StreamError::Same(greeting.node_id));
+        }
+        let (theirs, used) = (
+            greeting.level.max(FIRST_LEVEL),
+            self.required_level.load(Ordering::Relaxed),
+        );
+        if theirs < used {
+            return Err(StreamError::Level { theirs, used });
         }
         Ok(())
     }
@@ -220,6 +230,7 @@ impl Transport {
                 hello: Mutex::new(hello),
                 deaf_to: ArcSwap::default(),
                 gone: ArcSwap::default(),
+                required_level: AtomicU32::new(FIRST_LEVEL),
                 opened: Notify::new(),
                 met: Mutex::default(),
                 said: Mutex::default(),
@@ -426,6 +437,11 @@ impl Transport {
     /// [`Service::Ask`], where they are told so.
     pub fn set_gone(&self, nodes: BTreeSet<NodeId>) {
         self.shared.gone.store(Arc::new(nodes));
+    }
+
+    /// Formats of this level are in use: streams of nodes that do not understand them are refused.
+    pub fn require_level(&self, level: u32) {
+        self.shared.required_level.fetch_max(level, Ordering::Relaxed);
     }
 
     /// Drops all that comes from these nodes, as a network does that is cut: for tests of faults.

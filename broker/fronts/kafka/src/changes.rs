@@ -12,27 +12,25 @@ use wire_kafka::messages::{
 
 use crate::configs::{created, shown};
 use crate::connection::Client;
+use crate::desk::Desk;
 use crate::error::{Refused, refused};
 use crate::manage::{AT_ONCE, Doing, Wish, complete, find, make, may_create, plan};
 use crate::orders::{Change, Order};
 use crate::topics::{self, MAX_PARTITIONS, Topic};
 
-const PLACED: &str = "the cluster places partitions itself";
+pub(crate) const PLACED: &str = "the cluster places partitions itself";
 
-pub(crate) async fn create(
-    client: &Client,
-    streams: &Streams,
-    request: &CreateTopicsRequest,
-) -> CreateTopicsResponse {
+pub(crate) async fn create(desk: &Desk<'_>, request: &CreateTopicsRequest) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in &request.topics {
-        let made = create_one(client, streams, wanted, request.validate_only).await;
+        let made = create_one(desk, wanted, request.validate_only).await;
         topics.push(match made {
             Ok((partitions, config)) => CreatedTopic {
                 name: wanted.name.clone(),
+                id: desk.topic(&wanted.name).map(|topic| topic.id).unwrap_or_default(),
                 partitions: partitions as i32,
                 replicas: config.num_replicas as i16,
-                configs: Some(shown(client, &config).into_iter().map(created).collect()),
+                configs: Some(shown(desk.client, &config).into_iter().map(created).collect()),
                 ..CreatedTopic::default()
             },
             Err((error, why)) => CreatedTopic {
@@ -51,11 +49,11 @@ pub(crate) async fn create(
 }
 
 async fn create_one(
-    client: &Client,
-    streams: &Streams,
+    desk: &Desk<'_>,
     wanted: &NewTopic,
     validate_only: bool,
 ) -> Result<(u32, StreamConfig), Refused> {
+    let (client, streams) = (desk.client, &desk.store.streams);
     let refuse = |error, why: &str| Err((error, why.to_owned()));
     if !topics::is_valid(&wanted.name) {
         let why = "a topic has letters, digits, and . _ -";
@@ -64,7 +62,7 @@ async fn create_one(
     if !may_create(client, &wanted.name) {
         return refuse(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "");
     }
-    if !wanted.assignments.is_empty() {
+    if !are_everywhere(desk, wanted.assignments.iter().map(|of| &of.brokers).collect()).await {
         return refuse(ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED);
     }
     match streams
@@ -75,10 +73,14 @@ async fn create_one(
         Err(Error::StreamNotFound) => {}
         Err(error) => return Err(refused(error)),
     }
+    let (partitions, replicas) = match wanted.assignments.first() {
+        Some(first) => (wanted.assignments.len() as i32, first.brokers.len() as i16),
+        None => (wanted.partitions, wanted.replicas),
+    };
     let wish = Wish {
         name: &wanted.name,
-        partitions: wanted.partitions,
-        replicas: wanted.replicas,
+        partitions,
+        replicas,
         configs: &wanted.configs,
     };
     if validate_only {
@@ -88,20 +90,28 @@ async fn create_one(
     Ok((topic.partitions, (*topic.config).clone()))
 }
 
-pub(crate) async fn delete(
-    client: &Client,
-    streams: &Streams,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
+/// Each of these partitions is wanted on all nodes, which is the one place that can be promised.
+async fn are_everywhere(desk: &Desk<'_>, wanted: Vec<&Vec<i32>>) -> bool {
+    if wanted.is_empty() {
+        return true;
+    }
+    let all = desk.brokers().await;
+    wanted
+        .iter()
+        .all(|ids| ids.len() == all.len() && all.iter().all(|broker| ids.contains(&broker.id)))
+}
+
+pub(crate) async fn delete(desk: &Desk<'_>, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let named = request.names.into_iter().map(|name| DeletedTopic {
         name: Some(name),
         ..DeletedTopic::default()
     });
     let mut topics = Vec::new();
     for DeletedTopic { name, id } in request.topics.into_iter().chain(named) {
+        let name = name.or_else(|| Some(desk.topic_by_id(&id)?.name));
         let deleted = match &name {
-            Some(name) => delete_one(client, streams, name).await,
-            None => Err((ErrorCode::UNKNOWN_TOPIC_ID, "topics have names here".into())),
+            Some(name) => delete_one(desk.client, &desk.store.streams, name).await,
+            None => Err((ErrorCode::UNKNOWN_TOPIC_ID, String::new())),
         };
         let (error, why) = deleted.err().unwrap_or_default();
         topics.push(DeletedTopicResult {
@@ -165,13 +175,12 @@ fn left_of(streams: &Streams, account: &str, topic: &str) -> Vec<(StreamRef, Opt
 }
 
 pub(crate) async fn create_partitions(
-    client: &Client,
-    streams: &Streams,
+    desk: &Desk<'_>,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for wanted in request.topics {
-        let grown = grow(client, streams, &wanted, request.validate_only).await;
+        let grown = grow(desk, &wanted, request.validate_only).await;
         let (error, why) = grown.err().unwrap_or_default();
         topics.push(GrownTopicResult {
             name: wanted.name,
@@ -185,12 +194,8 @@ pub(crate) async fn create_partitions(
     }
 }
 
-async fn grow(
-    client: &Client,
-    streams: &Streams,
-    wanted: &GrownTopic,
-    validate_only: bool,
-) -> Result<(), Refused> {
+async fn grow(desk: &Desk<'_>, wanted: &GrownTopic, validate_only: bool) -> Result<(), Refused> {
+    let (client, streams) = (desk.client, &desk.store.streams);
     let topic = find(client, streams, &wanted.name, Doing::Update).await?;
     let count = u32::try_from(wanted.count)
         .ok()
@@ -202,11 +207,16 @@ async fn grow(
         };
         return Err((ErrorCode::INVALID_PARTITIONS, why));
     };
-    if wanted
+    let places: Vec<_> = wanted
         .assignments
-        .as_ref()
-        .is_some_and(|brokers| !brokers.is_empty())
-    {
+        .iter()
+        .flatten()
+        .map(|of| &of.brokers)
+        .collect();
+    let is_other = places
+        .iter()
+        .any(|brokers| brokers.len() as i32 != topic.config.num_replicas.max(1));
+    if is_other || !are_everywhere(desk, places).await {
         return Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED.to_owned()));
     }
     let change = Change {

@@ -28,6 +28,10 @@ pub struct KafkaConfig {
     pub auto_create: bool,
     /// Partitions of a topic for which nobody said how many.
     pub partitions: u32,
+    /// The longest timeout that a producer may give its transactions.
+    pub max_transaction_ms: u64,
+    /// A member of a group of KIP-848 that is silent for so long is gone.
+    pub session_timeout_ms: u64,
     /// How long a client may take to log in.
     pub connect_timeout_ms: u64,
     /// A connection on which nothing is asked for so long is closed.
@@ -48,6 +52,8 @@ impl Default for KafkaConfig {
             max_request_bytes: 100 << 20,
             max_batch_bytes: (1 << 20) + 12,
             idle_timeout_ms: 600_000,
+            max_transaction_ms: 900_000,
+            session_timeout_ms: 45_000,
             max_fetch_bytes: 8 << 20,
             auto_create: true,
             partitions: 1,

@@ -23,6 +23,8 @@ const BROKER: i8 = 4;
 /// What is to become of a setting.
 const SET: i8 = 0;
 const RESET: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 /// Changes single settings.
 pub(crate) async fn alter(
@@ -32,8 +34,14 @@ pub(crate) async fn alter(
 ) -> AlterConfigsResponse {
     let mut resources = Vec::with_capacity(request.resources.len());
     for resource in request.resources {
+        let topic = Topic::find(streams, client.account(), &resource.name);
+        let before = topic.map(|topic| topic.config).unwrap_or_default();
         let of = (resource.kind, resource.name);
-        let settings: Result<_, Refused> = resource.configs.into_iter().map(altered).collect();
+        let settings: Result<_, Refused> = resource
+            .configs
+            .into_iter()
+            .map(|config| altered(&before, config))
+            .collect();
         let change = settings.map(|settings| Change {
             settings,
             ..Change::default()
@@ -46,14 +54,19 @@ pub(crate) async fn alter(
     }
 }
 
-fn altered(config: AlteredConfig) -> Result<(String, Option<String>), Refused> {
-    match config.operation {
-        SET => Ok((config.name, config.value)),
-        RESET => Ok((config.name, None)),
-        _ => {
-            let why = format!("{} has one value, which can be set", config.name);
-            Err((ErrorCode::INVALID_CONFIG, why))
-        }
+fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Option<String>), Refused> {
+    let values = config.value.as_deref().unwrap_or_default();
+    match (
+        config.operation,
+        settings::listed(before, &config.name, values, config.operation == APPEND),
+    ) {
+        (SET, _) => Ok((config.name, config.value)),
+        (RESET, _) => Ok((config.name, None)),
+        (APPEND | SUBTRACT, Some(list)) => Ok((config.name, Some(list))),
+        _ => Err((
+            ErrorCode::INVALID_CONFIG,
+            format!("{:.100} has one value, which can be set", config.name),
+        )),
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use wire_kafka::messages::ProduceRequest;
 use wire_kafka::{Api, Request};
 
+use crate::desk::Desk;
 use crate::error::Ended;
 use crate::front::{Front, News, count};
 use crate::login::{Login, take_token};
@@ -194,7 +195,13 @@ impl Client {
         }
         let store = self.front.store().ok_or(Ended::NoStreams)?;
         let wants_answer = produce.acks != 0;
-        let sent = produce::send(self, &store.streams, &produce).await;
+        let desk = Desk {
+            client: self,
+            store: &store,
+            version,
+            client_id: request.client_id,
+        };
+        let sent = produce::send(&desk, &produce).await;
         if !wants_answer && !sent.is_numbered() {
             return Ok(None);
         }

@@ -3,6 +3,7 @@
 use std::io;
 
 use mainstem_streams::Error;
+use mainstem_streams::error::WriterRefusal;
 use wire_kafka::{ErrorCode, Malformed};
 
 /// Why a connection ends. Kafka has no word for any of it: clients see the connection close, and the log says why.
@@ -72,12 +73,28 @@ pub(crate) fn code(error: &Error) -> ErrorCode {
             ErrorCode::INVALID_CONFIG
         }
         Error::StoreBroken(_) | Error::InsufficientResources => ErrorCode::KAFKA_STORAGE_ERROR,
+        Error::Writer(WriterRefusal::Fenced) => ErrorCode::INVALID_PRODUCER_EPOCH,
+        Error::Writer(WriterRefusal::OutOfOrder) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        Error::Writer(WriterRefusal::NoTransaction) => ErrorCode::INVALID_TXN_STATE,
         Error::StreamSealed
+        | Error::Writer(WriterRefusal::TooMuch)
         | Error::StoreFailed(_)
         | Error::AccountResourcesExceeded
         | Error::MaximumStreams
         | Error::StorageExceeded
         | Error::MemoryExceeded => ErrorCode::POLICY_VIOLATION,
         _ => ErrorCode::UNKNOWN_SERVER_ERROR,
+    }
+}
+
+/// The same, as those are told who ask a coordinator.
+pub(crate) fn of_coordinator(error: &Error) -> ErrorCode {
+    match error {
+        // Another node has stored something since.
+        Error::WrongLastSequence { .. } | Error::NotAvailable | Error::StreamNotFound | Error::Moving => {
+            ErrorCode::NOT_COORDINATOR
+        }
+        Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        error => code(error),
     }
 }

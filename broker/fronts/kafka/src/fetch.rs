@@ -5,16 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select_all;
 use mainstem_record::Origin;
-use mainstem_streams::{Error, Fetched, Growth, Kept, Place, Streams};
+use mainstem_streams::{Ends, Error, Fetched, Growth, Kept, StreamRef};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchedPartition, FetchedTopic};
 use wire_kafka::{Batch, BatchBuilder, ErrorCode};
 
-use crate::connection::Client;
+use crate::desk::Desk;
 use crate::error::code;
 use crate::front::count;
 use crate::messages;
 use crate::topics::Topic;
+
+const READ_COMMITTED: i8 = 1;
 
 /// No answer waits longer for records.
 const MAX_WAIT_MS: i32 = 300_000;
@@ -29,12 +31,14 @@ struct Look {
     room: usize,
     bytes: usize,
     has_error: bool,
+    isolation_level: i8,
     /// The streams that were read, and the last sequence of each.
-    ends: Vec<(String, u64)>,
+    ends: Vec<(StreamRef, u64)>,
 }
 
 /// What was found. Waits, as long as the client says, until it is worth an answer.
-pub(crate) async fn answer(client: &Client, streams: &Streams, request: &FetchRequest) -> Vec<FetchedTopic> {
+pub(crate) async fn answer(desk: &Desk<'_>, request: &FetchRequest) -> Vec<FetchedTopic> {
+    let (client, streams) = (desk.client, &desk.store.streams);
     let wait = Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
     let until = Instant::now() + wait;
     let mut growths: Vec<Growth> = Vec::new();
@@ -43,7 +47,7 @@ pub(crate) async fn answer(client: &Client, streams: &Streams, request: &FetchRe
             // First it is to be seen who may read what now.
             return Vec::new();
         }
-        let found = look(client, streams, request).await;
+        let found = look(desk, request).await;
         let is_enough = found.bytes as i64 >= i64::from(request.min_bytes) || found.has_error;
         if is_enough || Instant::now() >= until {
             count(&client.front.counts.bytes_out, found.bytes as u64);
@@ -52,7 +56,8 @@ pub(crate) async fn answer(client: &Client, streams: &Streams, request: &FetchRe
         if found.ends.is_empty() {
             sleep_until(until).await;
         } else if growths.is_empty() {
-            let follow = |(stream, _): &(String, u64)| streams.growth(client.account(), stream).ok();
+            let follow =
+                |(stream, _): &(StreamRef, u64)| streams.growth(client.account(), stream.name()).ok();
             growths = found.ends.iter().filter_map(follow).collect();
             if growths.len() < found.ends.len() {
                 // One has left meanwhile, as the next look says.
@@ -68,23 +73,25 @@ pub(crate) async fn answer(client: &Client, streams: &Streams, request: &FetchRe
     }
 }
 
-async fn look(client: &Client, streams: &Streams, request: &FetchRequest) -> Look {
-    let most = client.front.config.load().max_fetch_bytes;
+async fn look(desk: &Desk<'_>, request: &FetchRequest) -> Look {
+    let most = desk.client.front.config.load().max_fetch_bytes;
     let mut look = Look {
         room: most.min(request.max_bytes.max(0) as usize),
+        isolation_level: request.isolation_level,
         ..Look::default()
     };
     for of_topic in &request.topics {
-        let topic = Topic::find(streams, client.account(), &of_topic.name);
+        let topic = desk.topic(&of_topic.name);
         let mut partitions = Vec::with_capacity(of_topic.partitions.len());
         for wanted in &of_topic.partitions {
-            let found = look.partition(client, streams, topic.as_ref(), wanted).await;
+            let found = look.partition(desk, topic.as_ref(), wanted).await;
             partitions.push(found.unwrap_or_else(|error| {
                 look.has_error = true;
                 FetchedPartition {
                     partition: wanted.partition,
                     error,
                     high_watermark: -1,
+                    last_stable: -1,
                     log_start: -1,
                     records: Vec::new(),
                 }
@@ -98,48 +105,32 @@ async fn look(client: &Client, streams: &Streams, request: &FetchRequest) -> Loo
     look
 }
 
-/// The stream of a partition that this node leads, and its first and last sequence.
-pub(crate) fn led(
-    client: &Client,
-    streams: &Streams,
-    topic: Option<&Topic>,
-    partition: i32,
-) -> Result<(String, u64, u64), ErrorCode> {
-    let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    if !client.identity().is_some_and(|identity| topic.may_read(identity)) {
-        return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+/// The last sequence that a client may see.
+pub(crate) fn visible(ends: &Ends, isolation_level: i8) -> u64 {
+    if isolation_level == READ_COMMITTED {
+        ends.stable_seq
+    } else {
+        ends.last_seq
     }
-    let stream = topic.partition(streams, client.account(), partition);
-    let stream = stream.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    // Another replica may be behind what the client has seen.
-    if streams.place_of(&stream) != Place::Here {
-        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    }
-    let (first, last) = streams
-        .ends(client.account(), stream.name())
-        .map_err(|error| code(&error))?;
-    Ok((stream.name().to_string(), first, last))
 }
 
 impl Look {
     async fn partition(
         &mut self,
-        client: &Client,
-        streams: &Streams,
+        desk: &Desk<'_>,
         topic: Option<&Topic>,
         wanted: &FetchPartition,
     ) -> Result<FetchedPartition, ErrorCode> {
-        let (stream, mut first, mut last) = led(client, streams, topic, wanted.partition)?;
+        let (mut stream, mut ends) = desk.led(topic, wanted.partition)?;
         let from = wanted.offset.saturating_add(1);
-        if from > last as i64 + 1 {
+        if from > ends.last_seq as i64 + 1 {
             // Who led before may have known more than this node has heard yet.
-            let caught_up = streams.catch_up(client.account(), &stream).await;
-            caught_up.map_err(|error| code(&error))?;
-            (_, first, last) = led(client, streams, topic, wanted.partition)?;
+            (stream, ends) = desk.caught_up(topic, wanted.partition).await?;
         }
-        if from < first as i64 || from > last as i64 + 1 {
+        if from < ends.start_seq as i64 || from > ends.last_seq as i64 + 1 {
             return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
+        let last = visible(&ends, self.isolation_level);
         let mut records = Records {
             room: self.room.min(wanted.max_bytes.max(0) as usize),
             is_first: self.bytes == 0,
@@ -148,11 +139,15 @@ impl Look {
         let mut next = from as u64;
         while !records.is_full && next <= last && (records.room > 0 || records.is_first) {
             let room = records.room.saturating_sub(records.bytes) as u64;
-            let found = streams.fetch(client.account(), &stream, next, room).await;
-            let found = found.map_err(|error: Error| code(&error))?;
+            let found = desk
+                .store
+                .streams
+                .fetch(stream.account(), stream.name(), next, room)
+                .await;
+            let mut found = found.map_err(|error: Error| code(&error))?;
+            found.retain(|record| record.last_seq <= last);
             let Some(end) = found.last().map(|record| record.last_seq) else {
-                records.skip(next, last);
-                next = last + 1;
+                records.skip(last);
                 break;
             };
             found.into_iter().for_each(|record| records.add(record));
@@ -161,12 +156,13 @@ impl Look {
         records.close();
         self.room = self.room.saturating_sub(records.bytes);
         self.bytes += records.bytes;
-        self.ends.push((stream, last));
+        self.ends.push((stream, ends.last_seq));
         Ok(FetchedPartition {
             partition: wanted.partition,
             error: ErrorCode::NONE,
-            high_watermark: messages::offset_of(last.max(next - 1)) + 1,
-            log_start: messages::offset_of(first),
+            high_watermark: messages::offset_of(ends.last_seq) + 1,
+            last_stable: messages::offset_of(ends.stable_seq) + 1,
+            log_start: messages::offset_of(ends.start_seq),
             records: records.pieces,
         })
     }
@@ -218,15 +214,14 @@ impl Records {
     }
 
     fn add_batch(&mut self, record: &Fetched, data: &Bytes) {
-        if !record.gone.is_empty() {
+        let Ok((batch, _)) = Batch::read(data) else { return };
+        if !messages::is_without(&batch, &record.gone) {
             match messages::without(data, record.first_seq, &record.gone, usize::MAX) {
                 Ok(Some(left)) if self.has_room(left.len(), false) => self.push(left.into()),
                 Ok(_) => {}
                 Err(error) => tracing::warn!("a batch of which records were removed is passed over: {error}"),
             }
-        } else if let Ok((batch, _)) = Batch::read(data)
-            && self.has_room(data.len(), false)
-        {
+        } else if self.has_room(data.len(), false) {
             let placed = batch.placed(messages::offset_of(record.first_seq));
             let rest = data.slice(placed.len()..);
             self.push(Bytes::copy_from_slice(&placed));
@@ -234,11 +229,10 @@ impl Records {
         }
     }
 
-    /// Nothing is left there: a batch without records says so, and whoever reads goes on behind it.
-    fn skip(&mut self, first_seq: u64, last_seq: u64) {
+    /// Nothing is left up to there: a batch without records says so, and whoever reads goes on behind it.
+    fn skip(&mut self, last_seq: u64) {
         self.close();
-        let mut nothing = BatchBuilder::new(messages::offset_of(first_seq));
-        nothing.covers(messages::offset_of(last_seq));
+        let nothing = BatchBuilder::new(messages::offset_of(last_seq));
         self.push(nothing.finish().into());
     }
 

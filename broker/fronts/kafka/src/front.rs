@@ -2,22 +2,29 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_front::desk::Desk;
 use mainstem_front::ports::Listening;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::brokers::Brokers;
 use crate::config::KafkaConfig;
 use crate::groups::Coordinator;
+use crate::operate::Clerk;
 use crate::orders::Turns;
 use crate::tickets::Tickets;
-use crate::{messages, questions};
+use crate::{compaction, messages, questions, transactions};
+
+const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
+const COMPACTION_EVERY: Duration = Duration::from_secs(5);
 
 /// Shared state of the front.
 pub struct Front {
@@ -25,7 +32,10 @@ pub struct Front {
     /// Users, as all fronts know them.
     pub auth: Arc<ArcSwap<Authenticator>>,
     pub(crate) hash_pool: HashPool,
-    pub(crate) counts: Counts,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) operators: OnceLock<Arc<Desk<Clerk>>>,
+    /// What looks after transactions and compacted topics.
+    chores: Mutex<JoinSet<()>>,
     pub(crate) brokers: Brokers,
     pub(crate) tickets: Tickets,
     pub(crate) turns: Turns,
@@ -39,6 +49,32 @@ pub struct Front {
 pub struct Store {
     pub(crate) streams: Arc<Streams>,
     pub(crate) groups: Coordinator,
+    pub(crate) transactions: transactions::Coordinator,
+    pub(crate) counts: Arc<Counts>,
+}
+
+impl Store {
+    /// Milliseconds since the Unix epoch.
+    pub(crate) fn now_ms(&self) -> i64 {
+        (self.streams.wall_ns() / 1_000_000) as i64
+    }
+
+    fn start_chores(self: &Arc<Self>) -> JoinSet<()> {
+        let (mut chores, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
+        chores.spawn(async move {
+            loop {
+                tokio::time::sleep(TRANSACTIONS_EVERY).await;
+                one.tend_transactions().await;
+            }
+        });
+        chores.spawn(async move {
+            loop {
+                tokio::time::sleep(COMPACTION_EVERY).await;
+                compaction::tend(&other).await;
+            }
+        });
+        chores
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +96,11 @@ pub(crate) struct Counts {
     pub(crate) bytes_out: AtomicU64,
     /// Records that others could not be shown.
     pub(crate) unreadable: AtomicU64,
+    /// Transactions.
+    pub(crate) committed: AtomicU64,
+    pub(crate) aborted: AtomicU64,
+    /// Records that compaction removed.
+    pub(crate) compacted: AtomicU64,
 }
 
 pub(crate) fn count(counter: &AtomicU64, more: u64) {
@@ -72,7 +113,9 @@ impl Front {
             config: ArcSwap::from_pointee(config),
             auth,
             hash_pool,
-            counts: Counts::default(),
+            counts: Arc::default(),
+            operators: OnceLock::new(),
+            chores: Mutex::default(),
             brokers: Brokers::default(),
             tickets: Tickets::default(),
             turns: Turns::default(),
@@ -82,14 +125,18 @@ impl Front {
         }
     }
 
-    /// There are streams now; `None`: not any more, and there are no topics.
+    /// There are streams now; `None`: not any more, and there are no topics. Call it on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<Arc<Streams>>) {
         let store = streams.map(|streams| {
             Arc::new(Store {
                 streams,
                 groups: Coordinator::default(),
+                transactions: transactions::Coordinator::default(),
+                counts: Arc::clone(&self.counts),
             })
         });
+        *self.chores.lock().unwrap_or_else(PoisonError::into_inner) =
+            store.as_ref().map(Store::start_chores).unwrap_or_default();
         self.store.store(store);
     }
 

@@ -9,17 +9,22 @@
 //! Deliberate deviations:
 //! - `acks=1` means what `acks=all` does: fsynced on a majority.
 //! - Leaders have no epochs: what a consumer has seen is committed, and never changes.
-//! - There are no transactions, and topics are not compacted: who asks for either is told so.
+//! - An abort removes the records of its transaction, also for those who read what is not committed.
 
+mod acls;
 mod brokers;
 mod changes;
+mod cluster;
+mod compaction;
 pub mod config;
 mod configs;
 mod connection;
+mod desk;
 mod error;
 mod fetch;
 mod front;
 mod groups;
+mod intake;
 mod login;
 mod manage;
 mod messages;
@@ -27,17 +32,22 @@ mod metadata;
 mod metrics;
 mod numbers;
 mod offsets;
+mod operate;
 mod orders;
 mod produce;
 mod questions;
 mod requests;
+mod scan;
 mod serve;
 mod settings;
 mod socket;
 mod tickets;
+mod times;
 mod topics;
+mod transactions;
 
 pub use front::{Front, Store};
+pub use messages::thin;
 pub use metrics::register;
 pub use questions::is_question;
 pub use serve::{Renewed, Serving, bind};

@@ -17,6 +17,7 @@ use crate::front::count;
 /// How users' `allowed_connection_types` name it.
 const CONNECTION_TYPE: &str = "KAFKA";
 const PLAIN: &str = "PLAIN";
+const BEARER: &str = "OAUTHBEARER";
 
 /// Where a login is.
 #[derive(Default)]
@@ -24,6 +25,7 @@ pub(crate) enum Login {
     #[default]
     None,
     Plain,
+    Bearer,
     Scram(Scram),
     /// The client's proof is due, for what the users were when it began.
     Proof(Box<ScramLogin>, Arc<Authenticator>),
@@ -85,13 +87,17 @@ pub(crate) fn handshake(
 ) -> SaslHandshakeResponse {
     let auth = client.front.auth.load();
     let scram = Scram::ALL.into_iter().filter(|scram| auth.has_scram(*scram));
-    let names = scram.map(Scram::name).chain([PLAIN]);
+    let names = scram
+        .map(Scram::name)
+        .chain([PLAIN])
+        .chain((!auth.has_users()).then_some(BEARER));
     let mechanisms: Vec<String> = names.map(str::to_owned).collect();
     let is_known = mechanisms.contains(&request.mechanism);
     drop(auth);
     client.login = match Scram::of(&request.mechanism) {
         _ if !is_known => Login::None,
         Some(scram) => Login::Scram(scram),
+        None if request.mechanism == BEARER => Login::Bearer,
         None => Login::Plain,
     };
     client.sends_tokens = is_known && version == 0;
@@ -115,6 +121,7 @@ pub(crate) async fn authenticate(
     let login = std::mem::replace(&mut client.login, Login::Failed);
     let (entered, message) = match login {
         Login::Plain => (plain(client, &request.message).await, Bytes::new()),
+        Login::Bearer => (bearer(client, &request.message).await, Bytes::new()),
         Login::Scram(mechanism) => {
             let auth = client.front.auth.load_full();
             match auth.begin_scram(mechanism, &request.message, CONNECTION_TYPE) {
@@ -180,6 +187,24 @@ type Entered = Option<(Identity, Arc<Authenticator>)>;
 async fn plain(client: &Client, message: &[u8]) -> Entered {
     let mut parts = std::str::from_utf8(message).ok()?.split('\0').skip(1);
     let (user, password) = (parts.next()?, parts.next()?);
+    enter_by(client, user, password).await
+}
+
+/// Fields that a byte 1 parts, one of them `auth=Bearer TOKEN` (RFC 7628). The token is the one of the configuration.
+async fn bearer(client: &Client, message: &[u8]) -> Entered {
+    let mut fields = std::str::from_utf8(message).ok()?.split('\x01');
+    let (scheme, token) = fields
+        .find_map(|field| field.strip_prefix("auth="))?
+        .split_once(' ')?;
+    enter_by(
+        client,
+        "",
+        scheme.eq_ignore_ascii_case("bearer").then_some(token)?,
+    )
+    .await
+}
+
+async fn enter_by(client: &Client, user: &str, password: &str) -> Entered {
     let auth = client.front.auth.load_full();
     match check(client, &auth, user, password) {
         Verdict::Accepted(identity) => Some((identity, auth)),

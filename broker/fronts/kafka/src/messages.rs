@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 
 use mainstem_record::{Batch as Stored, Native, Origin, headers};
 use mainstem_streams::Fetched;
-use wire_kafka::{Batch, BatchBuilder, Entry, InvalidRecords, Record, Records, Seen};
+use wire_kafka::{Batch, BatchBuilder, Compression, Entry, InvalidRecords, Record, Records, Seen};
 
 /// A record that is longer is not shown to others, and not kept where its batch is written anew. None that is taken in is.
 const MAX_RECORD_BYTES: usize = 64 << 20;
@@ -25,9 +25,8 @@ pub(crate) fn unpack(
     }
     let mut passed_over = 0;
     let mut number = 0;
-    let mut each = |seen: Seen<'_>| {
-        let this = number;
-        number += 1;
+    let mut each = |this: u32, seen: Seen<'_>| {
+        number = this + 1;
         match seen {
             _ if this < from => ControlFlow::Continue(()),
             Seen::TooLarge => {
@@ -53,13 +52,24 @@ pub(crate) fn unpack(
     passed_over
 }
 
-fn read(data: &[u8], each: &mut dyn FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), InvalidRecords> {
+/// Shows the records of a batch with their numbers.
+pub(crate) fn read(
+    data: &[u8],
+    each: &mut dyn FnMut(u32, Seen<'_>) -> ControlFlow<()>,
+) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
     let mut records = Records::new(&batch, MAX_RECORD_BYTES)?;
+    // Only what was written here has gaps. Of a producer's records the places count, whatever they say.
+    let has_gaps = batch.count() <= batch.last_offset_delta();
+    let mut number = 0;
     while let Some(seen) = records.next()? {
-        if each(seen).is_break() {
+        if let (Seen::Record(record), true) = (&seen, has_gaps) {
+            number = record.offset_delta as u32;
+        }
+        if each(number, seen).is_break() {
             break;
         }
+        number += 1;
     }
     Ok(())
 }
@@ -138,32 +148,65 @@ pub(crate) fn without(
     gone: &[u64],
     max_bytes: usize,
 ) -> Result<Option<Vec<u8>>, InvalidRecords> {
+    Ok(rebuilt(data, first_seq, gone, max_bytes)?.map(BatchBuilder::finish))
+}
+
+/// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
+pub fn thin(stored: &Stored<'_>, gone: &[u64]) -> Option<Vec<u8>> {
+    let (batch, _) = Batch::read(stored.data)
+        .ok()
+        .filter(|_| stored.origin == Origin::KAFKA)?;
+    if is_without(&batch, gone) {
+        return None;
+    }
+    let left = rebuilt(stored.data, 0, gone, MAX_RECORD_BYTES).ok()??;
+    let left = match batch.compression().ok()? {
+        Compression::None => left.finish(),
+        _ => left.finish_gzip().ok()?,
+    };
+    // One that was too large to be read would be lost.
+    is_without(&Batch::read(&left).ok()?.0, gone).then_some(left)
+}
+
+/// It has all of its records but these.
+pub(crate) fn is_without(batch: &Batch<'_>, gone: &[u64]) -> bool {
+    batch.count() as usize + gone.len() == batch.last_offset_delta() as usize + 1
+}
+
+fn rebuilt(
+    data: &[u8],
+    first_seq: u64,
+    gone: &[u64],
+    max_bytes: usize,
+) -> Result<Option<BatchBuilder>, InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
     let base_offset = offset_of(first_seq);
     let mut builder = BatchBuilder::new(base_offset);
-    let mut seq = first_seq;
-    read(data, &mut |seen| {
+    if batch.has_append_time() {
+        builder.has_append_time();
+    }
+    read(data, &mut |number, seen| {
+        let seq = first_seq + u64::from(number);
         if let (Seen::Record(record), false) = (seen, gone.binary_search(&seq).is_ok()) {
             let headers: Vec<_> = record
                 .headers()
                 .map(|header| (header.name, header.value))
                 .collect();
             let entry = Entry {
-                timestamp_ms: batch.first_timestamp_ms() + record.timestamp_delta_ms,
+                timestamp_ms: batch.timestamp_ms(&record),
                 key: record.key,
                 value: record.value,
                 headers: &headers,
             };
             builder.push(offset_of(seq), &entry);
         }
-        seq += 1;
         match builder.len() > max_bytes {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
     })?;
     builder.covers(base_offset + i64::from(batch.last_offset_delta()));
-    Ok((builder.len() <= max_bytes).then(|| builder.finish()))
+    Ok((builder.len() <= max_bytes).then_some(builder))
 }
 
 #[cfg(test)]
@@ -217,6 +260,35 @@ mod tests {
         );
         assert_eq!(shown(&data, 1, 1), (vec![message(1, "y")], 0));
         assert_eq!(shown(&data[..70], 1, 9), (vec![], 2));
+    }
+
+    #[test]
+    fn records_of_a_thinned_batch_keep_their_numbers() {
+        let thinned = |data: &[u8], gone: &[u64]| {
+            thin(
+                &Stored {
+                    origin: Origin::KAFKA,
+                    messages: 3,
+                    data,
+                    ..Stored::default()
+                },
+                gone,
+            )
+        };
+        let plain = batch(&["x", "y", "z"]);
+        let packed = rebuilt(&plain, 1, &[], usize::MAX)
+            .unwrap()
+            .unwrap()
+            .finish_gzip()
+            .unwrap();
+        for data in [plain, packed] {
+            let (all, _) = shown(&data, 0, 9);
+            let once = thinned(&data, &[0]).unwrap();
+            assert_eq!(shown(&once, 0, 9), (all[1..].to_vec(), 0));
+            assert_eq!(thinned(&once, &[0]), None);
+            let twice = thinned(&once, &[0, 2]).unwrap();
+            assert_eq!(shown(&twice, 1, 9), (all[1..2].to_vec(), 0));
+        }
     }
 
     #[test]

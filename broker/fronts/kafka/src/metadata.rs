@@ -1,15 +1,20 @@
 //! Metadata: which topics there are, and which nodes lead their partitions.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mainstem_streams::{Error, Place, StreamRef, Streams};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    MetadataBroker, MetadataPartition, MetadataRequest, MetadataResponse, MetadataTopic,
+    Cursor, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, MetadataBroker,
+    MetadataPartition, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataTopic,
+    PagedPartition, PagedTopic,
 };
 
+use crate::acls::{OF_CLUSTER, if_asked};
 use crate::brokers::{Broker, id_of};
 use crate::connection::Client;
+use crate::desk::Desk;
 use crate::error::code;
 use crate::manage;
 use crate::topics::{self, Topic};
@@ -17,74 +22,126 @@ use crate::topics::{self, Topic};
 /// How long a topic that was made just now may take to be led.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-pub(crate) async fn answer(
-    client: &Client,
-    streams: &Streams,
-    request: MetadataRequest,
-    version: i16,
-) -> MetadataResponse {
-    let brokers = client
-        .front
-        .brokers
-        .all(&client.front, streams, client.local)
-        .await;
-    let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty());
-    let mut topics = Vec::new();
-    match wanted {
-        Some(wanted) => {
-            for topic in wanted {
-                let Some(name) = topic.name else {
-                    topics.push(MetadataTopic {
-                        error: ErrorCode::UNKNOWN_TOPIC_ID,
-                        id: topic.id,
-                        ..MetadataTopic::default()
-                    });
-                    continue;
-                };
-                let found = find(client, streams, &name, request.may_create).await;
-                topics.push(match found {
-                    Ok(topic) => describe(client, streams, &topic, &brokers),
-                    Err(error) => MetadataTopic {
-                        error,
-                        name: Some(name),
-                        ..MetadataTopic::default()
-                    },
-                });
-            }
+/// Partitions of one page.
+const PAGE: i32 = 2000;
+
+impl Desk<'_> {
+    pub(crate) async fn metadata(&self, request: MetadataRequest) -> MetadataResponse {
+        let (streams, brokers) = (&self.store.streams, self.brokers().await);
+        let describe = |topic: &Topic| MetadataTopic {
+            operations: if_asked(request.with_topic_operations, || self.topic_operations(topic)),
+            ..describe(self.client, streams, topic, &brokers)
+        };
+        let wanted = request
+            .topics
+            .filter(|topics| self.version > 0 || !topics.is_empty());
+        let mut topics = Vec::new();
+        if wanted.is_none() {
+            topics.extend(self.topics().iter().map(describe));
         }
-        None => {
-            // What others have made is heard of later: it is listed by whoever asks again.
-            let all = streams.stream_names(client.account(), None, 0, usize::MAX);
-            let names = all.items.iter().filter_map(|stream| topics::topic_of(stream));
-            let found = names.filter_map(|name| Topic::find(streams, client.account(), &name));
-            topics.extend(
-                found
-                    .filter(|topic| may_see(client, topic))
-                    .map(|topic| describe(client, streams, &topic, &brokers)),
-            );
+        let mut seen = BTreeSet::new();
+        for MetadataRequestTopic { id, name } in wanted.unwrap_or_default() {
+            if !seen.insert((id, name.clone())) {
+                continue;
+            }
+            let found = match &name {
+                Some(name) if id == [0; 16] => find(self.client, streams, name, request.may_create).await,
+                _ => self.topic_by_id(&id).ok_or(ErrorCode::UNKNOWN_TOPIC_ID),
+            };
+            topics.push(match found {
+                Ok(topic) => describe(&topic),
+                Err(error) => MetadataTopic {
+                    error,
+                    name,
+                    id,
+                    ..MetadataTopic::default()
+                },
+            });
+        }
+        let brokers = brokers.into_iter().map(|broker| MetadataBroker {
+            node_id: broker.id,
+            host: broker.host,
+            port: broker.port.into(),
+            rack: None,
+        });
+        MetadataResponse {
+            throttle_ms: 0,
+            brokers: brokers.collect(),
+            cluster_id: Some(self.cluster_id()),
+            // Any node makes and removes topics.
+            controller_id: id_of(streams.node_id()),
+            topics,
+            cluster_operations: if_asked(request.with_cluster_operations, || OF_CLUSTER),
         }
     }
-    let own = brokers.first().map_or(-1, |broker| broker.id);
-    let brokers = brokers.into_iter().map(|broker| MetadataBroker {
-        node_id: broker.id,
-        host: broker.host,
-        port: broker.port.into(),
-        rack: None,
-    });
-    MetadataResponse {
-        brokers: brokers.collect(),
-        cluster_id: Some(streams.cluster_name().into()),
-        // Any node makes and removes topics.
-        controller_id: own,
-        topics,
-        ..MetadataResponse::default()
+
+    /// The same in the order of names, a page at a time.
+    pub(crate) async fn page(
+        &self,
+        request: DescribeTopicPartitionsRequest,
+    ) -> DescribeTopicPartitionsResponse {
+        let mut names: BTreeSet<String> = request.topics.into_iter().map(|topic| topic.name).collect();
+        if names.is_empty() {
+            names.extend(self.topics().into_iter().map(|topic| topic.name));
+        }
+        let (from, mut room) = (request.from.unwrap_or_default(), request.most.clamp(1, PAGE));
+        let (streams, brokers) = (&self.store.streams, self.brokers().await);
+        let mut answer = DescribeTopicPartitionsResponse::default();
+        for name in names.split_off(&from.topic) {
+            let topic = match find(self.client, streams, &name, false).await {
+                Ok(topic) => topic,
+                Err(error) => {
+                    answer.topics.push(PagedTopic {
+                        error,
+                        name: Some(name),
+                        ..PagedTopic::default()
+                    });
+                    continue;
+                }
+            };
+            let count = topic.partitions as i32;
+            let first = if name == from.topic {
+                from.partition.clamp(0, count)
+            } else {
+                0
+            };
+            let end = count.min(first + room);
+            if room > 0 {
+                let mut all = describe(self.client, streams, &topic, &brokers);
+                answer.topics.push(PagedTopic {
+                    name: all.name,
+                    id: all.id,
+                    partitions: all
+                        .partitions
+                        .drain(first as usize..end as usize)
+                        .map(paged)
+                        .collect(),
+                    operations: self.topic_operations(&topic),
+                    ..PagedTopic::default()
+                });
+            }
+            room -= end - first;
+            if end < count {
+                answer.next = Some(Box::new(Cursor {
+                    topic: name,
+                    partition: end,
+                }));
+                break;
+            }
+        }
+        answer
     }
 }
 
-fn may_see(client: &Client, topic: &Topic) -> bool {
-    client
-        .identity()
-        .is_some_and(|identity| topic.may_read(identity) || topic.may_write(identity))
+fn paged(of: MetadataPartition) -> PagedPartition {
+    PagedPartition {
+        partition: of.partition,
+        leader_id: of.leader_id,
+        replicas: of.replicas,
+        in_sync: of.in_sync,
+        offline: of.offline,
+        ..PagedPartition::default()
+    }
 }
 
 /// A topic of that name, which is made if there is none and the client may do that.
@@ -109,7 +166,7 @@ async fn find(client: &Client, streams: &Streams, name: &str, may_create: bool) 
         Err(error) => return Err(code(&error)),
     }
     let topic = Topic::find(streams, account, name).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    if !may_see(client, &topic) {
+    if !client.identity().is_some_and(|identity| topic.may_see(identity)) {
         return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
     }
     if topic.is_own() && manage::may_create(client, name) {
@@ -147,6 +204,7 @@ fn describe(client: &Client, streams: &Streams, topic: &Topic, brokers: &[Broker
     });
     MetadataTopic {
         name: Some(topic.name.clone()),
+        id: topic.id,
         partitions: partitions.collect(),
         ..MetadataTopic::default()
     }

@@ -1,17 +1,31 @@
 //! The front's figures.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use mainstem_admin::metrics::{Family, MetricSource};
 use mainstem_admin::{BoxFuture, Registry};
+use mainstem_core::Node;
+use mainstem_front::desk::{Desk, Operator};
 
-use crate::front::Front;
+use crate::front::{Front, Store};
+use crate::groups::lag;
+use crate::operate::Clerk;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front.
-pub fn register(registry: &mut Registry, front: &Arc<Front>) {
+/// Pairs of group and topic whose lag is told, those with the most first.
+const MAX_LAGS: usize = 1000;
+/// How long other nodes are waited for: without them there are the other figures.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Adds the metrics of the front, and answers operators from now on, on the runtime on which this is called.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, node: &Arc<Node>, operator: Operator) {
+    front
+        .operators
+        .get_or_init(|| Desk::open(node, operator, rand::random(), Clerk(Arc::downgrade(front))));
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
 }
 
@@ -54,6 +68,21 @@ impl MetricSource for Metrics {
                 "Records that clients of other protocols were not shown, because they can not be read or are too large.",
                 &counts.unreadable,
             ),
+            (
+                "mainstem_kafka_transactions_committed_total",
+                "Transactions that this node committed.",
+                &counts.committed,
+            ),
+            (
+                "mainstem_kafka_transactions_aborted_total",
+                "Transactions that this node aborted.",
+                &counts.aborted,
+            ),
+            (
+                "mainstem_kafka_compacted_records_total",
+                "Records that this node removed by compaction.",
+                &counts.compacted,
+            ),
         ];
         let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
             Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
@@ -63,19 +92,78 @@ impl MetricSource for Metrics {
         families.push(
             Family::gauge("mainstem_kafka_connections", "Open client connections.").with(&[], connections),
         );
-        if let Some(store) = self.0.store() {
-            let (groups, members) = store.groups.count();
-            families.push(
-                Family::gauge(
-                    "mainstem_kafka_groups",
-                    "Groups of consumers that this node coordinates.",
-                )
-                .with(&[], groups),
-            );
-            families.push(
-                Family::gauge("mainstem_kafka_group_members", "Members of these groups.").with(&[], members),
-            );
-        }
-        Box::pin(std::future::ready(families))
+        Box::pin(async move {
+            if let Some(store) = self.0.store() {
+                families.extend(coordinated(&store));
+                families.extend(tokio::time::timeout(PATIENCE, lags(&store)).await);
+            }
+            families
+        })
     }
+}
+
+fn coordinated(store: &Store) -> [Family; 4] {
+    let groups: Vec<_> = store
+        .streams
+        .accounts()
+        .iter()
+        .flat_map(|account| store.active_groups(account))
+        .collect();
+    let members = groups.iter().map(|group| group.members().len()).sum();
+    let open = store.transactions.open();
+    let oldest_s = open
+        .iter()
+        .min()
+        .map_or(0, |begun_ms| (store.now_ms() - begun_ms).max(0) as usize / 1000);
+    let gauges = [
+        (
+            "mainstem_kafka_groups",
+            "Groups of consumers that this node coordinates.",
+            groups.len(),
+        ),
+        (
+            "mainstem_kafka_group_members",
+            "Members of these groups.",
+            members,
+        ),
+        (
+            "mainstem_kafka_transactions",
+            "Open transactions that this node coordinates.",
+            open.len(),
+        ),
+        (
+            "mainstem_kafka_oldest_transaction_seconds",
+            "How long the oldest of them has been open.",
+            oldest_s,
+        ),
+    ];
+    gauges.map(|(name, help, value)| Family::gauge(name, help).with(&[], value as u64))
+}
+
+async fn lags(store: &Store) -> Family {
+    let mut groups = Vec::new();
+    for account in store.streams.accounts() {
+        groups.extend(lag::of_account(store, &account, None).await.unwrap_or_default());
+    }
+    let mut lags = Vec::new();
+    for group in &groups {
+        for of_topic in group.partitions.chunk_by(|one, next| one.topic == next.topic) {
+            let labels = [
+                ("account", &*group.account),
+                ("group", &group.group),
+                ("topic", &of_topic[0].topic),
+            ];
+            let lag: Option<u64> = of_topic.iter().map(|partition| partition.lag).sum();
+            lags.extend(lag.map(|lag| (Reverse(lag), labels)));
+        }
+    }
+    lags.sort_unstable();
+    let mut family = Family::gauge(
+        "mainstem_kafka_group_lag",
+        "Offsets between what a group has committed and the end of a topic.",
+    );
+    lags.iter()
+        .take(MAX_LAGS)
+        .for_each(|(Reverse(lag), labels)| family.add(labels, *lag));
+    family
 }

@@ -13,7 +13,7 @@ use mainstem_streams::{Chain, Error, StreamRef, Streams};
 use wire_kafka::ErrorCode;
 
 use crate::error::code;
-use crate::produce::Refusal;
+use crate::intake::Refusal;
 
 /// Partitions that producers of one connection write to.
 const MAX_LINES: usize = 10_000;
@@ -59,9 +59,9 @@ impl Numbered {
     }
 }
 
-/// Numbers begin anew after the highest one.
+/// Numbers have 31 bits, and begin anew after the highest one.
 fn is_behind(number: i32, other: i32) -> bool {
-    number.wrapping_sub(other) > 0
+    number.wrapping_sub(other) << 1 > 0
 }
 
 /// Producers send again what was refused for that.
@@ -70,6 +70,7 @@ fn comes_again(error: ErrorCode) -> bool {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::NOT_LEADER_OR_FOLLOWER,
         ErrorCode::REQUEST_TIMED_OUT,
+        ErrorCode::NOT_ENOUGH_REPLICAS,
         ErrorCode::KAFKA_STORAGE_ERROR,
     ]
     .contains(&error)
@@ -178,6 +179,6 @@ mod tests {
         assert!(is_too_early(12) && is_too_early(11) && !is_too_early(10));
         assert!(!numbers.lock().contains_key(&Place::of(7, "t", 1)));
         // Numbers begin anew after the highest one.
-        assert!(is_behind(i32::MIN, i32::MAX) && !is_behind(i32::MAX, i32::MIN));
+        assert!(is_behind(0, i32::MAX) && !is_behind(i32::MAX, 0));
     }
 }

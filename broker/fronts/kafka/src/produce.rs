@@ -1,60 +1,34 @@
 //! Produce: each batch is stored as it came.
 //!
-//! A producer that numbers its records (an idempotent one) has its batches told apart by these numbers, within the duplicate window of
-//! the stream: one that is sent again is found, and answered with its first offset. `numbers.rs` keeps their order.
+//! The partition remembers the last batches of each producer that numbers them: one that is sent again is answered with its first
+//! offset, and one out of turn is refused. While some node of the cluster is too old for that, the numbers are the batch's message id.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use mainstem_record::{Batch as Stored, Origin, Record};
-use mainstem_streams::command::{Conditions, Publish};
-use mainstem_streams::{Error, FrontId, PublishBatch, Stored as Place, StreamRef, Streams};
+use mainstem_streams::command::{Conditions, Numbering, Publish, Storable, Write};
+use mainstem_streams::{Error, FrontId, PublishBatch, Stored as Place};
 use tokio::time::{Instant, timeout_at};
 use wire_kafka::messages::{
     ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic,
 };
-use wire_kafka::{Batch, ErrorCode, InvalidBatch};
+use wire_kafka::{Batch, ErrorCode};
 
 use crate::connection::Client;
-use crate::error::code;
+use crate::desk::Desk;
 use crate::front::count;
+use crate::intake::{self, Refusal, Taken};
 use crate::messages;
 use crate::numbers::{Numbered, Numbers, Place as Turn};
 use crate::topics::Topic;
+use crate::transactions::requests::writer;
 
 /// Between two looks at whether a stream takes more.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
-/// Records of a batch: who reads them one by one begins with the first one each time.
-const MAX_RECORDS: i32 = 1 << 17;
-
-/// What streams count for a batch besides its bytes, at least.
-const OVERHEAD_BYTES: usize = 30;
-
-/// Why records are not stored.
-pub(crate) struct Refusal(ErrorCode, String);
-
-impl Refusal {
-    pub(crate) fn new(code: ErrorCode, why: impl Into<String>) -> Self {
-        Self(code, why.into())
-    }
-}
-
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
-        Self(code(&error), error.to_string())
-    }
-}
-
-impl From<InvalidBatch> for Refusal {
-    fn from(error: InvalidBatch) -> Self {
-        let code = match error {
-            InvalidBatch::Checksum | InvalidBatch::Short => ErrorCode::CORRUPT_MESSAGE,
-            _ => ErrorCode::INVALID_RECORD,
-        };
-        Self(code, error.to_string())
-    }
-}
+/// From this version on, a partition is added to a transaction by its first batch: KIP-890.
+const ENLISTS: i16 = 12;
 
 type Outcome = BoxFuture<'static, Result<Place, Error>>;
 
@@ -63,6 +37,7 @@ struct Sent {
     outcome: Outcome,
     records: i64,
     numbered: Option<Numbered>,
+    appended_ms: Option<i64>,
 }
 
 /// What became of a partition's batch.
@@ -75,16 +50,25 @@ pub(crate) struct Pending {
 }
 
 /// Hands all batches of a request over. They are stored in the order of these calls.
-pub(crate) async fn send(client: &Client, streams: &Streams, request: &ProduceRequest<'_>) -> Pending {
+pub(crate) async fn send(desk: &Desk<'_>, request: &ProduceRequest<'_>) -> Pending {
+    let client = desk.client;
+    let enlisted = match request.transactional_id {
+        Some(id) if desk.version >= ENLISTS => Box::pin(enlist(desk, id, request)).await,
+        _ => Ok(()),
+    };
     let mut topics = Vec::with_capacity(request.topics.len());
     for of_topic in &request.topics {
-        let topic = Topic::find(streams, client.account(), of_topic.name);
+        let topic = desk.topic(of_topic.name);
         let mut partitions = Vec::with_capacity(of_topic.partitions.len());
         for records in &of_topic.partitions {
             let turn = turn(of_topic.name, records);
-            let sent = match check(client, request, topic.as_ref()) {
-                Ok(topic) => store(client, streams, topic, (records, turn)).await,
-                Err(refusal) => Err(refusal),
+            let sent = match (check(client, request, topic.as_ref()), enlisted) {
+                (Ok(topic), Ok(())) => store(desk, topic, (records, turn)).await,
+                (Ok(_), Err(error)) => Err(Refusal::new(
+                    error,
+                    "the partition was not added to the transaction",
+                )),
+                (Err(refusal), _) => Err(refusal),
             };
             if let (Err(Refusal(error, _)), Some(turn)) = (&sent, turn) {
                 client.numbers.refused(turn, *error);
@@ -117,10 +101,6 @@ fn check<'a>(
         let why = "acks is 0, 1 or all";
         return Err(Refusal::new(ErrorCode::INVALID_REQUIRED_ACKS, why));
     }
-    if request.transactional_id.is_some() {
-        let why = "there are no transactions";
-        return Err(Refusal::new(ErrorCode::INVALID_REQUEST, why));
-    }
     let topic = topic.ok_or(Error::StreamNotFound)?;
     if topic.subject().is_none() {
         let why = "the stream captures several subjects, and a record names none";
@@ -135,93 +115,117 @@ fn check<'a>(
     }
 }
 
+/// Adds the partitions of a request to its transaction, as far as they are not part of it.
+async fn enlist(desk: &Desk<'_>, id: &str, request: &ProduceRequest<'_>) -> Result<(), ErrorCode> {
+    let mut enlistment = None;
+    for of_topic in &request.topics {
+        let topic = desk.topic(of_topic.name);
+        for of in &of_topic.partitions {
+            if let Ok(stream) = desk.partition(topic.as_ref(), of.partition, Topic::may_write)
+                && let Some(Numbering {
+                    writer,
+                    is_transactional: true,
+                    ..
+                }) = Batch::read(of.records)
+                    .ok()
+                    .and_then(|(batch, _)| numbering(&batch))
+                && desk.store.streams.is_in_transaction(&stream, writer).await != Ok(true)
+            {
+                enlistment
+                    .get_or_insert_with(|| desk.enlistment(id.to_owned(), writer))
+                    .streams
+                    .insert(stream.id());
+            }
+        }
+    }
+    let Some(enlistment) = enlistment else {
+        return Ok(());
+    };
+    enlistment.give(desk.store).await.map_err(|error| match error {
+        ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
+        ErrorCode::INVALID_PRODUCER_ID_MAPPING | ErrorCode::INVALID_REQUEST | ErrorCode::POLICY_VIOLATION => {
+            error
+        }
+        // As Kafka says it: all producers try again then.
+        _ => ErrorCode::NOT_ENOUGH_REPLICAS,
+    })
+}
+
+fn numbering(batch: &Batch<'_>) -> Option<Numbering> {
+    (batch.producer_id() >= 0).then(|| Numbering {
+        writer: writer(batch.producer_id(), batch.producer_epoch()),
+        first: batch.base_sequence() as u32,
+        is_transactional: batch.is_transactional(),
+    })
+}
+
 async fn store(
-    client: &Client,
-    streams: &Streams,
+    desk: &Desk<'_>,
     topic: &Topic,
-    (records, turn): (&ProducePartition<'_>, Option<(Turn, i32)>),
+    (of, turn): (&ProducePartition<'_>, Option<(Turn, i32)>),
 ) -> Result<Sent, Refusal> {
-    let stream = topic.partition(streams, client.account(), records.partition);
-    let stream = stream.ok_or(Error::StreamNotFound)?;
-    let (batch, rest) = Batch::read(records.records)?;
-    let max_bytes = client.front.config.load().max_batch_bytes;
-    if batch.bytes().len() > max_bytes {
-        let why = format!("a batch is {max_bytes} bytes at most");
-        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
-    }
-    batch.check()?;
-    if batch.count() > MAX_RECORDS {
-        let why = format!("a batch has {MAX_RECORDS} records at most");
-        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
-    }
-    if !rest.is_empty() || batch.is_control() || batch.is_transactional() {
-        let why = "a partition gets one batch at a time, and no transactions";
-        return Err(Refusal::new(ErrorCode::INVALID_RECORD, why));
-    }
-    if batch.has_append_time() {
-        let why = "producers give records the time of their making";
-        return Err(Refusal::new(ErrorCode::INVALID_TIMESTAMP, why));
-    }
+    let (front, streams) = (&desk.client.front, &desk.store.streams);
+    let stream = topic
+        .partition(streams, desk.client.account(), of.partition)
+        .ok_or(Error::StreamNotFound)?;
+    let max_bytes = front.config.load().max_batch_bytes;
+    let Taken {
+        batch,
+        data,
+        appended_ms,
+    } = intake::take(topic, of.records, max_bytes, desk.store.now_ms())?;
+    let level = streams.level_2().await.map_err(|_| Error::NotAvailable)?;
     while stream.is_full() {
         tokio::time::sleep(STALL_CHECK).await;
     }
-    count(&client.front.counts.records_in, batch.count() as u64);
-    count(&client.front.counts.bytes_in, batch.bytes().len() as u64);
-    let subject = topic.subject().unwrap_or_default();
-    let (outcome, numbered) = publish(client, streams, (&stream, &subject), (&batch, turn))?;
+    count(&front.counts.records_in, batch.count() as u64);
+    count(&front.counts.bytes_in, batch.bytes().len() as u64);
+    let (subject, id) = (
+        topic.subject().unwrap_or_default(),
+        turn.map(|_| number_of(&batch)),
+    );
+    let write = Write {
+        made_ms: appended_ms.unwrap_or(batch.max_timestamp_ms()),
+        numbering: numbering(&batch),
+        publish: Publish {
+            conditions: Conditions {
+                msg_id: id.as_deref().unwrap_or_default(),
+                ..Conditions::default()
+            },
+            record: Record::Batch(Stored {
+                origin: Origin::KAFKA,
+                messages: batch.count() as u32,
+                subject: &subject,
+                properties: b"",
+                data: &data,
+            }),
+        },
+    };
+    let command: &dyn Storable = match level {
+        Some(_) => &write,
+        None if batch.is_transactional() => return Err(Error::NotAvailable.into()),
+        None => &write.publish,
+    };
+    let numbered = turn
+        .map(|turn| desk.client.numbers.next(streams, &stream, turn))
+        .transpose()?;
+    let outcome: Outcome = match &numbered {
+        Some(numbered) => Box::pin(streams.store_next(numbered.chain(), &stream, command)),
+        None => {
+            let mut publishes = PublishBatch::of(FrontId::KAFKA);
+            let mut publishing = publishes.to(&stream, 1, data.len())?;
+            let (ticket, outcome) = front.tickets.new_one();
+            publishing.push(command, &ticket);
+            publishes.send();
+            Box::pin(async move { outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) })
+        }
+    };
     Ok(Sent {
         outcome,
         records: batch.count().into(),
         numbered,
+        appended_ms,
     })
-}
-
-fn publish(
-    client: &Client,
-    streams: &Streams,
-    (stream, subject): (&StreamRef, &[u8]),
-    (batch, turn): (&Batch<'_>, Option<(Turn, i32)>),
-) -> Result<(Outcome, Option<Numbered>), Refusal> {
-    // Streams count whole bytes for each message, and keep only what counts. Few bytes may unpack to any number of records.
-    let is_dense = batch.count() as usize > batch.bytes().len() + OVERHEAD_BYTES;
-    let max_bytes = client.front.config.load().max_batch_bytes;
-    let unpacked = match is_dense {
-        true => unpacked(batch, max_bytes).map(Some)?,
-        false => None,
-    };
-    let record = Record::Batch(Stored {
-        origin: Origin::KAFKA,
-        messages: batch.count() as u32,
-        subject,
-        properties: b"",
-        data: unpacked.as_deref().unwrap_or(batch.bytes()),
-    });
-    if let Some(turn) = turn {
-        let id = number_of(batch);
-        let conditions = Conditions {
-            msg_id: &id,
-            ..Conditions::default()
-        };
-        let numbered = client.numbers.next(streams, stream, turn)?;
-        let outcome = streams.store_next(numbered.chain(), stream, &Publish { conditions, record });
-        return Ok((Box::pin(outcome), Some(numbered)));
-    }
-    let conditions = Conditions::default();
-    let mut publishes = PublishBatch::of(FrontId::KAFKA);
-    let mut publishing = publishes.to(stream, 1, batch.bytes().len())?;
-    let (ticket, outcome) = client.front.tickets.new_one();
-    publishing.push(&Publish { conditions, record }, &ticket);
-    publishes.send();
-    let outcome = async move { outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) };
-    Ok((Box::pin(outcome), None))
-}
-
-/// The same batch, uncompressed.
-fn unpacked(batch: &Batch<'_>, max_bytes: usize) -> Result<Vec<u8>, Refusal> {
-    let unpacked = messages::without(batch.bytes(), 1, &[], max_bytes);
-    let unpacked = unpacked.map_err(|error| Refusal::new(ErrorCode::CORRUPT_MESSAGE, error.to_string()))?;
-    let too_long = || format!("a batch of so many records is {max_bytes} bytes at most, uncompressed");
-    unpacked.ok_or_else(|| Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, too_long()))
 }
 
 /// What tells a numbered batch from all others. It is stored.
@@ -262,21 +266,25 @@ impl Pending {
 }
 
 impl Sent {
-    /// The offset of the first record.
-    async fn stored(self, until: Instant, numbers: &Numbers) -> Result<i64, Refusal> {
+    /// The offset of the first record, and the time that all were given.
+    async fn stored(self, until: Instant, numbers: &Numbers) -> Result<(i64, Option<i64>), Refusal> {
         // One that takes too long may be stored or not.
         let outcome = timeout_at(until, self.outcome).await;
         let outcome = outcome.unwrap_or(Err(Error::OutcomeUnknown));
         if let Some(numbered) = &self.numbered {
             numbers.note(numbered, outcome.as_ref().err());
         }
-        Ok(messages::offset_of(outcome?.seq) - self.records + 1)
+        Ok((
+            messages::offset_of(outcome?.seq) - self.records + 1,
+            self.appended_ms,
+        ))
     }
 }
 
-fn told(partition: i32, stored: Result<i64, Refusal>) -> ProducedPartition {
+fn told(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> ProducedPartition {
     match stored {
-        Ok(offset) => ProducedPartition {
+        Ok((offset, appended_ms)) => ProducedPartition {
+            append_time_ms: appended_ms.unwrap_or(-1),
             partition,
             offset,
             ..ProducedPartition::default()

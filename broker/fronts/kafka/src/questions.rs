@@ -9,6 +9,7 @@ use crate::brokers;
 use crate::error::Refused;
 use crate::front::Front;
 use crate::orders::Order;
+use crate::transactions::requests::Enlistment;
 use wire_kafka::ErrorCode;
 
 /// Begins each question: others begin theirs otherwise.
@@ -19,6 +20,8 @@ const VERSION: u8 = 1;
 const ADDRESS: u8 = 0;
 /// Something is to be done to a stream that the node leads.
 const ORDER: u8 = 1;
+/// Partitions are to be added to a transaction that the node coordinates.
+const ENLISTMENT: u8 = 2;
 
 /// The question of another node is about Kafka.
 pub fn is_question(question: &[u8]) -> bool {
@@ -35,6 +38,12 @@ pub(crate) fn order(account: &str, stream: &str, mark: Option<&str>, order: &Ord
         out.put_bytes(text.as_bytes());
     }
     order.encode(&mut out);
+    out.into()
+}
+
+pub(crate) fn enlistment(enlistment: &Enlistment) -> Bytes {
+    let mut out = vec![MARK, VERSION, ENLISTMENT];
+    enlistment.encode(&mut out);
     out.into()
 }
 
@@ -61,6 +70,13 @@ pub(crate) async fn answer(front: &Arc<Front>, question: &[u8]) -> Option<Bytes>
             let mark = Some(&*mark).filter(|mark| !mark.is_empty());
             let done = order.carry_out(front, &streams, (&account, &stream), mark).await;
             outcome(done)
+        }
+        ENLISTMENT => {
+            let done = Enlistment::decode(&mut reader)
+                .ok()?
+                .carry_out(&*front.store()?)
+                .await;
+            outcome(done.map_err(|error| (error, String::new())))
         }
         _ => None,
     }

@@ -89,6 +89,9 @@ impl Serving {
     pub fn reload(&self, renewed: Renewed) {
         self.ports.renew(renewed.securities);
         self.front.config.store(Arc::new(renewed.config));
+        if let Some(operators) = self.front.operators.get() {
+            operators.attend();
+        }
         self.front.news.send_modify(|news| news.users += 1);
     }
 }

@@ -3,9 +3,11 @@
 use mainstem_streams::config::StreamConfig;
 use wire_kafka::messages::{ConfigSynonym, DescribedConfig};
 
+const SWITCH: i8 = 1;
 const TEXT: i8 = 2;
 const INT: i8 = 3;
 const LONG: i8 = 5;
+const DOUBLE: i8 = 6;
 const LIST: i8 = 7;
 
 /// Who said so: the topic, the broker's configuration, or nobody.
@@ -23,19 +25,54 @@ struct Setting {
     take: fn(&mut StreamConfig, &str) -> Option<()>,
 }
 
-/// What can only be had in one way.
-macro_rules! fixed {
-    ($name:literal, $kind:expr, $value:literal) => {
+/// What stands in the stream's metadata, unless it is as by default.
+macro_rules! noted {
+    ($name:literal, $kind:expr, $default:expr, $is_valid:expr) => {
         Setting {
             name: $name,
             kind: $kind,
-            show: |_| $value.to_owned(),
-            take: |_, value| (value == $value).then_some(()),
+            show: |config| {
+                config
+                    .metadata
+                    .get(concat!("kafka.", $name))
+                    .map_or($default, |value| &**value)
+                    .to_owned()
+            },
+            take: |config, value| {
+                let is_valid: fn(&str) -> bool = $is_valid;
+                let key = concat!("kafka.", $name);
+                match value == $default {
+                    true => config.metadata.remove(key),
+                    false if is_valid(value) => config.metadata.insert(key.into(), value.into()),
+                    false => return None,
+                };
+                Some(())
+            },
         }
     };
 }
 
-const SETTINGS: [Setting; 7] = [
+const NEVER: &str = "9223372036854775807";
+/// Records are not compacted before they are so old, unless the topic says less: who keeps up sees each of them.
+const GRACE_MS: i64 = 600_000;
+
+const POLICY: Setting = noted!("cleanup.policy", LIST, "delete", |value| {
+    value
+        .split(',')
+        .all(|policy| matches!(policy.trim(), "compact" | "delete"))
+});
+const TIME: Setting = noted!("message.timestamp.type", TEXT, "CreateTime", |value| value
+    == "LogAppendTime");
+const MIN_LAG: Setting = noted!("min.compaction.lag.ms", LONG, "0", is_count);
+const MAX_LAG: Setting = noted!("max.compaction.lag.ms", LONG, NEVER, is_count);
+const TOMBSTONES: Setting = noted!("delete.retention.ms", LONG, "86400000", is_count);
+const SEGMENT: Setting = noted!("segment.ms", LONG, "604800000", is_count);
+const DIRTY: Setting = noted!("min.cleanable.dirty.ratio", DOUBLE, "0.5", |value| {
+    value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio))
+});
+
+/// The first two are limits, which hold only where the policy is to delete.
+const SETTINGS: &[Setting] = &[
     Setting {
         name: "retention.ms",
         kind: LONG,
@@ -46,7 +83,9 @@ const SETTINGS: [Setting; 7] = [
         take: |config, value| {
             config.max_age_ns = match value.parse::<i64>().ok()? {
                 -1 => 0,
-                ms => ms.checked_mul(NS_PER_MS).filter(|ns| *ns > 0)?,
+                // Some say for ever by a very large number.
+                ms @ 1.. => ms.checked_mul(NS_PER_MS).unwrap_or(0),
+                _ => return None,
             };
             Some(())
         },
@@ -78,10 +117,104 @@ const SETTINGS: [Setting; 7] = [
             (1..=majority(config)).contains(&count).then_some(())
         },
     },
-    fixed!("cleanup.policy", LIST, "delete"),
-    fixed!("compression.type", TEXT, "producer"),
-    fixed!("message.timestamp.type", TEXT, "CreateTime"),
+    POLICY,
+    TIME,
+    MIN_LAG,
+    MAX_LAG,
+    TOMBSTONES,
+    SEGMENT,
+    DIRTY,
+    // These are about Kafka's files and elections. Applications set them, and here they change nothing.
+    noted!("compression.type", TEXT, "producer", |value| matches!(
+        value,
+        "uncompressed" | "gzip" | "snappy" | "lz4" | "zstd"
+    )),
+    noted!("segment.bytes", INT, "1073741824", is_count),
+    noted!("segment.index.bytes", INT, "10485760", is_count),
+    noted!("segment.jitter.ms", LONG, "0", is_count),
+    noted!("index.interval.bytes", INT, "4096", is_count),
+    noted!("file.delete.delay.ms", LONG, "60000", is_count),
+    noted!("flush.messages", LONG, "1", is_count),
+    noted!("flush.ms", LONG, "0", is_count),
+    noted!("preallocate", SWITCH, "false", |value| value == "true"),
+    noted!("unclean.leader.election.enable", SWITCH, "false", |value| value
+        == "true"),
 ];
+
+fn is_count(value: &str) -> bool {
+    value.parse().is_ok_and(|count: i64| count >= 0)
+}
+
+fn policy(config: &StreamConfig) -> &str {
+    config
+        .metadata
+        .get("kafka.cleanup.policy")
+        .map_or("delete", |policy| policy)
+}
+
+/// Records get the time at which they are stored.
+pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
+    config.metadata.contains_key("kafka.message.timestamp.type")
+}
+
+/// When a topic is compacted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Compaction {
+    pub(crate) min_lag_ms: i64,
+    pub(crate) max_lag_ms: i64,
+    pub(crate) tombstones_ms: i64,
+    pub(crate) dirty_ratio: f64,
+}
+
+impl Compaction {
+    /// `None`: it is not.
+    pub(crate) fn of(config: &StreamConfig) -> Option<Self> {
+        if !policy(config).contains("compact") {
+            return None;
+        }
+        let ms = |setting: Setting| (setting.show)(config).parse().ok().filter(|ms: &i64| *ms >= 0);
+        Some(Self {
+            min_lag_ms: GRACE_MS.min(ms(SEGMENT)?).min(ms(MAX_LAG)?).max(ms(MIN_LAG)?),
+            max_lag_ms: ms(MAX_LAG)?,
+            tombstones_ms: ms(TOMBSTONES)?,
+            dirty_ratio: (DIRTY.show)(config).parse().ok()?,
+        })
+    }
+}
+
+/// Limits that do not hold wait in the metadata.
+fn park_limits(config: &mut StreamConfig) {
+    for limit in &SETTINGS[..2] {
+        if !policy(config).contains("delete") {
+            let value = (limit.show)(config);
+            config
+                .metadata
+                .insert(format!("kafka.{}", limit.name).into(), value.into());
+            limit.reset(config);
+        }
+    }
+}
+
+fn unpark_limits(config: &mut StreamConfig) {
+    for limit in &SETTINGS[..2] {
+        if let Some(value) = config.metadata.remove(&*format!("kafka.{}", limit.name)) {
+            // What was shown is taken.
+            let _ = (limit.take)(config, &value);
+        }
+    }
+}
+
+/// What a setting that is a list comes to with some more values, or without them; `None`: it is no list.
+pub(crate) fn listed(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Option<String> {
+    let values: Vec<&str> = values.split(',').map(str::trim).collect();
+    let mut all: Vec<&str> = policy(config)
+        .split(',')
+        .map(str::trim)
+        .filter(|one| !values.contains(one))
+        .collect();
+    all.extend(values.iter().filter(|_| adds));
+    (name == POLICY.name).then(|| all.join(","))
+}
 
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
@@ -100,16 +233,17 @@ fn if_any(limit: i64) -> i64 {
 /// Why it can not be had.
 pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
     let setting = SETTINGS.iter().find(|setting| setting.name == name);
-    let setting = setting.ok_or_else(|| format!("the setting {name} is not there"))?;
-    let Some(value) = value else {
-        setting.reset(config);
-        return Ok(());
-    };
-    (setting.take)(config, value).ok_or_else(|| format!("{name} can not be {value:?}"))
+    let setting = setting.ok_or_else(|| format!("the setting {name:.100} is not there"))?;
+    let value = value.map_or_else(|| (setting.show)(&by_default(config)), str::to_owned);
+    unpark_limits(config);
+    let taken = (setting.take)(config, &value);
+    park_limits(config);
+    taken.ok_or_else(|| format!("{name} can not be {:?}", format!("{value:.100}")))
 }
 
 /// All settings are as by default.
 pub(crate) fn reset(config: &mut StreamConfig) {
+    unpark_limits(config);
     SETTINGS.iter().for_each(|setting| setting.reset(config));
 }
 
@@ -131,6 +265,8 @@ fn by_default(config: &StreamConfig) -> StreamConfig {
 /// The settings of a topic. `max_batch_bytes`: what the broker takes at most.
 pub(crate) fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfig> {
     let default = by_default(config);
+    let config = &mut config.clone();
+    unpark_limits(config);
     let one = |setting: &Setting| {
         let value = (setting.show)(config);
         let is_own = value != (setting.show)(&default);
@@ -176,6 +312,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_topic_that_is_only_compacted_loses_nothing_by_age() {
+        let settings = [("retention.ms", "5"), ("cleanup.policy", "compact")];
+        for first in [0, 1] {
+            let mut config = StreamConfig::default();
+            for (name, value) in [settings[first], settings[1 - first]] {
+                take(&mut config, name, Some(value)).unwrap();
+            }
+            assert_eq!(
+                (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+                (0, Some("5"))
+            );
+            let both = listed(&config, "cleanup.policy", "delete", true);
+            take(&mut config, "cleanup.policy", both.as_deref()).unwrap();
+            assert_eq!(config.max_age_ns, 5_000_000);
+            assert_eq!(Compaction::of(&config).unwrap().min_lag_ms, GRACE_MS);
+        }
+    }
+
+    #[test]
     fn what_is_shown_is_taken_again() {
         let mut config = StreamConfig {
             num_replicas: 3,
@@ -201,7 +356,7 @@ mod tests {
             assert!(own == 3 || own == 0);
         }
         for (name, value) in [
-            ("cleanup.policy", "compact"),
+            ("cleanup.policy", "keep"),
             ("retention.ms", "0"),
             ("min.insync.replicas", "3"),
             ("x", "1"),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use mainstem_core::auth::Identity;
 use mainstem_front::address;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{CAPTURES_KEY, StreamRef, Streams};
 
@@ -45,9 +46,27 @@ pub(crate) fn topic_of(stream: &str) -> Option<String> {
     (!stream.contains('.') && is_valid(&topic)).then_some(topic)
 }
 
+/// The topic and the partition that a stream is.
+pub(crate) fn partition_of(stream: &str) -> Option<(String, i32)> {
+    let (first, partition) = stream.split_once(':').unwrap_or((stream, "0"));
+    Some((topic_of(first)?, partition.parse().ok()?))
+}
+
+/// A word, and the number of the first partition's stream, which is never used again.
+pub(crate) type TopicId = [u8; 16];
+
+fn id_of(first: StreamId) -> TopicId {
+    (u128::from(u64::from_be_bytes(*b"mainstem")) << 64 | u128::from(first.0)).to_be_bytes()
+}
+
+pub(crate) fn first_of(id: &TopicId) -> StreamId {
+    StreamId(u128::from_be_bytes(*id) as u64)
+}
+
 /// A topic that is there.
 pub(crate) struct Topic {
     pub(crate) name: String,
+    pub(crate) id: TopicId,
     pub(crate) partitions: u32,
     /// Of its first partition.
     pub(crate) config: Arc<StreamConfig>,
@@ -62,6 +81,7 @@ impl Topic {
         }?;
         Some(Self {
             name: name.to_owned(),
+            id: id_of(streams.find(account, &config.name).ok()?.id()),
             partitions: partitions_of(&config),
             config,
         })
@@ -100,6 +120,11 @@ impl Topic {
             [subject] if is_literal(subject) => Some(subject.as_bytes().to_vec()),
             _ => None,
         }
+    }
+
+    /// The client may know of it.
+    pub(crate) fn may_see(&self, identity: &Identity) -> bool {
+        self.may_read(identity) || self.may_write(identity)
     }
 
     /// The client may produce to it.
@@ -171,6 +196,7 @@ mod tests {
         fn names_come_back(topic in "[a-zA-Z0-9._-]{1,20}", partition in 0..9_u32) {
             if is_valid(&topic) {
                 let stream = stream_of(&topic, partition);
+                prop_assert_eq!(partition_of(&stream), Some((topic.clone(), partition as i32)));
                 prop_assert_eq!(topic_of(&stream), (partition == 0).then_some(topic));
             }
         }

@@ -6,6 +6,7 @@ pub mod args;
 mod bridge;
 mod cluster;
 mod desk;
+pub mod kafka;
 mod kv;
 pub mod mqtt;
 mod nodes;
@@ -27,6 +28,7 @@ use crate::exit::{Exit, Failure};
 use crate::secret;
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
 use args::{Bridge, Client, Cluster, ClusterVerb, Kv, Stream};
+use kafka::Kafka;
 use mqtt::args::Mqtt;
 
 /// What to do with a server.
@@ -41,6 +43,7 @@ pub enum Command {
     Policy(Policy),
     Definitions(Definitions),
     Bridge(Bridge),
+    Kafka(Kafka),
 }
 
 /// Does it, and ends with 0, with 69 where the server cannot be reached, else with 1.
@@ -77,6 +80,7 @@ pub fn run(command: Command) -> Result<Exit, Failure> {
             reach: Reach { client, .. },
             ..
         })
+        | Command::Kafka(Kafka { client, .. })
         | Command::Bridge(Bridge { client, .. })) = &command;
         let server = connect(client)
             .await
@@ -90,6 +94,7 @@ pub fn run(command: Command) -> Result<Exit, Failure> {
             Command::Exchange(exchange) => server.exchange(exchange).await,
             Command::Policy(policy) => server.policy(policy).await,
             Command::Definitions(definitions) => server.definitions(definitions).await,
+            Command::Kafka(kafka) => server.kafka(kafka.verb).await,
             Command::Bridge(bridge) => server.bridge(&bridge.verb).await,
         };
         match done {

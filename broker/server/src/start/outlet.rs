@@ -125,6 +125,10 @@ impl Outlet for Fronts {
         self.kafka.unpack(batch, from, show);
     }
 
+    fn thin(&self, batch: &Batch<'_>, gone: &[u64]) -> Option<Vec<u8>> {
+        front_kafka::thin(batch, gone)
+    }
+
     fn asked(&self, question: Bytes) -> Asked {
         match front_mqtt::is_question(&question) {
             true => self.mqtt.asked(question),

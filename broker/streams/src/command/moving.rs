@@ -22,7 +22,7 @@ pub struct Summary {
     pub last_msg_id: Box<[u8]>,
 }
 
-/// A step of a move. The first four are for the group that takes the stream in, and so is the sixth and the seventh.
+/// A step of a move. All up to [`CutOver`](Step::CutOver) are for the group that takes the stream in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// The stream is to come. What is left of an earlier move is dropped.
@@ -45,6 +45,10 @@ pub enum Step {
     },
     /// A consumer, as its row has it.
     Consumer { consumer: ConsumerId, row: Box<[u8]> },
+    /// A writer, as its row has it. Level 2.
+    Writer { writer: u64, row: Box<[u8]> },
+    /// The ledger, as its row has it. Level 2.
+    Ledger { row: Box<[u8]> },
     /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
     Settle { summary: Summary, config: StreamConfig },
     /// It is in this group from now on.
@@ -67,6 +71,8 @@ const CUT_OVER: u8 = 7;
 const FREEZE: u8 = 8;
 const THAW: u8 = 9;
 const FORGET: u8 = 10;
+const WRITER: u8 = 11;
+const LEDGER: u8 = 12;
 
 /// A message that another group stored, to be kept with its sequence and its time. Ignored where it is there already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +154,15 @@ impl Step {
                 summary.encode(out);
                 config.encode(out);
             }
+            Self::Writer { writer, row } => {
+                out.put_u8(WRITER);
+                out.put_u64(*writer);
+                out.put_bytes(row);
+            }
+            Self::Ledger { row } => {
+                out.put_u8(LEDGER);
+                out.put_bytes(row);
+            }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
             Self::Thaw => out.put_u8(THAW),
@@ -185,6 +200,13 @@ impl Step {
             SETTLE => Self::Settle {
                 summary: Summary::decode(reader)?,
                 config: StreamConfig::decode(reader)?,
+            },
+            WRITER => Self::Writer {
+                writer: reader.u64()?,
+                row: reader.bytes()?.into(),
+            },
+            LEDGER => Self::Ledger {
+                row: reader.bytes()?.into(),
             },
             CUT_OVER => Self::CutOver,
             FREEZE => Self::Freeze,
@@ -224,7 +246,7 @@ impl Summary {
 }
 
 /// Each range by its distance from the one before, and its length: they stand in order.
-fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
+pub(super) fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
     out.put_varint(ranges.len() as u64);
     let mut end = 0;
     for (first, last) in ranges {
@@ -234,7 +256,7 @@ fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
     }
 }
 
-fn get_ranges(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, InvalidCommand> {
+pub(super) fn get_ranges(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, InvalidCommand> {
     let count = reader.varint()?;
     let mut end = 0_u64;
     let range = |_| {

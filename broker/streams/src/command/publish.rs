@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{InvalidCommand, StreamId};
+use super::{InvalidCommand, Storable, StreamId};
 
 /// What a message removes once it is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,10 +49,21 @@ const SUBJECT: u8 = 1 << 5;
 const ROLLUP_SUBJECT: u8 = 1 << 6;
 const ROLLUP_ALL: u8 = 1 << 7;
 
+impl Storable for Publish<'_> {
+    #[inline]
+    fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
+        self.encode(stream, out);
+    }
+}
+
 impl<'a> Publish<'a> {
     /// Appends the command.
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         super::begin(out, super::PUBLISH, stream);
+        self.encode_body(out);
+    }
+
+    pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
         self.conditions.encode(out);
         self.record.encode(out);
     }
@@ -62,9 +73,14 @@ impl<'a> Publish<'a> {
     pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
+        Ok((stream, Self::decode_body(reader)?))
+    }
+
+    #[inline]
+    pub(super) fn decode_body(mut reader: Reader<'a>) -> Result<Self, InvalidCommand> {
         let conditions = Conditions::decode(&mut reader)?;
         let record = Record::decode(reader.rest())?;
-        Ok((stream, Self { conditions, record }))
+        Ok(Self { conditions, record })
     }
 }
 

@@ -183,8 +183,13 @@ fn fresh(
         matched: 0,
     };
     let mut room = consumer.room();
+    let stable_seq = view.stable_seq(consumer.key.0);
     while let Some(&seq) = consumer.last_per_subject.get(passed.listed) {
         if picks.is_full(limit, *bytes) {
+            return Ok(passed);
+        }
+        if seq > stable_seq {
+            picks.stop = Stop::End;
             return Ok(passed);
         }
         // One that is not there any more was removed meanwhile.
@@ -204,6 +209,7 @@ fn fresh(
         wanted,
         &mut positions,
     )?;
+    positions.truncate(positions.partition_point(|position| position.seq <= stable_seq));
     let all = positions.len();
     for position in positions {
         if picks.is_full(limit, *bytes) || !pick(consumer, picks, &position, &mut room, bytes) {

@@ -7,12 +7,14 @@ pub(crate) mod bucket;
 pub(crate) mod consumer;
 pub(crate) mod deleted;
 pub(crate) mod group;
+pub(crate) mod ledger;
 pub(crate) mod msg_id;
 pub(crate) mod passage;
 pub(crate) mod posting;
 pub(crate) mod run;
 pub(crate) mod stream;
 pub(crate) mod subject;
+pub(crate) mod writer;
 
 use mainstem_record::{Reader, Truncated};
 
@@ -37,10 +39,12 @@ pub(crate) enum Kind {
     Consumer = 9,
     Bucket = 10,
     Passage = 11,
+    Ledger = 12,
+    Writer = 13,
 }
 
 /// Kinds whose rows are a stream's.
-pub(crate) const OF_STREAMS: [Kind; 9] = [
+pub(crate) const OF_STREAMS: [Kind; 11] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -50,6 +54,8 @@ pub(crate) const OF_STREAMS: [Kind; 9] = [
     Kind::MsgId,
     Kind::Consumer,
     Kind::Passage,
+    Kind::Ledger,
+    Kind::Writer,
 ];
 
 /// Why a row can not be read.

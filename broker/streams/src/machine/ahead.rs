@@ -6,7 +6,7 @@ use mainstem_record::{EntryReader, Record};
 
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{StreamId, record_of};
+use crate::command::{StreamId, record_in};
 
 /// So many streams do not stay in the processor's cache.
 const MANY: usize = 256;
@@ -18,7 +18,7 @@ impl View {
         if self.streams.len() < MANY {
             return;
         }
-        let published = (0..entry.count()).filter_map(|ordinal| published(entry.command(ordinal)?));
+        let published = (0..entry.count()).filter_map(|ordinal| published(entry, ordinal));
         let streams: Vec<_> = published
             .filter_map(|(id, subject)| Some((self.streams.get(&id)?, subject)))
             .collect();
@@ -31,8 +31,8 @@ impl View {
     }
 }
 
-fn published(command: &[u8]) -> Option<(StreamId, &[u8])> {
-    match record_of(command).ok()?? {
+fn published<'a>(entry: &EntryReader<'a>, ordinal: usize) -> Option<(StreamId, &'a [u8])> {
+    match record_in(entry, ordinal).ok()?? {
         (stream, Record::Native(native)) => Some((stream, native.subject)),
         _ => None,
     }

@@ -50,22 +50,32 @@ impl View {
         for ordinal in 0..entry.count() {
             let command = entry.command(ordinal).unwrap_or_default();
             let decoded = Decoded::decode(command).map_err(|error| self.cx.bad_entry(index, &error))?;
+            let place = Place {
+                index,
+                ordinal: ordinal as u32,
+                timestamp_ns: self.last_ns,
+            };
             let outcome = match decoded {
-                Decoded::Publish(stream, publish) => {
-                    let place = Place {
-                        index,
-                        ordinal: ordinal as u32,
-                        timestamp_ns: self.last_ns,
-                    };
+                Decoded::Publish(stream, publish) => self.publish(place, stream, &publish)?,
+                Decoded::Share(stream, share) => {
+                    let publish = share.publish(ordinal, |at| entry.command(at));
+                    let publish = publish.map_err(|error| self.cx.bad_entry(index, &error))?;
                     self.publish(place, stream, &publish)?
                 }
+                Decoded::Write(stream, write) => match self.here(stream) {
+                    Ok((stream, cx)) => stream.write(cx, place, &write)?,
+                    Err(refused) => refused,
+                },
                 Decoded::TakeIn(stream, taken) => {
-                    let place = Place {
-                        index,
-                        ordinal: ordinal as u32,
-                        timestamp_ns: taken.timestamp_ns,
-                    };
-                    self.take_in(place, stream, &taken)?
+                    let timestamp_ns = taken.timestamp_ns;
+                    self.take_in(
+                        Place {
+                            timestamp_ns,
+                            ..place
+                        },
+                        stream,
+                        &taken,
+                    )?
                 }
                 Decoded::Other(command) => self.command(*command)?,
             };
@@ -137,6 +147,14 @@ impl View {
             },
             Command::Progress(progress) => match self.here(progress.stream) {
                 Ok((stream, cx)) => stream.advance(cx, &progress),
+                Err(refused) => Ok(refused),
+            },
+            Command::Mark { stream, marker } => match self.here(stream) {
+                Ok((stream, cx)) => stream.mark(cx, &marker, now_ns),
+                Err(refused) => Ok(refused),
+            },
+            Command::Compact { stream, ranges, note } => match self.here(stream) {
+                Ok((stream, cx)) => stream.compact(cx, ranges, note),
                 Err(refused) => Ok(refused),
             },
             Command::Moving { stream, number, step } => self.step(stream, number, step),

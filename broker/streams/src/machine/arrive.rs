@@ -44,6 +44,16 @@ impl StreamState {
         Ok(Outcome::Stored { seq: self.last_seq })
     }
 
+    /// Uses up the next sequence.
+    pub(super) fn leave_gap(&mut self, cx: &mut Context) -> Result<(), StorageError> {
+        self.last_seq += 1;
+        if self.msgs > 0 {
+            return self.remove_inside(cx, self.last_seq);
+        }
+        self.first_seq = self.last_seq + 1;
+        Ok(())
+    }
+
     /// Uses up sequences whose messages are gone.
     pub(super) fn skip(&mut self, cx: &mut Context, up_to: u64) -> Result<(), StorageError> {
         if up_to <= self.last_seq {
@@ -118,7 +128,7 @@ impl StreamState {
         DONE
     }
 
-    fn note_state(&mut self, cx: &mut Context) {
+    pub(super) fn note_state(&mut self, cx: &mut Context) {
         cx.changed_bytes += if self.state_changed { 0 } else { STATE_BYTES };
         self.state_changed = true;
     }

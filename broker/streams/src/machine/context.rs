@@ -12,7 +12,7 @@ use super::glance::Missed;
 use super::held::Held;
 use super::live::Live;
 use super::rows::Rows;
-use crate::command::{ConsumerId, StreamId, record_of};
+use crate::command::{ConsumerId, StreamId, record_in};
 
 /// The group's rows and log, and what changed.
 pub(crate) struct Context {
@@ -125,6 +125,8 @@ impl Context {
 /// The record at a place of an entry.
 pub(crate) fn record_at<'a>(entry: &'a Bytes, position: &Position) -> Option<Record<'a>> {
     let reader = EntryReader::new(entry).ok()?;
-    let command = reader.command(position.ordinal as usize)?;
-    record_of(command).ok().flatten().map(|(_, record)| record)
+    record_in(&reader, position.ordinal as usize)
+        .ok()
+        .flatten()
+        .map(|(_, record)| record)
 }

@@ -1,6 +1,6 @@
 //! Reading a stream, as commands for the group that it moves to.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use mainstem_record::EntryReader;
@@ -8,9 +8,11 @@ use mainstem_storage::StorageError;
 
 #[cfg(doc)]
 use super::StreamState;
+use super::remove::STEP;
 use super::view::View;
+use super::writers::rows_from;
 use super::{GroupMachine, Position};
-use crate::command::{Command, Step, StreamId, TakeIn, record_of};
+use crate::command::{Command, Step, StreamId, TakeIn, record_in};
 use crate::keys::msg_id::{self, Seen};
 use crate::keys::{Kind, of_stream};
 use crate::matching::Filters;
@@ -108,6 +110,13 @@ impl Leaving {
                     Some(next) => next,
                     None => self.skip_removed(machine, position)?,
                 };
+                if position.part > 0 || next > position.seq + 1 {
+                    self.gone_of_batch(
+                        machine,
+                        position.seq - u64::from(position.part)..next,
+                        &mut commands,
+                    )?;
+                }
             }
         }
         Ok((commands, next))
@@ -116,8 +125,7 @@ impl Leaving {
     /// The sequence behind the message; `None`: the entry does not have it any more.
     fn take_in(&self, entry: &Bytes, position: &Position, commands: &mut Commands) -> Option<u64> {
         let reader = EntryReader::new(entry).ok()?;
-        let command = reader.command(position.ordinal as usize)?;
-        let (_, record) = record_of(command).ok().flatten()?;
+        let (_, record) = record_in(&reader, position.ordinal as usize).ok().flatten()?;
         let seq = position.seq - u64::from(position.part);
         let taken = TakeIn {
             number: self.number,
@@ -127,6 +135,22 @@ impl Leaving {
         };
         commands.push(|out| taken.encode(self.stream, out));
         Some(seq + u64::from(record.messages()))
+    }
+
+    /// A batch arrives whole, also with what was removed of it before the move began.
+    fn gone_of_batch(
+        &self,
+        machine: &GroupMachine,
+        seqs: Range<u64>,
+        commands: &mut Commands,
+    ) -> Result<(), StorageError> {
+        let gone = machine.look(|view| view.not_there(self.stream, seqs.clone()))?;
+        for some in gone.chunks(STEP as usize) {
+            let ranges = some.chunk_by(|one, next| one + 1 == *next);
+            let ranges = ranges.map(|seqs| (seqs[0], seqs[seqs.len() - 1])).collect();
+            commands.push(|out| self.step(Step::Gone { first_seq: 0, ranges }).encode(out));
+        }
+        Ok(())
     }
 
     /// What can not be read was removed meanwhile, or is lost.
@@ -236,6 +260,28 @@ impl Leaving {
             })
         })
         .collect()
+    }
+
+    /// Some writers from an id on, and the id to go on with. Behind the last one comes the ledger.
+    pub(crate) fn writers(
+        &self,
+        view: &View,
+        from: u64,
+    ) -> Result<(Vec<Command>, Option<u64>), StorageError> {
+        let Some(ledger) = view.stream(self.stream).and_then(|stream| stream.ledger.as_ref()) else {
+            return Ok((Vec::new(), None));
+        };
+        let mut rows = rows_from(&view.cx.rows, self.stream, from, IDS_LOOKED_AT + 1)?;
+        let next = rows.get(IDS_LOOKED_AT).map(|(writer, _)| *writer);
+        rows.truncate(IDS_LOOKED_AT);
+        let writers = rows.into_iter().map(|(writer, row)| Step::Writer {
+            writer,
+            row: row.encode().into(),
+        });
+        let ledger = next.is_none().then(|| Step::Ledger {
+            row: ledger.encode().into(),
+        });
+        Ok((writers.chain(ledger).map(|step| self.step(step)).collect(), next))
     }
 
     /// What says that all was said; `None`: there is no such stream.

@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use mainstem_raft::{payload, replace_payload};
+use mainstem_record::{Batch, EntryBuilder, EntryReader, Record, Writer as _};
 use mainstem_storage::{Liveness, StorageError};
 
 use super::GroupMachine;
 use super::view::View;
-use crate::command::{StreamId, record_of};
+use crate::command::{Conditions, Publish, Share, StreamId, record_in};
 use crate::keys::run::Run;
+use crate::outlet::Outlet;
 
 /// Where a message of a stream was looked for last: those at `place` and behind it have the sequences from `seq` on, and
 /// those before it have lower ones.
@@ -45,27 +47,79 @@ impl Liveness for GroupMachine {
     }
 }
 
-impl View {
-    /// The entry with the messages that are still there; `None`: none is.
-    fn strip(&mut self, index: u64, data: &Bytes) -> Result<Option<Bytes>, StorageError> {
-        let mut failed = None;
-        let stripped = mainstem_record::strip(data, |ordinal, command| {
-            match self.is_needed(index, ordinal as u32, command) {
-                Ok(is_needed) => is_needed,
-                Err(error) => {
-                    failed = Some(error);
-                    true
-                }
+impl GroupMachine {
+    /// An entry that is stripped, with its batches written anew without their messages that were removed; `None`: it stays as it is.
+    pub(crate) fn thin(&self, index: u64, entry: &Bytes, outlet: &dyn Outlet) -> Option<Bytes> {
+        let data = payload(entry);
+        let reader = EntryReader::new(&data).ok()?;
+        let thin = |ordinal: usize| {
+            let (id, Record::Batch(batch)) = record_in(&reader, ordinal).ok()?? else {
+                return None;
+            };
+            let gone = self.look(|view| view.gone_of(id, (index, ordinal as u32), batch.messages));
+            let gone = gone.ok().filter(|gone| !gone.is_empty())?;
+            let data = &outlet.thin(&batch, &gone)?;
+            let (mut first_bytes, mut command) = (Vec::new(), Vec::new());
+            first_bytes.put_varint(batch.first_bytes() as u64);
+            let record = Record::Batch(Batch {
+                properties: &first_bytes,
+                data,
+                ..batch
+            });
+            Publish {
+                conditions: Conditions::default(),
+                record,
             }
-        });
-        match failed {
-            Some(error) => Err(error),
-            None => stripped.map_err(|error| self.cx.bad_entry(index, &error)),
+            .encode(id, &mut command);
+            (command.len() < reader.command(ordinal)?.len()).then_some((ordinal, command))
+        };
+        let mut thinned = (0..reader.count()).filter_map(thin).peekable();
+        thinned.peek()?;
+        let mut builder = EntryBuilder::new(reader.timestamp_ns());
+        for ordinal in 0..reader.count() {
+            match thinned.next_if(|(at, _)| *at == ordinal) {
+                Some((_, command)) => builder.push(&command),
+                None => builder.push(reader.command(ordinal)?),
+            }
         }
+        replace_payload(entry, &builder.finish())
+    }
+}
+
+impl View {
+    /// The numbers of those messages of a batch that were removed. None, unless a ledger shows that all nodes read what is thinned.
+    fn gone_of(
+        &mut self,
+        id: StreamId,
+        (index, ordinal): (u64, u32),
+        messages: u32,
+    ) -> Result<Vec<u64>, StorageError> {
+        let has_ledger = self.stream(id).is_some_and(|stream| stream.ledger.is_some());
+        let Some(first) = self.seq_at(id, index, ordinal)?.filter(|_| has_ledger) else {
+            return Ok(Vec::new());
+        };
+        let gone = self.not_there(id, first..first + u64::from(messages))?;
+        Ok(gone.into_iter().map(|seq| seq - first).collect())
     }
 
-    fn is_needed(&mut self, index: u64, ordinal: u32, command: &[u8]) -> Result<bool, StorageError> {
-        let record = record_of(command).map_err(|error| self.cx.bad_entry(index, &error))?;
+    /// The entry with the messages that are still there; `None`: none is.
+    fn strip(&mut self, index: u64, data: &Bytes) -> Result<Option<Bytes>, StorageError> {
+        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let mut needed = vec![false; entry.count()];
+        for ordinal in 0..entry.count() {
+            if self.is_needed(index, ordinal as u32, &entry)? {
+                needed[ordinal] = true;
+                if let Some((_, share)) = entry.command(ordinal).and_then(Share::of) {
+                    needed[ordinal.saturating_sub(share.distance)] = true;
+                }
+            }
+        }
+        mainstem_record::strip(data, |ordinal, _| needed[ordinal])
+            .map_err(|error| self.cx.bad_entry(index, &error))
+    }
+
+    fn is_needed(&mut self, index: u64, ordinal: u32, entry: &EntryReader<'_>) -> Result<bool, StorageError> {
+        let record = record_in(entry, ordinal as usize).map_err(|error| self.cx.bad_entry(index, &error))?;
         let Some((id, record)) = record else {
             return Ok(false);
         };

@@ -15,6 +15,7 @@ mod depart;
 mod glance;
 mod held;
 mod interest;
+mod ledger;
 mod live;
 mod liveness;
 mod matcher;
@@ -34,6 +35,7 @@ mod subjects;
 #[cfg(test)]
 mod tests;
 mod view;
+mod writers;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,6 +54,7 @@ pub use message::Message;
 pub(crate) use records::Span;
 pub use stream::StreamState;
 pub use view::View;
+pub use writers::WriterInfo;
 
 use crate::command::StreamId;
 use context::Context;

@@ -11,6 +11,7 @@ use super::matcher::Matcher;
 use super::stream::StreamState;
 use super::view::View;
 use crate::command::StreamId;
+use crate::keys::ledger::{self, Ledger};
 use crate::keys::passage::PassageRow;
 use crate::keys::stream::{StateRow, StreamRow};
 use crate::keys::{self, InvalidRow, Kind, consumer, group, of_kind, passage, stream};
@@ -134,6 +135,9 @@ fn read_stream(cx: &Context, key: &[u8], value: &[u8]) -> Result<StreamState, St
     };
     let mut stream = StreamState::from_rows(id, row, state);
     (stream.passage, stream.came_by) = (passage.passage, passage.came_by);
+    if let Some(value) = cx.rows.get(&ledger::key(cx.rows.group(), id))? {
+        stream.ledger = Some(Box::new(Ledger::decode(&value).map_err(damaged)?));
+    }
     Ok(stream)
 }
 

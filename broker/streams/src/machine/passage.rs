@@ -70,6 +70,14 @@ impl View {
                 Some((stream, cx)) => Ok(stream.take_consumer(cx, consumer, &row)),
                 None => Ok(REFUSED),
             },
+            Step::Writer { writer, row } => match self.arriving(id, number) {
+                Some((stream, cx)) => Ok(stream.take_row(cx, Some(writer), &row)),
+                None => Ok(REFUSED),
+            },
+            Step::Ledger { row } => match self.arriving(id, number) {
+                Some((stream, cx)) => Ok(stream.take_row(cx, None, &row)),
+                None => Ok(REFUSED),
+            },
             Step::Settle { summary, config } => self.settle(id, number, &summary, config),
         }
     }

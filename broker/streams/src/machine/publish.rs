@@ -55,7 +55,7 @@ impl<'a> Message<'a> {
             Record::Batch(batch) => Some(Self {
                 subject: batch.subject,
                 headers_len: 0,
-                body_len: batch.data.len(),
+                body_len: batch.first_bytes(),
                 count: batch.messages.max(1),
                 whole: true,
             }),
@@ -193,7 +193,7 @@ impl StreamState {
         Ok(last.map_or(0, |last| last.seq))
     }
 
-    fn window_ns(&self) -> u64 {
+    pub(super) fn window_ns(&self) -> u64 {
         self.config.duplicate_window_ns.try_into().unwrap_or(0)
     }
 
@@ -341,12 +341,7 @@ impl StreamState {
         conditions: &Conditions<'_>,
     ) -> Result<Outcome, StorageError> {
         for _ in 0..message.count {
-            self.last_seq += 1;
-            if self.msgs == 0 {
-                self.first_seq = self.last_seq + 1;
-            } else {
-                self.remove_inside(cx, self.last_seq)?;
-            }
+            self.leave_gap(cx)?;
         }
         self.last_ns = place.timestamp_ns;
         cx.changed_bytes += if self.state_changed { 0 } else { STATE_BYTES };

@@ -67,6 +67,9 @@ impl StreamState {
         subject: &[u8],
     ) -> Result<(), StorageError> {
         let seq = position.seq;
+        if seq == self.first_seq {
+            self.start_at(seq + 1);
+        }
         let removed = self.subjects.remove(&mut cx.rows, self.id, subject, seq)?;
         cx.changed_bytes += removed.changed_bytes;
         self.state_changed = true;
@@ -143,6 +146,7 @@ impl StreamState {
         let removed = self.msgs;
         self.each_run(cx, |live, run, bytes| live.remove(run.index, bytes))?;
         self.begin_after(cx, last_seq);
+        self.start_at(last_seq + 1);
         self.note_messages(cx, |change| change.removed = true);
         Ok(removed)
     }
@@ -299,7 +303,9 @@ impl StreamState {
             return self.remove_all(cx, below_seq - 1).map(all);
         }
         if below_seq > 0 {
-            return self.remove_while(cx, |stream, _| Ok(stream.first_seq < below_seq));
+            let removal = self.remove_while(cx, |stream, _| Ok(stream.first_seq < below_seq))?;
+            self.start_at(below_seq.min(self.first_seq));
+            return Ok(removal);
         }
         match keep {
             0 => self.remove_all(cx, self.last_seq).map(all),

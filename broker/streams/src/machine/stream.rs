@@ -18,6 +18,7 @@ use super::subjects::Subjects;
 use super::{MAX_SEQ, Position};
 use crate::command::{ConsumerId, StreamId};
 use crate::config::StreamConfig;
+use crate::keys::ledger::{self, Ledger};
 use crate::keys::passage::{self, Passage, PassageRow};
 use crate::keys::stream::{self, StateRow, StreamRow};
 use crate::matching::Filters;
@@ -57,6 +58,8 @@ pub struct StreamState {
     pub(super) subjects: Subjects,
     pub(super) deleted: Deleted,
     pub(super) msg_ids: MsgIds,
+    /// `None`: neither writers nor compaction have come to it.
+    pub(crate) ledger: Option<Box<Ledger>>,
     /// What changed since somebody asked.
     pub(super) change: Change,
     /// What of its bytes counts for its account, and the number of that.
@@ -119,6 +122,7 @@ impl StreamState {
             msg_ids: MsgIds {
                 buckets: state.msg_ids,
             },
+            ledger: None,
             change: Change::default(),
             counted: (0, None),
             expires_more: false,
@@ -179,6 +183,9 @@ impl StreamState {
                 tail: self.runs.tail.clone(),
             };
             batch.put(stream::state_key(group, self.id), row.encode());
+            if let Some(ledger) = &self.ledger {
+                batch.put(ledger::key(group, self.id), ledger.encode());
+            }
         }
         for consumer in self.consumers.values() {
             consumer.save(batch, group, self.id);

@@ -24,6 +24,7 @@ const SET_STATE: u8 = 32;
 const CHANGE_GROUP: u8 = 33;
 const REMOVE_GROUP: u8 = 34;
 const STARTED: u8 = 35;
+const USE_LEVEL: u8 = 36;
 
 /// What changes names. Time and limits stand in it, put there by the leader.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,6 +78,8 @@ pub(crate) enum MetaCommand {
         node: u64,
         start: Start,
     },
+    /// Formats of this level are written from now on. Nothing, if those of a later one are.
+    UseLevel(u32),
 }
 
 /// What changed, or why nothing did.
@@ -164,6 +167,10 @@ impl MetaCommand {
                 out.put_varint(*node);
                 start.encode(&mut out);
             }
+            Self::UseLevel(level) => {
+                out.put_u8(USE_LEVEL);
+                out.put_u32(*level);
+            }
             Self::RemoveGroup { group } => {
                 out.put_u8(REMOVE_GROUP);
                 out.put_varint(u64::from(*group));
@@ -223,6 +230,7 @@ impl MetaCommand {
                 node: bytes.varint()?,
                 start: Start::decode(&mut bytes)?,
             }),
+            USE_LEVEL => Ok(Self::UseLevel(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,
             }),
@@ -282,6 +290,7 @@ mod tests {
                 },
             },
             MetaCommand::RemoveGroup { group: 300 },
+            MetaCommand::UseLevel(2),
             MetaCommand::Started {
                 node: 7,
                 start: Start {

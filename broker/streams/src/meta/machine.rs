@@ -105,6 +105,7 @@ impl State {
                     state.members.set_state(node.id, is);
                     state.members.put_node(node);
                 }
+                rows::Row::Level(level) => state.members.level = level,
                 rows::Row::Group(group) => state.members.put_group(group),
                 rows::Row::Stream(placed) => {
                     state.next_id = state.next_id.max(placed.id.0 + 1);
@@ -237,6 +238,11 @@ impl State {
                 self.members.remove_group(group);
                 Ok(Changed::Members)
             }
+            MetaCommand::UseLevel(level) => {
+                self.members.level = self.members.level.max(level);
+                self.dirty.bytes += 16;
+                Ok(Changed::Members)
+            }
             MetaCommand::BeginMove { id, to } => self.begin_move(id, to),
             MetaCommand::EndMove { id, number, moved } => self.end_move(id, number, moved),
         }
@@ -329,6 +335,10 @@ impl Machine for MetaMachine {
                 Some(group) => batch.put(key, rows::encode_group(group)),
                 None => batch.delete(key),
             }
+        }
+        if state.members.level > 1 {
+            let (key, row) = rows::level_row(self.group, state.members.level);
+            batch.put(key, row);
         }
         let next = rows::encode_next(state.next_id, state.members.next_group());
         batch.put(rows::next_id_key(self.group), next);

@@ -69,6 +69,8 @@ pub(crate) struct Members {
     starts: BTreeMap<u64, Start>,
     groups: BTreeMap<u32, Arc<GroupRecord>>,
     next_group: u32,
+    /// The newest formats that may have been written. It never falls.
+    pub(crate) level: u32,
 }
 
 impl Default for Members {
@@ -79,6 +81,7 @@ impl Default for Members {
             starts: BTreeMap::new(),
             groups: BTreeMap::new(),
             next_group: FIRST_GROUP,
+            level: 1,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Rows of the meta group: `[group u32][1][stream id u64]` for a stream, `[group u32][2]` for the next id,
-//! `[group u32][3][node id u64]` for a node, `[group u32][4][group u32]` for a data group. Keys are big-endian; values
-//! begin with their version.
+//! `[group u32][3][node id u64]` for a node, `[group u32][4][group u32]` for a data group, `[group u32][5]` for the level
+//! in use, unless that is the first. Keys are big-endian; values begin with their version.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ const STREAM: u8 = 1;
 const NEXT_ID: u8 = 2;
 const NODE: u8 = 3;
 const GROUP: u8 = 4;
+const LEVEL: u8 = 5;
 
 /// A row as it is read.
 #[derive(Debug, PartialEq)]
@@ -33,6 +34,7 @@ pub(super) enum Row {
     Next(u64, u32),
     Node(NodeRecord, NodeState, Start),
     Group(GroupRecord),
+    Level(u32),
 }
 
 /// Why something of the meta group can not be read.
@@ -97,6 +99,12 @@ fn key(group: GroupId, kind: u8) -> Vec<u8> {
     let mut key = group.0.to_be_bytes().to_vec();
     key.push(kind);
     key
+}
+
+pub(super) fn level_row(group: GroupId, level: u32) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_u32(level);
+    (key(group, LEVEL), value)
 }
 
 pub(super) fn encode_next(stream: u64, group: u32) -> Vec<u8> {
@@ -200,6 +208,7 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, Invalid> {
                 false => Row::Node(node, NodeState::Active, Start::default()),
             })
         }
+        LEVEL => Ok(Row::Level(value.u32()?)),
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
         GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
         other => Err(Invalid::Kind(other)),

@@ -7,6 +7,7 @@ use mainstem_transport::{Answer, Handler, NodeId};
 
 use super::codec::{Answered, Body, Question, encode_answered};
 use super::guest::Captures;
+use crate::command::share::{nth, select};
 use crate::command::{self, Decoded, Outcome, StreamId};
 use crate::error::Error;
 use crate::meta::{Changed, MetaCommand};
@@ -151,11 +152,10 @@ impl Taken {
     }
 
     fn is_valid(&self) -> bool {
-        let mut start = 0;
-        self.ends.iter().all(|end| {
-            let command = &self.commands[start..*end as usize];
-            start = *end as usize;
-            Decoded::decode(command).is_ok()
+        let command = |at| nth(&self.commands, &self.ends, at);
+        (0..self.ends.len()).all(|at| match Decoded::decode(command(at).unwrap_or_default()) {
+            Ok(Decoded::Share(_, share)) => share.publish(at, command).is_ok(),
+            decoded => decoded.is_ok(),
         })
     }
 
@@ -181,17 +181,9 @@ impl Taken {
     }
 
     fn drop_refused(&mut self) {
-        let (commands, ends) = (std::mem::take(&mut self.commands), std::mem::take(&mut self.ends));
         let mut refused = self.refused.iter().map(|(place, _)| *place).peekable();
-        let mut start = 0;
-        for (place, end) in ends.into_iter().enumerate() {
-            let command = &commands[start..end as usize];
-            start = end as usize;
-            if refused.next_if_eq(&place).is_none() {
-                self.commands.extend_from_slice(command);
-                self.ends.push(self.commands.len() as u32);
-            }
-        }
+        let left = (0..self.ends.len()).filter(|place| refused.next_if_eq(place).is_none());
+        (self.commands, self.ends) = select(left, |at| nth(&self.commands, &self.ends, at));
     }
 }
 

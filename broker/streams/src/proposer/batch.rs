@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use mainstem_record::Record;
+
 use super::chunk::Chunk;
 use super::door::Door;
 use super::tickets::{Publishers, Tickets};
-use crate::command::Publish;
+use crate::command::{Publish, Share, Storable};
 use crate::entrance::Moment;
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::outlet::FrontId;
+use crate::service::Level2;
 
 /// About what a command has besides its message.
 const OVERHEAD_BYTES: usize = 32;
@@ -22,6 +25,8 @@ pub struct PublishBatch {
     begun: Vec<Begun>,
     /// When the doors of these streams were looked up.
     moment: Option<Moment>,
+    /// Messages that were for several streams.
+    shared: u64,
 }
 
 struct Begun {
@@ -30,9 +35,21 @@ struct Begun {
     commands: Vec<u8>,
     ends: Vec<u32>,
     tickets: Tickets,
+    /// The message of the last command, if others may share it, and the command that it stands in.
+    shared: Option<(u64, usize)>,
 }
 
+/// One message that goes to several streams.
+#[derive(Clone, Copy, Debug)]
+pub struct Sharing(u64);
+
 impl PublishBatch {
+    /// Begins a message that is [written once](Publishing::push_shared) for all of its streams that are in one group.
+    pub fn share(&mut self, _: Level2) -> Sharing {
+        self.shared += 1;
+        Sharing(self.shared)
+    }
+
     /// What this front publishes, which is told what becomes of it.
     pub fn of(front: FrontId) -> Self {
         Self {
@@ -87,6 +104,7 @@ impl PublishBatch {
                 commands: Vec::new(),
                 ends: Vec::new(),
                 tickets: Tickets::new(self.front, Arc::clone(account)),
+                shared: None,
             });
             self.begun.len() - 1
         });
@@ -129,9 +147,36 @@ pub struct Publishing<'a> {
 
 impl Publishing<'_> {
     /// Adds a message. The ticket comes back with its outcome, and means something to the front only; empty: nobody waits.
-    pub fn push(&mut self, message: &Publish<'_>, ticket: &[u8]) {
+    pub fn push(&mut self, message: &(impl Storable + ?Sized), ticket: &[u8]) {
+        message.encode_for(self.stream.id(), &mut self.begun.commands);
+        self.begun.shared = None;
+        self.end(ticket);
+    }
+
+    /// The same. All messages of one `sharing` are equal but for their subjects.
+    pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
+        let (Some(Sharing(number)), Record::Native(native)) = (sharing, &message.record) else {
+            return self.push(message, ticket);
+        };
+        let ordinal = self.begun.ends.len();
+        match self.begun.shared {
+            Some((last, first)) if last == number && message.conditions.is_none() => {
+                let share = Share {
+                    distance: ordinal - first,
+                    subject: native.subject,
+                };
+                share.encode(self.stream.id(), &mut self.begun.commands);
+                self.end(ticket);
+            }
+            _ => {
+                self.push(message, ticket);
+                self.begun.shared = Some((number, ordinal));
+            }
+        }
+    }
+
+    fn end(&mut self, ticket: &[u8]) {
         let (stream, begun) = (self.stream, &mut *self.begun);
-        message.encode(stream.id(), &mut begun.commands);
         begun.ends.push(begun.commands.len() as u32);
         let is_silent = stream.is_silent() && !begun.tickets.front().wants_every_answer();
         let ticket = if is_silent { b"" } else { ticket };

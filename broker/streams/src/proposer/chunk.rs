@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 
 use super::tickets::Publishers;
+use crate::command::share::{is_share, nth, select};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
 
@@ -123,10 +124,10 @@ impl Chunk {
         let mut first = 0;
         let of_wanted = publishers.split(|stream| Some(stream).filter(|stream| is_wanted(*stream)));
         let parts = of_wanted.into_iter().map(|(stream, publishers)| {
-            let (commands, ends) = self.range(first, publishers.len());
+            let (commands, ends) = select(first..first + publishers.len(), |at| self.command(at));
             let chunk = Self {
                 published: self.published,
-                ..Self::of_publishers(commands.to_vec(), ends.collect(), publishers)
+                ..Self::of_publishers(commands, ends, publishers)
             };
             first += chunk.len();
             (stream, chunk)
@@ -152,11 +153,16 @@ impl Chunk {
         CHUNK_BYTES + self.commands.len() + self.ends.len() * COMMAND_BYTES
     }
 
-    /// How many commands from `from` on fit into `room` bytes; at least one.
+    /// How many commands from `from` on fit into `room` bytes; at least one, and all that share a message with the last.
     pub(crate) fn fitting(&self, from: usize, room: usize) -> usize {
         let start = self.start(from);
         let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= room);
-        fitting.max(1)
+        let behind = (from + fitting.max(1)..).map_while(|at| self.command(at));
+        fitting.max(1) + behind.take_while(|command| is_share(command)).count()
+    }
+
+    fn command(&self, number: usize) -> Option<&[u8]> {
+        nth(&self.commands, &self.ends, number)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -12,6 +12,7 @@ use super::run::Proposer;
 use super::tickets::Publishers;
 use super::way::Sent;
 use crate::command::Outcome;
+use crate::command::share::select;
 use crate::error::Error;
 use crate::handle::StreamRef;
 
@@ -191,11 +192,7 @@ impl Proposer {
                 answers.refuse(Waiters::Publishers(publishers), &Error::NotAvailable);
                 continue;
             };
-            let (mut commands, mut ends) = (Vec::new(), Vec::new());
-            for number in numbers {
-                commands.extend_from_slice(sent.command(number));
-                ends.push(commands.len() as u32);
-            }
+            let (commands, ends) = select(numbers, |at| sent.command(at));
             let chunk = Chunk::of_publishers(commands, ends, publishers);
             self.aside.keep_refused(&stream, chunk, self.begun_flights);
         }

@@ -19,7 +19,7 @@ mod tests;
 mod tickets;
 mod way;
 
-pub use batch::{PublishBatch, Publishing};
+pub use batch::{PublishBatch, Publishing, Sharing};
 pub(crate) use chunk::Answer;
 pub(crate) use door::Door;
 pub(crate) use way::{Leader, Way, refusal};

@@ -12,6 +12,7 @@ use mainstem_record::EntryReader;
 use mainstem_storage::StorageError;
 
 use crate::command::Outcome;
+use crate::command::share::nth;
 use crate::error::Error;
 use crate::peers::{Answered, Peers, Question};
 
@@ -45,19 +46,13 @@ pub(super) fn nothing() -> (Flight, Sent) {
 }
 
 impl Sent {
-    /// A command, by its place among all; empty: there is none.
-    pub(super) fn command(&self, number: usize) -> &[u8] {
-        let found = match self {
-            Self::Entry(entry) => EntryReader::new(entry)
-                .ok()
-                .and_then(|reader| reader.command(number)),
-            Self::Commands { commands, ends } => ends.get(number).and_then(|end| {
-                let start = number.checked_sub(1).map_or(0, |before| ends[before]);
-                commands.get(start as usize..*end as usize)
-            }),
+    /// A command, by its place among all.
+    pub(super) fn command(&self, number: usize) -> Option<&[u8]> {
+        match self {
+            Self::Entry(entry) => EntryReader::new(entry).ok()?.command(number),
+            Self::Commands { commands, ends } => nth(commands, ends, number),
             Self::Nothing => None,
-        };
-        found.unwrap_or_default()
+        }
     }
 }
 

@@ -403,7 +403,7 @@ fn keys_of(lane: &Lane, stream: StreamId, offset: usize, limit: usize) -> Page<K
 /// The first sequence that a consumer may get, by its policy.
 fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u64, Error> {
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
-    let (first, last) = (stream.first_seq, stream.last_seq);
+    let (first, last) = (stream.first_seq, stream.stable_seq().max(stream.first_seq - 1));
     let filters = Filters::new(config.filters());
     let start = match config.deliver_policy {
         DeliverPolicy::All => first,
@@ -414,12 +414,12 @@ fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u6
             view.seq_at_time(id, start_ns)?
         }
         DeliverPolicy::Last => view
-            .last_match(id, &filters)?
+            .last_stable(id, &filters)?
             .map_or(last + 1, |position| position.seq),
         // The first of the last messages is found when the consumer is taken into use.
         DeliverPolicy::LastPerSubject => first,
     };
-    Ok(start.clamp(first, last + 1))
+    Ok(start.max(first))
 }
 
 /// A number in letters and digits.

@@ -44,6 +44,18 @@ pub enum Kept {
     },
 }
 
+/// Where a stream begins and ends, and what it holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ends {
+    /// Who reads from here on has missed nothing. It is the next one, where all was removed.
+    pub start_seq: u64,
+    /// The last one before any message of an open transaction.
+    pub stable_seq: u64,
+    pub last_seq: u64,
+    pub msgs: u64,
+    pub bytes: u64,
+}
+
 /// Waits for a stream to grow, as far as this node's replica knows.
 pub struct Growth(watch::Receiver<Height>);
 
@@ -65,7 +77,7 @@ impl Streams {
             let look = |view: &mut View| Ok(view.records(placed.id, from, (MOST, bytes.max(1)))?);
             let spans: Vec<Span> = lane.look(look).await?;
             if spans.is_empty() {
-                break;
+                return Ok(Vec::new());
             }
             let indexes = spans.iter().map(|span| span.position.index).collect();
             let entries = lane.entries(indexes).await?;
@@ -75,18 +87,25 @@ impl Streams {
                 return Ok(found);
             }
         }
-        Ok(Vec::new())
+        // To say that there are none would have the reader pass over them.
+        Err(Error::NotAvailable)
     }
 
-    /// The first and the last sequence that this node's replica has of a stream. The first one is the next, where nothing is left.
+    /// What this node's replica has of a stream.
     ///
     /// # Errors
     /// As [`fetch`](Streams::fetch).
-    pub fn ends(&self, account: &str, stream: &str) -> Result<(u64, u64), Error> {
+    pub fn ends(&self, account: &str, stream: &str) -> Result<Ends, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
         let ends = |view: &mut View| {
             let stream = view.stream(placed.id)?;
-            Some((stream.first_seq, stream.last_seq))
+            Some(Ends {
+                start_seq: stream.start_seq(),
+                stable_seq: stream.stable_seq(),
+                last_seq: stream.last_seq,
+                msgs: stream.msgs,
+                bytes: stream.bytes,
+            })
         };
         lane.machine.with(ends).ok_or(Error::NotAvailable)
     }

@@ -172,6 +172,11 @@ impl Hurt<'_> {
             if touches(Kind::Consumer) {
                 said.push(format!("{name}: consumers may be lost"));
             }
+            if touches(Kind::Ledger) || touches(Kind::Writer) {
+                said.push(format!(
+                    "{name}: open transactions may count as committed, and producers may store twice"
+                ));
+            }
             if touches(Kind::MsgId) {
                 said.push(format!(
                     "{name}: ids of messages may be lost, and duplicates be stored"

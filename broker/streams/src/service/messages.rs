@@ -81,9 +81,9 @@ async fn read_message(placed: &Placed, lane: &Lane, get: &GetMessage) -> Result<
 }
 
 fn find(view: &mut View, id: StreamId, get: &GetMessage) -> Result<Option<Position>, Error> {
-    Ok(match get {
+    let found = match get {
         GetMessage::Seq(seq) => view.position(id, *seq)?,
-        GetMessage::LastBySubject(subject) => view.last_match(id, &Filters::new([&**subject]))?,
+        GetMessage::LastBySubject(subject) => view.last_stable(id, &Filters::new([&**subject]))?,
         GetMessage::NextBySubject { subject, seq } => {
             view.next_match(id, &Filters::new([&**subject]), *seq)?
         }
@@ -91,7 +91,8 @@ fn find(view: &mut View, id: StreamId, get: &GetMessage) -> Result<Option<Positi
             let seq = view.seq_at_time(id, *start_ns)?;
             view.next_match(id, &filters(subject.as_deref().into_iter()), seq)?
         }
-    })
+    };
+    Ok(found.filter(|position| position.seq <= view.stable_seq(id)))
 }
 
 fn filters<'a>(subjects: impl Iterator<Item = &'a str>) -> Filters {
@@ -134,7 +135,7 @@ pub struct BatchEnd {
 
 impl Batch {
     fn begin(lane: Arc<Lane>, view: &mut View, stream: StreamId, get: &GetBatch) -> Result<Self, Error> {
-        let last_seq = view.stream(stream).ok_or(Error::StreamNotFound)?.last_seq;
+        let last_seq = view.stream(stream).ok_or(Error::StreamNotFound)?.stable_seq();
         let mut batch = Self {
             lane,
             stream,
@@ -182,7 +183,7 @@ impl Batch {
             }
             (seq, _) => seq.min(self.end),
         };
-        if self.takes_steps(get) {
+        if self.takes_steps(get) || self.up_to_seq == 0 {
             return Ok(());
         }
         let mut last = view

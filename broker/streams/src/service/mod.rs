@@ -9,6 +9,7 @@ mod follow;
 mod heights;
 mod lane;
 mod lanes;
+mod ledger;
 mod loss;
 pub mod messages;
 mod onward;
@@ -43,7 +44,7 @@ pub use self::own::{Chain, Lead};
 pub use self::start::{Cluster, MembersChanged, Options, Parts, StartError};
 pub(crate) use self::steward::balance::Led;
 pub use self::steward::groups::{GroupInfo, GroupUse, Member, Placement, StepDownError};
-pub use self::steward::level::LEVEL;
+pub use self::steward::level::{LEVEL, Level2};
 pub use self::steward::nodes::{Evened, NodeError, NodeInfo, NodeOrder};
 use self::turns::Turns;
 use crate::clock::Clock;
@@ -98,6 +99,7 @@ pub struct Streams {
     turns: Turns,
     /// One at a time takes over what changed about names.
     following: Mutex<()>,
+    gate: steward::level::Gate,
     /// Those that follow the cluster: they end first.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one that opens and gives up groups, which ends by itself when the node is stopping.
@@ -268,6 +270,18 @@ impl Streams {
         if let Err(error) = self.state.flush() {
             tracing::warn!(%error, "the state was not saved: a restart applies the log again");
         }
+    }
+
+    /// The stream of that number, as far as this node has heard.
+    pub fn by_id(&self, id: crate::command::StreamId) -> Option<StreamRef> {
+        self.registry.by_id(id)
+    }
+
+    /// The streams of all accounts whose configurations are wanted.
+    pub fn select(&self, is_wanted: impl Fn(&crate::config::StreamConfig) -> bool) -> Vec<StreamRef> {
+        let wanted = |placed: &Arc<Placed>| is_wanted(&placed.config).then_some(placed.id);
+        let ids: Vec<_> = self.meta.with(|names| names.all().filter_map(wanted).collect());
+        ids.into_iter().filter_map(|id| self.by_id(id)).collect()
     }
 
     /// The node has begun a moment ago: it, or others, may be about to become part of the cluster.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::Streams;
-use crate::command::{Outcome, Publish};
+use crate::command::{Outcome, Publish, Storable};
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::outlet::Stored;
@@ -26,6 +26,14 @@ pub struct Chain {
 }
 
 impl Chain {
+    /// One that begins now, and is stored during this lead only.
+    pub fn during(lead: Lead) -> Self {
+        Self {
+            lead,
+            is_broken: Arc::default(),
+        }
+    }
+
     /// The other one is the same, not just one of the same stream.
     pub fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.is_broken, &other.is_broken)
@@ -35,10 +43,7 @@ impl Chain {
 impl Streams {
     /// Begins a chain; `None`: another node leads the stream, or none.
     pub fn chain(&self, stream: &StreamRef) -> Option<Chain> {
-        Some(Chain {
-            lead: self.lead_of(stream)?,
-            is_broken: Arc::default(),
-        })
+        self.lead_of(stream).map(Chain::during)
     }
 
     /// Nothing of the chain was refused as yet, and the node leads the stream as it did.
@@ -54,10 +59,10 @@ impl Streams {
         &self,
         chain: &Chain,
         stream: &StreamRef,
-        message: &Publish<'_>,
+        message: &dyn Storable,
     ) -> impl Future<Output = Result<Stored, Error>> + Send + 'static + use<> {
         let mut command = Vec::new();
-        message.encode(stream.id(), &mut command);
+        message.encode_for(stream.id(), &mut command);
         let submitted = match stream.is_over(command.len()) {
             Some(error) => Err(error),
             None => Ok(stream.enter(|door| door.submit_next(command, chain.lead.term, &chain.is_broken))),

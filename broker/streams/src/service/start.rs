@@ -173,6 +173,9 @@ impl Streams {
         if let Some(cluster) = &cluster {
             // Before any of them can reach the groups.
             cluster.transport.set_gone(meta.with_members(Members::gone));
+            cluster
+                .transport
+                .require_level(meta.with_members(|members| members.level));
         }
         let peers = cluster.as_ref().map(|cluster| {
             Peers::new(
@@ -219,6 +222,7 @@ impl Streams {
             moves_changed: Notify::new(),
             turns: Turns::new(),
             following: Mutex::default(),
+            gate: Default::default(),
             tasks: Mutex::default(),
             follower: Mutex::default(),
             stopping: watch::Sender::new(false),
@@ -317,8 +321,10 @@ impl Streams {
         circle: Option<Circle>,
     ) -> Result<Arc<Lane>, StartError> {
         // Until there is a machine, and for as long as none can be opened, nobody knows what is needed of the log.
-        self.log
-            .set_liveness(GroupId(number), Arc::new(Needs(Weak::new())));
+        self.log.set_liveness(
+            GroupId(number),
+            Arc::new(Needs(Weak::new(), Arc::downgrade(&self.outlet))),
+        );
         let opening = self.groups.open(GroupId(number), kept)?;
         if self.recovers && circle.is_some() {
             mainstem_raft::make_sole(&self.log, GroupId(number), kept, self.node_id()).await?;
@@ -331,8 +337,10 @@ impl Streams {
             told.changed();
         })?;
         tokio::spawn(listener.run(Arc::downgrade(&heights), Arc::downgrade(&machine)));
-        self.log
-            .set_liveness(GroupId(number), Arc::new(Needs(Arc::downgrade(&machine))));
+        self.log.set_liveness(
+            GroupId(number),
+            Arc::new(Needs(Arc::downgrade(&machine), Arc::downgrade(&self.outlet))),
+        );
         let of_group = Arc::clone(&machine) as Arc<dyn mainstem_raft::Machine>;
         let group = match circle {
             None => opening.start(of_group).await?,
@@ -358,7 +366,7 @@ impl Streams {
 }
 
 /// What a machine still needs of its log, without keeping the machine: it keeps the log itself.
-struct Needs(Weak<GroupMachine>);
+struct Needs(Weak<GroupMachine>, Weak<dyn Outlet>);
 
 impl Liveness for Needs {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
@@ -369,9 +377,14 @@ impl Liveness for Needs {
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
-        match self.0.upgrade() {
-            Some(machine) => machine.strip(index, entry),
-            None => Some(entry.clone()),
-        }
+        let Some(machine) = self.0.upgrade() else {
+            return Some(entry.clone());
+        };
+        let stripped = machine.strip(index, entry)?;
+        let thinned = self
+            .1
+            .upgrade()
+            .and_then(|outlet| machine.thin(index, &stripped, &*outlet));
+        Some(thinned.unwrap_or(stripped))
     }
 }

@@ -6,7 +6,7 @@ use super::Streams;
 use super::consumers::{check_consumers, consumers_of};
 use super::lane::Lane;
 use super::reconcile::{captured, done};
-use crate::command::{Command, Outcome, StreamId};
+use crate::command::{Command, StreamId};
 use crate::config::{Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
 use crate::error::Error;
 use crate::machine::View;
@@ -191,21 +191,20 @@ impl Streams {
             Command::DeleteMessage { seq, .. } => Some(*seq),
             _ => None,
         };
-        let mut all = 0;
-        loop {
-            match self.command(id, command).await? {
-                Outcome::Refused(error) => return Err(error),
-                Outcome::Partly { removed } => all += removed,
-                Outcome::Done { removed } => {
-                    lane.desk.run(move |engine| match deleted {
-                        Some(seq) => engine.deleted(id, seq),
-                        None => engine.purged(id),
-                    });
-                    return Ok(all + removed);
-                }
-                _ => return Ok(all),
-            }
-        }
+        let removed = self.by_steps(id, command).await?;
+        lane.desk.run(move |engine| match deleted {
+            Some(seq) => engine.deleted(id, seq),
+            None => engine.purged(id),
+        });
+        Ok(removed)
+    }
+
+    /// Some streams, wherever they are. Those that nobody answers for now are left out.
+    pub async fn infos(&self, ids: &[StreamId]) -> Vec<StreamInfo> {
+        let placed: Vec<_> = self
+            .meta
+            .with(|names| ids.iter().filter_map(|id| names.get(*id)).collect());
+        self.describe_all(&placed).await
     }
 
     pub async fn stream_info(

@@ -30,6 +30,8 @@ pub struct Tail {
     stream: StreamId,
     height: watch::Receiver<Height>,
     next_seq: u64,
+    /// The last sequence of the stream at the last look. A transaction that is waited for ends with a later one.
+    seen_seq: u64,
 }
 
 impl Streams {
@@ -46,6 +48,7 @@ impl Streams {
             stream: placed.id,
             height,
             next_seq: seq.max(1),
+            seen_seq: 0,
         })
     }
 }
@@ -123,18 +126,21 @@ impl Tail {
             };
             let mut found = Vec::new();
             view.next_matches(stream, &all, from, most, &mut found)?;
-            Ok(Some((found, last_seq)))
+            let stable_seq = view.stable_seq(stream);
+            found.retain(|position| position.seq <= stable_seq);
+            Ok(Some((found, stable_seq, last_seq)))
         };
-        let (found, last_seq) = lane.look(look).await?.ok_or_else(|| self.why_ended())?;
+        let (found, stable_seq, last_seq) = lane.look(look).await?.ok_or_else(|| self.why_ended())?;
+        self.seen_seq = last_seq;
         if found.is_empty() {
-            self.next_seq = from.max(last_seq + 1);
+            self.next_seq = from.max(stable_seq + 1);
         }
         Ok(found)
     }
 
     /// Returns when there may be a message to read.
     async fn grown(&mut self) -> Result<(), Error> {
-        let next_seq = self.next_seq;
+        let next_seq = self.next_seq.max(self.seen_seq + 1);
         let is_due = |height: &Height| match height {
             Height::At(last_seq) => *last_seq >= next_seq,
             Height::Ended => true,

@@ -49,7 +49,8 @@ async fn records_are_read_whole_from_any_sequence_in_them() {
     assert_eq!(shown(&fetch(&bench, 3, 1).await), all[..1]);
     assert_eq!(shown(&fetch(&bench, 6, ALL).await), all[2..]);
     assert_eq!(fetch(&bench, 7, ALL).await, []);
-    assert_eq!(bench.streams.ends(ACCOUNT, "S"), Ok((1, 6)));
+    let ends = bench.streams.ends(ACCOUNT, "S").unwrap();
+    assert_eq!((ends.start_seq, ends.stable_seq, ends.last_seq), (1, 6, 6));
     let missing = bench.streams.fetch(ACCOUNT, "T", 1, ALL).await;
     assert_eq!(missing, Err(Error::StreamNotFound));
     // What is read from the disk is the same.

@@ -5,6 +5,7 @@
 //! behind it, so whoever gives a batch its place writes over the first fields, and over nothing else.
 
 use crate::compression::Compression;
+use crate::records::Record;
 
 /// Bytes of a batch before its records.
 pub const HEADER_BYTES: usize = 61;
@@ -19,7 +20,7 @@ const CHECKSUM_AT: usize = 17;
 pub(crate) const COVERED_FROM: usize = 21;
 pub(crate) const MAGIC: u8 = 2;
 
-const APPEND_TIME: i16 = 1 << 3;
+pub(crate) const APPEND_TIME: i16 = 1 << 3;
 const TRANSACTIONAL: i16 = 1 << 4;
 const CONTROL: i16 = 1 << 5;
 
@@ -152,6 +153,23 @@ impl<'a> Batch<'a> {
         start
     }
 
+    /// The same batch, all of whose records have the time at which it is stored.
+    pub fn appended_at(&self, timestamp_ms: i64) -> Vec<u8> {
+        let mut bytes = self.bytes.to_vec();
+        bytes[21..23].copy_from_slice(&(self.attributes() | APPEND_TIME).to_be_bytes());
+        bytes[35..43].copy_from_slice(&timestamp_ms.to_be_bytes());
+        seal(&mut bytes);
+        bytes
+    }
+
+    /// The time of one of its records.
+    pub fn timestamp_ms(&self, record: &Record<'_>) -> i64 {
+        match self.has_append_time() {
+            true => self.max_timestamp_ms(),
+            false => self.first_timestamp_ms().wrapping_add(record.timestamp_delta_ms),
+        }
+    }
+
     fn attributes(&self) -> i16 {
         i16::from_be_bytes(self.field(21))
     }
@@ -159,6 +177,12 @@ impl<'a> Batch<'a> {
     fn field<const N: usize>(&self, at: usize) -> [u8; N] {
         field(self.bytes, at)
     }
+}
+
+/// Writes the checksum of a batch.
+pub(crate) fn seal(bytes: &mut [u8]) {
+    let checksum = crc32c::crc32c(&bytes[COVERED_FROM..]);
+    bytes[CHECKSUM_AT..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
 }
 
 /// Zeros where the bytes end before: whoever reads a batch has looked how long it is.

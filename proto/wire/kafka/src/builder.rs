@@ -1,6 +1,12 @@
 //! Writing batches: of messages that came by other protocols, and of what is left of one whose records were removed.
 
-use crate::batch::{COVERED_FROM, HEADER_BYTES, MAGIC};
+use std::io::{self, Write as _};
+
+use flate2::write::GzEncoder;
+
+use crate::batch::{APPEND_TIME, HEADER_BYTES, MAGIC, seal};
+
+const GZIP: i16 = 1;
 
 /// What a record is made of.
 #[derive(Clone, Copy, Debug)]
@@ -11,12 +17,13 @@ pub struct Entry<'a> {
     pub headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
-/// Collects records into a batch, which is not compressed.
+/// Collects records into a batch.
 #[derive(Debug)]
 pub struct BatchBuilder {
     base_offset: i64,
     last_offset: i64,
     count: i32,
+    attributes: i16,
     first_timestamp_ms: i64,
     max_timestamp_ms: i64,
     bytes: Vec<u8>,
@@ -30,6 +37,7 @@ impl BatchBuilder {
             base_offset,
             last_offset: base_offset,
             count: 0,
+            attributes: 0,
             first_timestamp_ms: 0,
             max_timestamp_ms: i64::MIN,
             bytes: vec![0; HEADER_BYTES],
@@ -75,6 +83,23 @@ impl BatchBuilder {
         self.last_offset = last_offset;
     }
 
+    /// The times of its records are those at which they were stored.
+    pub fn has_append_time(&mut self) {
+        self.attributes |= APPEND_TIME;
+    }
+
+    /// Ends it compressed, in the one way that every client reads.
+    ///
+    /// # Errors
+    /// The compressor fails.
+    pub fn finish_gzip(mut self) -> io::Result<Vec<u8>> {
+        let mut packed = GzEncoder::new(vec![0; HEADER_BYTES], flate2::Compression::new(3));
+        packed.write_all(&self.bytes[HEADER_BYTES..])?;
+        self.bytes = packed.finish()?;
+        self.attributes |= GZIP;
+        Ok(self.finish())
+    }
+
     pub fn finish(mut self) -> Vec<u8> {
         let length = (self.bytes.len() - 12) as i32;
         let last_offset_delta = (self.last_offset - self.base_offset) as i32;
@@ -88,7 +113,8 @@ impl BatchBuilder {
         header.extend_from_slice(&length.to_be_bytes());
         header.extend_from_slice(&(-1_i32).to_be_bytes());
         header.push(MAGIC);
-        header.extend_from_slice(&[0; 6]);
+        header.extend_from_slice(&[0; 4]);
+        header.extend_from_slice(&self.attributes.to_be_bytes());
         header.extend_from_slice(&last_offset_delta.to_be_bytes());
         header.extend_from_slice(&self.first_timestamp_ms.to_be_bytes());
         header.extend_from_slice(&max_timestamp_ms.to_be_bytes());
@@ -96,8 +122,7 @@ impl BatchBuilder {
         header.extend_from_slice(&[255; 14]);
         header.extend_from_slice(&self.count.to_be_bytes());
         self.bytes[..HEADER_BYTES].copy_from_slice(&header);
-        let checksum = crc32c::crc32c(&self.bytes[COVERED_FROM..]);
-        self.bytes[COVERED_FROM - 4..COVERED_FROM].copy_from_slice(&checksum.to_be_bytes());
+        seal(&mut self.bytes);
         self.bytes
     }
 }

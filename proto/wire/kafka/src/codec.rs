@@ -282,3 +282,22 @@ impl<T: Value> Value for Option<Vec<T>> {
         writer.list(self.as_deref(), |writer, item| item.write(writer));
     }
 }
+
+/// A structure that may be null.
+impl<T: Value> Value for Option<Box<T>> {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        (i8::read(reader)? >= 0)
+            .then(|| T::read(reader).map(Box::new))
+            .transpose()
+    }
+
+    fn write(&self, writer: &mut Writer<'_>) {
+        match self {
+            Some(value) => {
+                1_i8.write(writer);
+                value.write(writer);
+            }
+            None => (-1_i8).write(writer),
+        }
+    }
+}

@@ -43,6 +43,8 @@ pub enum Seen<'r> {
 pub struct Record<'r> {
     /// Counted from the batch's first time.
     pub timestamp_delta_ms: i64,
+    /// Counted from the batch's first offset, as its writer says.
+    pub offset_delta: i64,
     pub key: Option<&'r [u8]>,
     pub value: Option<&'r [u8]>,
     headers: (i32, Reader<'r>),
@@ -113,13 +115,13 @@ impl<'r> Record<'r> {
         // Attributes, of which there are none.
         reader.take(1)?;
         let timestamp_delta_ms = number(&mut reader)?;
-        // Its offset, which its place says as well.
-        number(&mut reader)?;
+        let offset_delta = number(&mut reader)?;
         let key = part(&mut reader)?;
         let value = part(&mut reader)?;
         let count = i32::try_from(number(&mut reader)?).map_err(|_| Malformed::Length)?;
         let record = Self {
             timestamp_delta_ms,
+            offset_delta,
             key,
             value,
             headers: (count, reader),

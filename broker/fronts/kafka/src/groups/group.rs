@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     DescribedGroup, DescribedMember, GroupProtocol, JoinGroupResponse, MemberAssignment, SyncGroupRequest,
     SyncGroupResponse,
 };
+use wire_kafka::{ErrorCode, Reader, Value as _};
 
 /// Time between two looks at who is gone.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -279,6 +279,18 @@ impl Group {
         self.go_on(now);
     }
 
+    /// Some member has subscribed to the topic, or may have.
+    pub(crate) fn reads(&self, topic: &str) -> bool {
+        // A version, and the topics.
+        let topics =
+            |metadata: &Bytes| Vec::<String>::read(&mut Reader::new(metadata.get(2..)?, 0, false)).ok();
+        let mut all = self
+            .members
+            .values()
+            .map(|member| member.metadata(&self.protocol).and_then(topics));
+        all.any(|topics| topics.is_none_or(|topics| topics.iter().any(|name| name == topic)))
+    }
+
     /// What operators see.
     pub(crate) fn describe(&self, group: &str) -> DescribedGroup {
         let members = self.members.iter().map(|(id, member)| DescribedMember {
@@ -286,7 +298,7 @@ impl Group {
             instance: member.instance.clone(),
             client_id: member.client.client_id.clone(),
             client_host: member.client.host.clone(),
-            metadata: Bytes::new(),
+            metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
             assignment: member.assignment.clone(),
         });
         DescribedGroup {
@@ -301,6 +313,13 @@ impl Group {
 }
 
 impl Member {
+    fn metadata(&self, protocol: &str) -> Option<&Bytes> {
+        self.protocols
+            .iter()
+            .find(|of| of.name == protocol)
+            .map(|of| &of.metadata)
+    }
+
     fn can(&self, protocol: &str) -> bool {
         self.protocols.iter().any(|of| of.name == protocol)
     }

@@ -1,8 +1,11 @@
-//! Groups of consumers, by the classic protocol. The node that leads the stream of an account's offsets coordinates all of its groups:
-//! who is in them is in its RAM, and members join again where another node takes the lead.
+//! Groups of consumers. The node that leads the stream of an account's offsets coordinates all of its groups: who is in them is in its
+//! RAM, and members join again where another node takes the lead.
 
+mod assigned;
 mod group;
-mod offsets;
+pub(crate) mod lag;
+mod members;
+pub(crate) mod offsets;
 mod operate;
 mod positions;
 mod requests;
@@ -11,15 +14,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use foldhash::HashMap;
-use mainstem_streams::{Place, Streams};
+use mainstem_streams::{Lead, StreamRef};
 use wire_kafka::ErrorCode;
 
-use self::group::Group;
+pub(crate) use self::group::Whom;
+use self::members::Members;
 use self::offsets::Offsets;
-pub(crate) use self::requests::answer;
+pub(crate) use self::positions::fail_rest;
+use crate::error::of_coordinator;
+use crate::front::Store;
 
 /// An account may have so many groups before it is looked which of them nobody needs any more.
 const MANY: usize = 1024;
+/// Of a group.
+const MAX_MEMBERS: usize = 10_000;
 
 /// The groups that this node coordinates, by account.
 #[derive(Default)]
@@ -27,71 +35,93 @@ pub(crate) struct Coordinator(Mutex<HashMap<String, Account>>);
 
 #[derive(Default)]
 struct Account {
-    /// When the node began to lead the stream of offsets. What is known from before means nothing.
-    since: u64,
     groups: HashMap<String, Arc<Entry>>,
     /// How many were needed when that was looked at last.
     needed: usize,
 }
 
-#[derive(Default)]
-struct Entry {
-    group: Mutex<Group>,
+/// A group, during one lead of the stream of offsets. What is known from before means nothing.
+pub(crate) struct Entry {
+    name: String,
+    stream: StreamRef,
+    lead: Lead,
+    members: Mutex<Members>,
     /// What was committed, once it was asked for. Whoever commits has its turn.
-    offsets: tokio::sync::Mutex<Option<Offsets>>,
+    pub(crate) offsets: tokio::sync::Mutex<Option<Offsets>>,
+}
+
+impl Store {
+    /// The stream of an account's offsets, if this node leads it.
+    pub(crate) fn coordinated(&self, account: &str) -> Result<(StreamRef, Lead), ErrorCode> {
+        let stream = self
+            .streams
+            .find(account, offsets::STREAM)
+            .map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        let lead = self.streams.lead_of(&stream).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        Ok((stream, lead))
+    }
+
+    /// No other node has coordinated the account since, as a majority says.
+    pub(crate) async fn confirm_lead(&self, account: &str, lead: Lead) -> Result<(), ErrorCode> {
+        self.streams
+            .catch_up(account, offsets::STREAM)
+            .await
+            .map_err(|error| of_coordinator(&error))?;
+        match self.coordinated(account)?.1 == lead {
+            true => Ok(()),
+            false => Err(ErrorCode::NOT_COORDINATOR),
+        }
+    }
+
+    /// A group that this node coordinates.
+    pub(crate) fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
+        let mut accounts = self.groups.lock();
+        let (stream, lead) = self.coordinated(account)?;
+        if name.is_empty() {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
+        let of_account = accounts.entry(account.to_owned()).or_default();
+        if let Some(entry) = of_account
+            .groups
+            .get(name)
+            .filter(|entry| entry.is_of(&stream, lead))
+        {
+            return Ok(Arc::clone(entry));
+        }
+        if of_account.groups.len() >= MANY.max(2 * of_account.needed) {
+            of_account.sweep(&stream, lead);
+        }
+        let name = name.to_owned();
+        let entry = Arc::new(Entry {
+            name: name.clone(),
+            stream,
+            lead,
+            members: Mutex::default(),
+            offsets: None.into(),
+        });
+        of_account.groups.insert(name, Arc::clone(&entry));
+        Ok(entry)
+    }
+
+    /// The groups of an account that this node coordinates, and that have members.
+    pub(crate) fn active_groups(&self, account: &str) -> Vec<Arc<Entry>> {
+        let mut accounts = self.groups.lock();
+        let (Ok((stream, lead)), Some(of_account)) = (self.coordinated(account), accounts.get_mut(account))
+        else {
+            accounts.remove(account);
+            return Vec::new();
+        };
+        of_account.sweep(&stream, lead);
+        of_account
+            .groups
+            .values()
+            .filter(|entry| entry.members().len() > 0)
+            .cloned()
+            .collect()
+    }
 }
 
 impl Coordinator {
-    /// A group that this node coordinates.
-    ///
-    /// # Errors
-    /// It does not.
-    fn entry(&self, streams: &Streams, account: &str, group: &str) -> Result<Arc<Entry>, ErrorCode> {
-        let since = leads_since(streams, account)?;
-        if group.is_empty() {
-            return Err(ErrorCode::INVALID_GROUP_ID);
-        }
-        let mut accounts = self.lock();
-        let of_account = accounts.entry(account.to_owned()).or_default();
-        if of_account.since != since {
-            *of_account = Account {
-                since,
-                ..Account::default()
-            };
-        }
-        if of_account.groups.len() >= MANY.max(2 * of_account.needed) {
-            of_account.sweep();
-        }
-        let entry = of_account.groups.entry(group.to_owned()).or_default();
-        Ok(Arc::clone(entry))
-    }
-
-    /// Groups of an account that have members, or had some a moment ago.
-    fn all(&self, account: &str) -> Vec<(String, Arc<Entry>)> {
-        let accounts = self.lock();
-        let groups = accounts.get(account).into_iter().flat_map(|of| &of.groups);
-        groups
-            .map(|(name, entry)| (name.clone(), Arc::clone(entry)))
-            .collect()
-    }
-
-    fn forget(&self, account: &str, group: &str) {
-        if let Some(of_account) = self.lock().get_mut(account) {
-            of_account.groups.remove(group);
-        }
-    }
-
-    /// Groups with members, and how many members they have.
-    pub(crate) fn count(&self) -> (u64, u64) {
-        let mut accounts = self.lock();
-        accounts.values_mut().for_each(Account::sweep);
-        let groups = accounts.values().flat_map(|of| of.groups.values());
-        let members = groups.map(|entry| entry.group().len() as u64);
-        members
-            .filter(|members| *members > 0)
-            .fold((0, 0), |(groups, all), members| (groups + 1, all + members))
-    }
-
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Account>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -99,29 +129,23 @@ impl Coordinator {
 
 impl Account {
     /// Forgets groups without members that nobody asks for: what they committed is read again when somebody does.
-    fn sweep(&mut self) {
-        let now = Instant::now();
-        self.groups.retain(|_, entry| {
-            let mut group = entry.group();
-            group.pass(now);
-            !group.is_idle() || Arc::strong_count(entry) > 1
-        });
+    fn sweep(&mut self, stream: &StreamRef, lead: Lead) {
+        let is_needed = |entry: &Arc<Entry>| !entry.members().is_idle() || Arc::strong_count(entry) > 1;
+        self.groups
+            .retain(|_, entry| entry.is_of(stream, lead) && is_needed(entry));
         self.needed = self.groups.len();
     }
 }
 
-/// Since when this node coordinates the groups of an account.
-fn leads_since(streams: &Streams, account: &str) -> Result<u64, ErrorCode> {
-    let stream = streams.find(account, offsets::STREAM);
-    let stream = stream.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
-    match streams.place_of(&stream) {
-        Place::Here => streams.leads_since(&stream).ok_or(ErrorCode::NOT_COORDINATOR),
-        Place::There(_) | Place::Nowhere => Err(ErrorCode::NOT_COORDINATOR),
-    }
-}
-
 impl Entry {
-    fn group(&self) -> MutexGuard<'_, Group> {
-        self.group.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Who is in the group by now.
+    pub(crate) fn members(&self) -> MutexGuard<'_, Members> {
+        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.pass(Instant::now());
+        members
+    }
+
+    fn is_of(&self, stream: &StreamRef, lead: Lead) -> bool {
+        (self.stream.id(), self.lead) == (stream.id(), lead)
     }
 }

@@ -9,14 +9,22 @@ use mainstem_record::{Native, Origin, Reader, Record, Truncated, Writer};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
-    CAPTURES_KEY, Error, FrontId, GetBatch, InfoOptions, PublishBatch, PurgeOptions, StreamRef, Streams,
+    CAPTURES_KEY, Chain, Error, GetBatch, PurgeOptions, StoredMessage, StreamRef, Streams,
 };
+use wire_kafka::ErrorCode;
 
-use crate::front::Front;
+use super::Entry;
+use crate::error::of_coordinator;
+use crate::front::Store;
 use crate::manage;
 
 pub(crate) const STREAM: &str = "$KAFKA_offsets";
 const VERSION: u8 = 1;
+/// How often it is looked for what changes while it is read.
+const LOOKS: usize = 3;
+
+/// A topic, and the number of one of its partitions.
+pub(crate) type Partition = (String, i32);
 
 /// Where a consumer goes on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,10 +38,10 @@ pub(crate) struct Committed {
 
 /// What one group has committed, by topic and partition, and where that stands.
 #[derive(Default)]
-pub(crate) struct Offsets(pub(crate) BTreeMap<(String, i32), (u64, Committed)>);
+pub(crate) struct Offsets(pub(crate) BTreeMap<Partition, (u64, Committed)>);
 
 impl Committed {
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
         out.put_varint(self.offset as u64);
         out.put_signed(self.leader_epoch.into());
@@ -42,7 +50,7 @@ impl Committed {
         out
     }
 
-    fn decode(payload: &[u8]) -> Result<Self, Truncated> {
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, Truncated> {
         let mut reader = Reader::new(payload);
         if reader.u8()? != VERSION {
             return Err(Truncated);
@@ -56,13 +64,13 @@ impl Committed {
     }
 }
 
-fn token(name: &str) -> String {
+pub(crate) fn token(name: &str) -> String {
     let mut token = Vec::new();
     address::name_to_token(name.as_bytes(), &mut token);
     String::from_utf8_lossy(&token).into_owned()
 }
 
-fn name(token: &[u8]) -> Option<String> {
+pub(crate) fn name(token: &[u8]) -> Option<String> {
     let mut name = Vec::new();
     address::token_to_name(token, &mut name).then(|| String::from_utf8_lossy(&name).into_owned())
 }
@@ -95,18 +103,71 @@ pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef
     }
 }
 
-/// The names of all groups that have committed something.
-pub(crate) async fn groups(streams: &Streams, account: &str) -> Result<Vec<String>, Error> {
-    let options = InfoOptions {
-        subjects_filter: Some(">".into()),
-        ..InfoOptions::default()
+/// Shows the last message of each subject that matches, as far as it was acknowledged.
+pub(crate) async fn each_last(
+    streams: &Streams,
+    account: &str,
+    filter: &str,
+    mut show: impl FnMut(StoredMessage),
+) -> Result<(), Error> {
+    streams.catch_up(account, STREAM).await?;
+    let mut get = GetBatch {
+        subjects: vec![filter.into()],
+        multi_last: true,
+        ..GetBatch::default()
     };
-    let info = streams.stream_info(account, STREAM, &options).await?;
-    let subjects = info.subjects.map(|page| page.items).unwrap_or_default();
-    let group = |(subject, _): &(Box<str>, u64)| name(subject::tokens(subject.as_bytes()).next()?);
-    let mut groups: Vec<String> = subjects.iter().filter_map(group).collect();
-    groups.dedup();
-    Ok(groups)
+    // One that is replaced while the others are read is left out, and found behind them.
+    for _ in 0..LOOKS {
+        let mut batch = streams.get_batch(account, STREAM, &get).await?;
+        loop {
+            match batch.read().await? {
+                messages if messages.is_empty() => break,
+                messages => messages.into_iter().for_each(&mut show),
+            }
+        }
+        get.seq = batch.end().await?.up_to_seq + 1;
+        if streams.ends(account, STREAM)?.last_seq < get.seq {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Shows what one group has committed, or all, with the sequence of each. Of one that comes twice the later one counts.
+pub(crate) async fn each(
+    streams: &Streams,
+    account: &str,
+    group: Option<&str>,
+    mut show: impl FnMut(String, Partition, u64, Committed),
+) -> Result<(), Error> {
+    let filter = format!("{}.>", group.map_or_else(|| "*".to_owned(), token));
+    let read = each_last(streams, account, &filter, |message| {
+        let group = subject::tokens(&message.subject)
+            .next()
+            .and_then(name)
+            .unwrap_or_default();
+        match (place(&message.subject), Committed::decode(&message.payload)) {
+            (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
+            _ => tracing::warn!("a committed offset of group {group:?} can not be read"),
+        }
+    });
+    read.await
+}
+
+/// A message that is stored only in the place of the one with that sequence; 0: of none.
+pub(crate) fn successor<'a>(seq: u64, subject: &'a str, payload: &'a [u8]) -> Publish<'a> {
+    Publish {
+        conditions: Conditions {
+            expected_last_subject_seq: Some(seq),
+            ..Conditions::default()
+        },
+        record: Record::Native(Native {
+            origin: Origin::KAFKA,
+            subject: subject.as_bytes(),
+            payload,
+            ..Native::default()
+        }),
+    }
 }
 
 /// Forgets what a group has committed for a partition of a topic, or all of it.
@@ -127,82 +188,55 @@ pub(crate) async fn forget(
     streams.purge(account, STREAM, purge).await
 }
 
-impl Offsets {
-    /// All that a group has committed, as far as it was acknowledged.
-    pub(crate) async fn load(streams: &Streams, account: &str, group: &str) -> Result<Self, Error> {
-        streams.catch_up(account, STREAM).await?;
-        let last_of_each = GetBatch {
-            subjects: vec![format!("{}.>", token(group)).into()],
-            multi_last: true,
-            ..GetBatch::default()
-        };
-        let mut batch = streams.get_batch(account, STREAM, &last_of_each).await?;
-        let mut offsets = Self::default();
-        loop {
-            let messages = batch.read().await?;
-            if messages.is_empty() {
-                return Ok(offsets);
-            }
-            for message in messages {
-                match (place(&message.subject), Committed::decode(&message.payload)) {
-                    (Some(place), Ok(committed)) => {
-                        offsets.0.insert(place, (message.seq, committed));
-                    }
-                    _ => tracing::warn!("a committed offset of group {group:?} can not be read"),
-                }
-            }
+impl Entry {
+    /// All that the group has committed, unless that is known.
+    pub(super) async fn loaded(&self, store: &Store, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
+        if let Some(known) = known {
+            return Ok(known);
         }
+        let mut offsets = Offsets::default();
+        store.streams.settle(self.stream.account(), STREAM).await;
+        let read = each(
+            &store.streams,
+            self.stream.account(),
+            Some(&self.name),
+            |_, place, seq, committed| {
+                offsets.0.insert(place, (seq, committed));
+            },
+        );
+        read.await.map_err(|error| of_coordinator(&error))?;
+        Ok(offsets)
     }
 
-    /// Stores offsets. Each is refused where another node has stored a later one: then that coordinates.
+    /// Stores offsets that were decided at a sequence of the stream: what was stored since stays.
     pub(crate) async fn commit(
-        &mut self,
-        front: &Front,
-        stream: &StreamRef,
-        group: &str,
-        commits: Vec<((String, i32), Committed)>,
-    ) -> Vec<Result<(), Error>> {
-        let mut publishes = PublishBatch::of(FrontId::KAFKA);
-        let mut outcomes = Vec::with_capacity(commits.len());
-        for ((topic, partition), committed) in &commits {
-            let subject = format!("{}.{}.{partition}", token(group), token(topic));
-            let payload = committed.encode();
-            let before = self
-                .0
-                .get(&(topic.clone(), *partition))
-                .map_or(0, |(seq, _)| *seq);
-            let conditions = Conditions {
-                expected_last_subject_seq: Some(before),
-                ..Conditions::default()
-            };
-            let record = Record::Native(Native {
-                origin: Origin::KAFKA,
-                subject: subject.as_bytes(),
-                payload: &payload,
-                ..Native::default()
-            });
-            outcomes.push(match publishes.to(stream, 1, subject.len() + payload.len()) {
-                Ok(mut publishing) => {
-                    let (ticket, outcome) = front.tickets.new_one();
-                    publishing.push(&Publish { conditions, record }, &ticket);
-                    Ok(outcome)
-                }
-                Err(error) => Err(error),
-            });
+        &self,
+        store: &Store,
+        commits: BTreeMap<Partition, Committed>,
+        decided_seq: u64,
+    ) -> Result<(), ErrorCode> {
+        let mut turn = self.offsets.lock().await;
+        // Unless all goes well, they are read again by whoever asks next.
+        let mut offsets = self.loaded(store, turn.take()).await?;
+        let (chain, mut under_way) = (Chain::during(self.lead), Vec::new());
+        for (place, committed) in commits {
+            let before = offsets.0.get(&place).map_or(0, |(seq, _)| *seq);
+            if before < decided_seq {
+                let subject = format!("{}.{}.{}", token(&self.name), token(&place.0), place.1);
+                let stored = store.streams.store_next(
+                    &chain,
+                    &self.stream,
+                    &successor(before, &subject, &committed.encode()),
+                );
+                under_way.push((place, committed, stored));
+            }
         }
-        publishes.send();
-        drop(publishes);
-        let mut results = Vec::with_capacity(commits.len());
-        for ((place, committed), outcome) in commits.into_iter().zip(outcomes) {
-            let stored = match outcome {
-                Ok(outcome) => outcome.await.unwrap_or(Err(Error::OutcomeUnknown)),
-                Err(error) => Err(error),
-            };
-            results.push(stored.map(|stored| {
-                self.0.insert(place, (stored.seq, committed));
-            }));
+        for (place, committed, stored) in under_way {
+            let seq = stored.await.map_err(|error| of_coordinator(&error))?.seq;
+            offsets.0.insert(place, (seq, committed));
         }
-        results
+        *turn = Some(offsets);
+        Ok(())
     }
 }
 

@@ -1,81 +1,124 @@
 //! Groups as operators see them, and how they get rid of one.
 
-use std::time::Instant;
+use std::collections::BTreeMap;
 
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribeGroupsRequest, DescribeGroupsResponse,
-    DescribedGroup, ListGroupsRequest, ListGroupsResponse, ListedGroup, OffsetDeleteRequest,
-    OffsetDeleteResponse, UncommittedPartitionResult, UncommittedTopicResult,
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DeleteGroupsRequest, DeleteGroupsResponse,
+    DeletedGroup, DescribeGroupsRequest, DescribeGroupsResponse, DescribedConsumers, DescribedGroup,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
+    UncommittedPartitionResult, UncommittedTopicResult,
 };
 
-use super::group::State;
+use super::members::Members;
 use super::offsets;
-use super::positions::of_group;
-use super::requests::Desk;
+use crate::acls::if_asked;
+use crate::desk::Desk;
+use crate::error::of_coordinator;
 use crate::manage::{Doing, may};
 use crate::topics::Topic;
 
 impl Desk<'_> {
-    pub(super) fn describe(&self, request: &DescribeGroupsRequest) -> DescribeGroupsResponse {
-        let describe = |name: &String| match self.entry(name) {
-            Ok(entry) => {
-                let mut group = entry.group();
-                group.pass(Instant::now());
-                group.describe(name)
-            }
-            Err(error) => DescribedGroup {
-                error,
-                group: name.clone(),
-                ..DescribedGroup::default()
-            },
-        };
+    pub(crate) async fn describe_groups(&self, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+        let operations = if_asked(request.with_operations, || self.group_operations());
+        let mut groups = Vec::new();
+        for group in request.groups {
+            groups.push(match self.describe_classic(&group).await {
+                Ok(described) => DescribedGroup {
+                    operations,
+                    ..described
+                },
+                Err(error) => DescribedGroup {
+                    error,
+                    group,
+                    ..DescribedGroup::default()
+                },
+            });
+        }
         DescribeGroupsResponse {
             throttle_ms: 0,
-            groups: request.groups.iter().map(describe).collect(),
-        }
-    }
-
-    /// Those with members, and those that have committed something. Each node tells of those that it coordinates.
-    pub(super) async fn list(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
-        let (streams, account) = (&self.store.streams, self.client.account());
-        if super::leads_since(streams, account).is_err() {
-            return ListGroupsResponse::default();
-        }
-        let mut groups: Vec<ListedGroup> = Vec::new();
-        for (group, entry) in self.store.groups.all(account) {
-            let mut of_group = entry.group();
-            of_group.pass(Instant::now());
-            if of_group.len() > 0 {
-                groups.push(ListedGroup {
-                    group,
-                    protocol_type: of_group.protocol_type().to_owned(),
-                    state: of_group.state().name().to_owned(),
-                });
-            }
-        }
-        let (error, stored) = match offsets::groups(streams, account).await {
-            Ok(stored) => (ErrorCode::NONE, stored),
-            Err(error) => (of_group(&error), Vec::new()),
-        };
-        for group in stored {
-            if !groups.iter().any(|listed| listed.group == group) {
-                groups.push(ListedGroup {
-                    group,
-                    protocol_type: "consumer".to_owned(),
-                    state: State::Empty.name().to_owned(),
-                });
-            }
-        }
-        groups.retain(|group| request.states.is_empty() || request.states.contains(&group.state));
-        ListGroupsResponse {
-            throttle_ms: 0,
-            error,
             groups,
         }
     }
 
-    pub(super) async fn delete(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    async fn describe_classic(&self, group: &str) -> Result<DescribedGroup, ErrorCode> {
+        let entry = self.entry(group)?;
+        let mut described = entry.members().classic.describe(group);
+        if described.members.is_empty() && described.protocol_type.is_empty() {
+            let listed = entry.members().listed(group);
+            (described.state, described.protocol_type) =
+                match entry.loaded(self.store, None).await?.0.is_empty() {
+                    true if entry.members().len() == 0 => ("Dead".to_owned(), String::new()),
+                    _ => (listed.state, listed.protocol_type),
+                };
+        }
+        Ok(described)
+    }
+
+    /// Who is told that there is no such group asks by the classic protocol.
+    pub(crate) fn describe_assigned(
+        &self,
+        request: ConsumerGroupDescribeRequest,
+    ) -> ConsumerGroupDescribeResponse {
+        let operations = if_asked(request.with_operations, || self.group_operations());
+        let describe = |group: String| {
+            let found = self.entry(&group).and_then(|entry| match &*entry.members() {
+                members if members.is_assigned() => Ok(members
+                    .assigned
+                    .describe(&group, &|id| Some(self.topic_by_id(id)?.name))),
+                _ => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            });
+            match found {
+                Ok(described) => DescribedConsumers {
+                    operations,
+                    ..described
+                },
+                Err(error) => DescribedConsumers {
+                    error,
+                    group,
+                    ..DescribedConsumers::default()
+                },
+            }
+        };
+        ConsumerGroupDescribeResponse {
+            throttle_ms: 0,
+            groups: request.groups.into_iter().map(describe).collect(),
+        }
+    }
+
+    /// Those with members, and those that have committed something. Each node tells of those that it coordinates.
+    pub(crate) async fn list_groups(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
+        let account = self.client.account();
+        if self.store.coordinated(account).is_err() {
+            return ListGroupsResponse::default();
+        }
+        let mut groups = BTreeMap::new();
+        for entry in self.store.active_groups(account) {
+            groups.insert(entry.name.clone(), entry.members().listed(&entry.name));
+        }
+        let read = offsets::each(&self.store.streams, account, None, |group, _, _, _| {
+            groups
+                .entry(group)
+                .or_insert_with_key(|group| Members::default().listed(group));
+        });
+        let error = read
+            .await
+            .err()
+            .map(|error| of_coordinator(&error))
+            .unwrap_or_default();
+        let fits = |wanted: &[String], is: &str| {
+            wanted.is_empty() || wanted.iter().any(|one| one.eq_ignore_ascii_case(is))
+        };
+        let is_wanted =
+            |group: &ListedGroup| fits(&request.states, &group.state) && fits(&request.kinds, &group.kind);
+        ListGroupsResponse {
+            throttle_ms: 0,
+            error,
+            groups: groups.into_values().filter(is_wanted).collect(),
+        }
+    }
+
+    pub(crate) async fn delete_groups(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
         let mut groups = Vec::with_capacity(request.groups.len());
         for group in request.groups {
             let deleted = self.delete_one(&group).await;
@@ -99,22 +142,21 @@ impl Desk<'_> {
         let entry = self.entry(group)?;
         // Nobody commits meanwhile.
         let mut offsets = entry.offsets.lock().await;
-        entry.group().pass(Instant::now());
-        if entry.group().len() > 0 {
-            return Err(ErrorCode::NON_EMPTY_GROUP);
-        }
+        let had_members = match &mut *entry.members() {
+            members if members.len() > 0 => return Err(ErrorCode::NON_EMPTY_GROUP),
+            members => !std::mem::take(members).classic.protocol_type().is_empty(),
+        };
         *offsets = None;
         let removed = offsets::forget(streams, account, group, None).await;
-        let removed = removed.map_err(|error| of_group(&error))?;
-        self.store.groups.forget(account, group);
+        let removed = removed.map_err(|error| of_coordinator(&error))?;
         match removed {
-            0 => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            0 if !had_members => Err(ErrorCode::GROUP_ID_NOT_FOUND),
             _ => Ok(()),
         }
     }
 
-    /// Forgets what a group without members has committed for some partitions.
-    pub(super) async fn forget(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+    /// Forgets what a group has committed for partitions that no member reads.
+    pub(crate) async fn forget_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
         let entry = match self.entry(&request.group) {
             Ok(entry) => entry,
             Err(error) => {
@@ -126,21 +168,23 @@ impl Desk<'_> {
         };
         let (streams, account) = (&self.store.streams, self.client.account());
         let mut offsets = entry.offsets.lock().await;
-        entry.group().pass(Instant::now());
-        let is_read = entry.group().len() > 0;
         *offsets = None;
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
             let found = Topic::find(streams, account, &topic.name);
+            let is_read = found.as_ref().is_some_and(|topic| entry.members().reads(topic));
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for of in topic.partitions {
                 let place = Some((&*topic.name, of.partition));
-                let error = match self.partition(found.as_ref(), of.partition) {
+                let error = match self.partition(found.as_ref(), of.partition, Topic::may_read) {
                     Err(error) => error,
                     Ok(_) if is_read => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
                     Ok(_) => {
                         let forgotten = offsets::forget(streams, account, &request.group, place).await;
-                        forgotten.err().map(|error| of_group(&error)).unwrap_or_default()
+                        forgotten
+                            .err()
+                            .map(|error| of_coordinator(&error))
+                            .unwrap_or_default()
                     }
                 };
                 partitions.push(UncommittedPartitionResult {

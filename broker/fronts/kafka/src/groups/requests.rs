@@ -1,95 +1,53 @@
 //! What members of groups ask. What they commit and what operators see have files of their own.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use mainstem_streams::Place;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
-    Coordinator as Found, FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest,
-    HeartbeatResponse, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse,
-    LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, Coordinator as Found,
+    FindCoordinatorRequest, FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
+    JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, LeavingMember, LeftMember, SyncGroupRequest,
+    SyncGroupResponse,
 };
-use wire_kafka::{Api, ErrorCode, Reader};
 
+use super::assigned::{Circumstances, Subscription, Topics};
 use super::group::{Caller, Whom};
-use super::offsets;
+use super::{Entry, offsets};
 use crate::brokers::id_of;
-use crate::connection::Client;
-use crate::error::Ended;
-use crate::front::Store;
-use crate::requests::{Answers, read};
+use crate::desk::Desk;
+use crate::topics::Topic;
 
 /// Time between two looks at whether a group still waits for somebody.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Answers a request about groups.
-///
-/// # Errors
-/// It can not be read.
-pub(crate) async fn answer(
-    client: &Client,
-    store: &Store,
-    answers: &Answers,
-    (client_id, body): (Option<&str>, Reader<'_>),
-) -> Result<Vec<Bytes>, Ended> {
-    let desk = Desk { client, store };
-    Ok(match *answers.api {
-        Api::FIND_COORDINATOR => answers.write(&desk.find(read(body)?, answers.version).await),
-        Api::JOIN_GROUP => {
-            let caller = Caller {
-                client_id: client_id.unwrap_or_default().to_owned(),
-                host: client.peer.ip().to_string(),
-                version: answers.version,
-            };
-            answers.write(&desk.join(read(body)?, caller).await)
-        }
-        Api::SYNC_GROUP => answers.write(&desk.sync(read(body)?).await),
-        Api::HEARTBEAT => answers.write(&desk.beat(&read(body)?)),
-        Api::LEAVE_GROUP => answers.write(&desk.leave(read(body)?, answers.version)),
-        Api::OFFSET_COMMIT => answers.write(&desk.commit(read(body)?).await),
-        Api::OFFSET_FETCH => answers.write(&desk.fetch(read(body)?, answers.version).await),
-        Api::DESCRIBE_GROUPS => answers.write(&desk.describe(&read(body)?)),
-        Api::LIST_GROUPS => answers.write(&desk.list(&read(body)?).await),
-        Api::OFFSET_DELETE => answers.write(&desk.forget(read(body)?).await),
-        Api::DELETE_GROUPS => answers.write(&desk.delete(read(body)?).await),
-        _ => {
-            return Err(Ended::Unknown {
-                key: answers.api.key,
-                version: answers.version,
-            });
-        }
-    })
-}
-
-/// Where a client's request about groups is answered.
-pub(super) struct Desk<'a> {
-    pub(super) client: &'a Client,
-    pub(super) store: &'a Store,
-}
-
 impl Desk<'_> {
-    pub(super) fn entry(&self, group: &str) -> Result<std::sync::Arc<super::Entry>, ErrorCode> {
-        self.store
-            .groups
-            .entry(&self.store.streams, self.client.account(), group)
+    pub(crate) fn entry(&self, group: &str) -> Result<Arc<Entry>, ErrorCode> {
+        self.store.group(self.client.account(), group)
     }
 
-    /// Which node coordinates the account's groups: all of them the same one.
-    async fn find(&self, request: FindCoordinatorRequest, version: i16) -> FindCoordinatorResponse {
+    fn caller(&self) -> Caller {
+        Caller {
+            client_id: self.client_id.unwrap_or_default().to_owned(),
+            host: self.client.peer.ip().to_string(),
+            version: self.version,
+        }
+    }
+
+    /// Which node coordinates the account's groups and transactions: all of them the same one.
+    pub(crate) async fn find_coordinator(&self, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
         let found = match request.kind {
-            0 => self.coordinator().await,
-            _ => Err((
-                ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                "there are no transactions".to_owned(),
-            )),
+            0 | 1 => self.coordinator().await,
+            _ => Err((ErrorCode::INVALID_REQUEST, "there are no share groups".to_owned())),
         };
         let (error, why, (node_id, host, port)) = match found {
             Ok(node) => (ErrorCode::NONE, None, node),
             Err((error, why)) => (error, Some(why), (-1, String::new(), -1)),
         };
-        if version < 4 {
+        if self.version < 4 {
             return FindCoordinatorResponse {
                 error,
                 error_message: why,
@@ -123,17 +81,13 @@ impl Desk<'_> {
             Place::There(node) => id_of(node),
             Place::Nowhere => return Err(not_now("nobody leads the stream of offsets")),
         };
-        let brokers = client
-            .front
-            .brokers
-            .all(&client.front, streams, client.local)
-            .await;
+        let brokers = self.brokers().await;
         let broker = brokers.into_iter().find(|broker| broker.id == node);
         let broker = broker.ok_or_else(|| not_now("its address is not known"))?;
         Ok((broker.id, broker.host, broker.port.into()))
     }
 
-    async fn join(&self, request: JoinGroupRequest, caller: Caller) -> JoinGroupResponse {
+    pub(crate) async fn join(&self, request: JoinGroupRequest) -> JoinGroupResponse {
         let refused = |error| JoinGroupResponse {
             error,
             generation: -1,
@@ -145,11 +99,14 @@ impl Desk<'_> {
             Err(error) => return refused(error),
         };
         let (tell, answer) = oneshot::channel();
-        entry.group().join(request, caller, Instant::now(), tell);
-        self.told(&entry, answer).await.unwrap_or_else(refused)
+        match &mut *entry.members() {
+            members if members.is_assigned() => return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            members => members.classic.join(request, self.caller(), Instant::now(), tell),
+        }
+        self.heard(&entry, answer).await.unwrap_or_else(refused)
     }
 
-    async fn sync(&self, request: SyncGroupRequest) -> SyncGroupResponse {
+    pub(crate) async fn sync(&self, request: SyncGroupRequest) -> SyncGroupResponse {
         let refused = |error| SyncGroupResponse {
             error,
             ..SyncGroupResponse::default()
@@ -159,32 +116,80 @@ impl Desk<'_> {
             Err(error) => return refused(error),
         };
         let (tell, answer) = oneshot::channel();
-        entry.group().sync(request, Instant::now(), tell);
-        self.told(&entry, answer).await.unwrap_or_else(refused)
+        entry.members().classic.sync(request, Instant::now(), tell);
+        self.heard(&entry, answer).await.unwrap_or_else(refused)
     }
 
     /// What a group has to say, when it does.
-    async fn told<T>(&self, entry: &super::Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
-        let since = || super::leads_since(&self.store.streams, self.client.account());
-        let begun = since()?;
+    async fn heard<T>(&self, entry: &Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
         loop {
             match timeout(LOOK, &mut answer).await {
                 Ok(answer) => return answer.map_err(|_| ErrorCode::NOT_COORDINATOR),
                 // All others have gone to the node that coordinates now.
-                Err(_) if since()? != begun => return Err(ErrorCode::NOT_COORDINATOR),
-                Err(_) => entry.group().pass(Instant::now()),
+                Err(_) if self.store.coordinated(self.client.account())?.1 != entry.lead => {
+                    return Err(ErrorCode::NOT_COORDINATOR);
+                }
+                Err(_) => drop(entry.members()),
             }
         }
     }
 
-    fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
+    pub(crate) fn beat_assigned(
+        &self,
+        request: ConsumerGroupHeartbeatRequest,
+    ) -> ConsumerGroupHeartbeatResponse {
+        let at = Circumstances {
+            caller: self.caller(),
+            now: Instant::now(),
+            session: Duration::from_millis(self.client.front.config.load().session_timeout_ms),
+            resolve: &|subscription| self.resolve(subscription),
+        };
+        let entry = self.entry(&request.group).map_err(|error| (error, String::new()));
+        let answer = entry.and_then(|entry| match &mut *entry.members() {
+            members if members.classic.len() == 0 => members.assigned.beat(request, &at),
+            _ => Err((
+                ErrorCode::GROUP_ID_NOT_FOUND,
+                "the group has members of the classic protocol: stop them first".to_owned(),
+            )),
+        });
+        answer.unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {
+            error,
+            error_message: (!why.is_empty()).then_some(why),
+            ..ConsumerGroupHeartbeatResponse::default()
+        })
+    }
+
+    /// A pattern matches only what the client may read.
+    fn resolve(&self, subscription: &Subscription) -> Result<Topics, ErrorCode> {
+        let may_read = |topic: &Topic| self.may(topic, Topic::may_read);
+        let mut topics: Vec<_> = subscription
+            .names
+            .iter()
+            .filter_map(|name| self.topic(name))
+            .collect();
+        if !topics.iter().all(may_read) {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        if let Some((_, pattern)) = &subscription.pattern {
+            topics.extend(
+                self.topics()
+                    .into_iter()
+                    .filter(|topic| pattern.is_match(&topic.name) && may_read(topic)),
+            );
+        }
+        Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
+    }
+
+    pub(crate) fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
         let whom = Whom {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
         let beaten = self.entry(&request.group).and_then(|entry| {
-            let mut group = entry.group();
-            group.beat(whom, request.generation, Instant::now())
+            entry
+                .members()
+                .classic
+                .beat(whom, request.generation, Instant::now())
         });
         HeartbeatResponse {
             throttle_ms: 0,
@@ -192,7 +197,7 @@ impl Desk<'_> {
         }
     }
 
-    fn leave(&self, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+    pub(crate) fn leave(&self, request: LeaveGroupRequest) -> LeaveGroupResponse {
         let entry = match self.entry(&request.group) {
             Ok(entry) => entry,
             Err(error) => {
@@ -202,7 +207,7 @@ impl Desk<'_> {
                 };
             }
         };
-        let members = match version {
+        let members = match self.version {
             3.. => request.members,
             _ => vec![LeavingMember {
                 member: request.member,
@@ -214,7 +219,7 @@ impl Desk<'_> {
                 member: &member.member,
                 instance: member.instance.as_deref(),
             };
-            let left = entry.group().leave(whom, Instant::now());
+            let left = entry.members().leave(whom, Instant::now());
             LeftMember {
                 error: left.err().unwrap_or_default(),
                 member: member.member,
@@ -225,7 +230,7 @@ impl Desk<'_> {
         let first = members.first().map(|member| member.error);
         LeaveGroupResponse {
             throttle_ms: 0,
-            error: first.filter(|_| version < 3).unwrap_or_default(),
+            error: first.filter(|_| self.version < 3).unwrap_or_default(),
             members,
         }
     }

@@ -219,7 +219,7 @@ fn codes(error: &Error) -> (u16, u16) {
         Error::SequenceNotFound { .. } => (400, 10043),
         Error::NoMessageFound => (404, 10037),
         Error::PurgeFailed(_) => (500, 10110),
-        Error::BadRequest => (400, 10003),
+        Error::BadRequest | Error::Writer(_) => (400, 10003),
         Error::TooManySubjects => (500, 10117),
         Error::ConsumerNotFound => (404, 10014),
         Error::ConsumerAlreadyExists => (400, 10148),

@@ -84,6 +84,24 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         "Partitions of a topic for which nobody said how many.",
     ),
     Key::value(
+        "max_transaction_timeout",
+        Kind::Duration {
+            min: 1000,
+            max: 24 * HOUR_MS,
+        },
+        at!(KafkaConfig, max_transaction_ms),
+        "The longest timeout that a producer may give its transactions: readers may wait that long for one that is gone.",
+    ),
+    Key::value(
+        "session_timeout",
+        Kind::Duration {
+            min: 1000,
+            max: HOUR_MS,
+        },
+        at!(KafkaConfig, session_timeout_ms),
+        "How long a consumer with `group.protocol=consumer` may be silent before others get its partitions.",
+    ),
+    Key::value(
         "connect_timeout",
         Kind::Duration {
             min: 10,

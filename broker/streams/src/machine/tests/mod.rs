@@ -3,6 +3,7 @@
 mod model;
 mod moving;
 mod store;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

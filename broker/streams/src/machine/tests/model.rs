@@ -411,7 +411,10 @@ impl Model {
                 stream.consumers.get(&progress.consumer)?;
                 Some(stream.advance(progress))
             }
-            Command::UpdateConsumer { .. } | Command::Moving { .. } => None,
+            Command::UpdateConsumer { .. }
+            | Command::Moving { .. }
+            | Command::Mark { .. }
+            | Command::Compact { .. } => None,
         }
     }
 }

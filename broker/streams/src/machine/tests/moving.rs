@@ -62,18 +62,6 @@ impl Move {
         outcomes
     }
 
-    fn tell(bench: &mut Bench, command: &Command) -> Outcome {
-        loop {
-            let mut entry = EntryBuilder::new(bench.now_ns);
-            entry.push_with(|out| command.encode(out));
-            match bench.apply(entry).remove(0) {
-                Outcome::Partly { .. } => {}
-                Outcome::Done { .. } => return DONE,
-                outcome => return outcome,
-            }
-        }
-    }
-
     fn arrive(&mut self) -> u64 {
         let leaving = self.leaving;
         let arrival = self
@@ -82,7 +70,7 @@ impl Move {
             .with(|view| view.arrival(leaving))
             .unwrap()
             .unwrap();
-        match Self::tell(&mut self.target, &arrival) {
+        match tell(&mut self.target, &arrival) {
             Outcome::Stored { seq } => seq + 1,
             other => panic!("{other:?}"),
         }
@@ -96,7 +84,10 @@ impl Move {
                 return;
             }
             for outcome in self.give(&commands) {
-                assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
+                assert!(
+                    matches!(outcome, Outcome::Stored { .. } | Outcome::Done { .. }),
+                    "{outcome:?}"
+                );
             }
             from = next;
             if !rest {
@@ -132,7 +123,7 @@ impl Move {
             .with(|view| leaving.gone(view, since))
             .unwrap()
         {
-            assert_eq!(Self::tell(&mut self.target, &command), DONE);
+            assert_eq!(tell(&mut self.target, &command), DONE);
         }
         let count = |view: &mut View| view.stream(stream).map(|stream| stream.removals_inside());
         self.source.machine.with(count)
@@ -140,7 +131,7 @@ impl Move {
 
     fn freeze(&mut self) {
         let freeze = self.leaving.step(command::Step::Freeze);
-        assert_eq!(Self::tell(&mut self.source, &freeze), DONE);
+        assert_eq!(tell(&mut self.source, &freeze), DONE);
         // From here on it takes nothing.
         let purge = Command::Purge {
             stream: self.stream(),
@@ -149,8 +140,8 @@ impl Move {
             keep: 0,
         };
         let refused = Outcome::Refused(Error::Moving);
-        assert_eq!(Self::tell(&mut self.source, &purge), refused);
-        assert_eq!(Self::tell(&mut self.target, &purge), refused);
+        assert_eq!(tell(&mut self.source, &purge), refused);
+        assert_eq!(tell(&mut self.target, &purge), refused);
     }
 
     fn finish(&mut self, mark: IdMark, removals: Option<u64>) {
@@ -164,15 +155,22 @@ impl Move {
         };
         let up_to = last(&self.source).unwrap();
         let skip = leaving.step(command::Step::Skip { up_to });
-        assert_eq!(Self::tell(&mut self.target, &skip), DONE);
+        assert_eq!(tell(&mut self.target, &skip), DONE);
         self.copy_ids(mark);
         self.copy_gone(removals);
-        for command in self.source.machine.with(|view| leaving.consumers(view)) {
-            assert_eq!(Self::tell(&mut self.target, &command), DONE);
+        let (writers, _) = self.source.machine.with(|view| leaving.writers(view, 0)).unwrap();
+        for command in self
+            .source
+            .machine
+            .with(|view| leaving.consumers(view))
+            .into_iter()
+            .chain(writers)
+        {
+            assert_eq!(tell(&mut self.target, &command), DONE);
         }
         let settle = self.source.machine.with(|view| leaving.settle(view)).unwrap();
         self.target.reopen();
-        assert_eq!(Self::tell(&mut self.target, &settle), DONE);
+        assert_eq!(tell(&mut self.target, &settle), DONE);
     }
 
     fn end(&mut self, moved: bool) {
@@ -182,8 +180,8 @@ impl Move {
         };
         let (to, from) = (self.leaving.step(to), self.leaving.step(from));
         for _ in 0..2 {
-            assert_eq!(Self::tell(&mut self.target, &to), DONE);
-            assert_eq!(Self::tell(&mut self.source, &from), DONE);
+            assert_eq!(tell(&mut self.target, &to), DONE);
+            assert_eq!(tell(&mut self.source, &from), DONE);
         }
         if moved {
             let gone = self.source.model.streams.remove(&self.leaving.stream);
@@ -196,6 +194,36 @@ impl Move {
             self.target.next_consumer = self.target.next_consumer.max(self.source.next_consumer);
         }
     }
+}
+
+pub(super) fn tell(bench: &mut Bench, command: &Command) -> Outcome {
+    loop {
+        let mut entry = EntryBuilder::new(bench.now_ns);
+        entry.push_with(|out| command.encode(out));
+        match bench.apply(entry).remove(0) {
+            Outcome::Partly { .. } => {}
+            Outcome::Done { .. } => return DONE,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Moves a stream to a new machine, which is not told what was removed before the move began.
+pub(super) fn move_over(source: Bench, stream: StreamId, number: u64) -> Bench {
+    let removals = source
+        .machine
+        .with(|view| view.stream(stream).map(|stream| stream.removals_inside()));
+    let mut going = Move {
+        source,
+        target: Bench::new(),
+        leaving: Leaving { stream, number },
+        steps: Vec::new().into_iter(),
+    };
+    going.arrive();
+    going.freeze();
+    going.finish(IdMark::default(), removals);
+    going.end(true);
+    going.target
 }
 
 fn bench_with(steps: &[Step]) -> Bench {
@@ -314,11 +342,11 @@ fn what_did_not_arrive_is_noticed() {
         .machine
         .with(|view| going.leaving.settle(view))
         .unwrap();
-    let refused = Move::tell(&mut going.target, &settle);
+    let refused = tell(&mut going.target, &settle);
     assert_eq!(refused, Outcome::Refused(Error::BadRequest));
     let cut_over = going.leaving.step(command::Step::CutOver);
     assert_eq!(
-        Move::tell(&mut going.target, &cut_over),
+        tell(&mut going.target, &cut_over),
         Outcome::Refused(Error::Moving)
     );
 }
@@ -350,7 +378,7 @@ fn an_older_move_changes_nothing() {
     ]
     .into();
     for (what, command) in late {
-        let refused = Move::tell(&mut going.target, &command);
+        let refused = tell(&mut going.target, &command);
         assert_eq!(refused, Outcome::Refused(Error::Moving), "{what}");
     }
     going.target.check(1);
@@ -381,7 +409,7 @@ fn a_wide_gap_arrives_as_it_is() {
     assert!(msgs > 0 && before.is_empty());
     for up_to in [last_seq + 1, last_seq + 1000, last_seq + 1001] {
         let skip = going.leaving.step(command::Step::Skip { up_to });
-        assert_eq!(Move::tell(&mut going.target, &skip), DONE);
+        assert_eq!(tell(&mut going.target, &skip), DONE);
         let gone: Vec<u64> = (last_seq + 1..=up_to).collect();
         assert_eq!(seen(&going.target), (msgs, up_to, gone.clone()));
         going.target.checkpoint();

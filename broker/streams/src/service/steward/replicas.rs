@@ -45,10 +45,13 @@ impl Streams {
         }
     }
 
-    /// Nodes that are gone take part in nothing, whatever they think.
+    /// Nodes that are gone or too old take part in nothing, whatever they think.
     pub(in crate::service) fn shut_out(&self) {
         if let Some(peers) = &self.peers {
             peers.transport().set_gone(self.meta.with_members(Members::gone));
+            peers
+                .transport()
+                .require_level(self.meta.with_members(|members| members.level));
         }
     }
 

@@ -58,12 +58,14 @@ pub struct FetchedPartition {
     pub error: ErrorCode,
     /// Where the next record will stand.
     pub high_watermark: i64,
+    /// Where the first record of an open transaction stands, or else the same.
+    pub last_stable: i64,
     pub log_start: i64,
     /// Batches, or pieces of them, in order.
     pub records: Vec<Bytes>,
 }
 
-/// The answer to a fetch: pieces that go out one after the other. No transactions are open here: all that is there is stable.
+/// The answer to a fetch: pieces that go out one after the other. It names no aborted transactions: their records are gone.
 pub fn fetch_answer(version: i16, correlation_id: i32, topics: &[FetchedTopic]) -> Vec<Bytes> {
     let (mut pieces, mut out) = (Vec::new(), Vec::new());
     let writer = &mut frame::begin(&mut out, (&Api::FETCH, version), correlation_id);
@@ -98,7 +100,7 @@ fn write_partition(writer: &mut Writer<'_>, partition: &FetchedPartition, pieces
     partition.partition.write(writer);
     partition.error.write(writer);
     partition.high_watermark.write(writer);
-    partition.high_watermark.write(writer);
+    partition.last_stable.write(writer);
     if writer.version >= 5 {
         partition.log_start.write(writer);
     }

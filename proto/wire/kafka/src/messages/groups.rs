@@ -179,6 +179,8 @@ messages! {
 
     OffsetsGroup {
         group: String [8..],
+        member: Option<String> [9..],
+        epoch: i32 [9..] or -1,
         /// `None`: all.
         topics: Option<Vec<OffsetsTopic>> [8..],
     }
@@ -247,6 +249,7 @@ messages! {
     ListGroupsRequest {
         /// Empty: all.
         states: Vec<String> [4..],
+        kinds: Vec<String> [5..],
     }
 
     ListGroupsResponse {
@@ -259,6 +262,8 @@ messages! {
         group: String [0..],
         protocol_type: String [0..],
         state: String [4..],
+        /// `classic` or `consumer`.
+        kind: String [5..],
     }
 
     DeleteGroupsRequest {

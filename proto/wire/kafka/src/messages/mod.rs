@@ -1,18 +1,24 @@
 //! Messages, as tables: each field with the versions that have it, and what it counts as in the others.
 
 mod changes;
+mod cluster;
+mod consumers;
 mod fetch;
 mod groups;
 mod produce;
 mod session;
 mod topics;
+mod transactions;
 
 pub use changes::*;
+pub use cluster::*;
+pub use consumers::*;
 pub use fetch::*;
 pub use groups::*;
 pub use produce::*;
 pub use session::*;
 pub use topics::*;
+pub use transactions::*;
 
 /// Declares messages and the structures in them.
 macro_rules! messages {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::messages;
+use crate::codec::{Value, Writer};
 use crate::error::ErrorCode;
 
 messages! {
@@ -56,5 +57,36 @@ messages! {
         error: ErrorCode [0..],
         producer_id: i64 [0..],
         producer_epoch: i16 [0..],
+    }
+}
+
+impl ApiVersionsResponse {
+    /// Writes it with features and their levels, in the versions that have tagged fields.
+    pub fn write_with(&self, writer: &mut Writer<'_>, features: &[(&str, i16)]) {
+        self.write(writer);
+        if !writer.flexible {
+            return;
+        }
+        let mut list = Vec::new();
+        let mut of_list = Writer {
+            out: &mut list,
+            ..*writer
+        };
+        of_list.list(Some(features), |writer, (name, level)| {
+            writer.text(Some(name));
+            // The lowest and the highest.
+            level.write(writer);
+            level.write(writer);
+            writer.end();
+        });
+        // What is supported, the epoch of what is in use, and that: in the place of no fields.
+        let fields = [&list[..], &1_i64.to_be_bytes(), &list];
+        writer.out.pop();
+        writer.varint(fields.len() as u32);
+        for (tag, field) in (0..).zip(fields) {
+            writer.varint(tag);
+            writer.varint(field.len() as u32);
+            writer.out.extend_from_slice(field);
+        }
     }
 }

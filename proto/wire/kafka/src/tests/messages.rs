@@ -82,6 +82,42 @@ compared! {
     incremental_alter_configs: INCREMENTAL_ALTER_CONFIGS IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse;
     offset_delete: OFFSET_DELETE OffsetDeleteRequest OffsetDeleteResponse;
     delete_groups: DELETE_GROUPS DeleteGroupsRequest DeleteGroupsResponse;
+    offset_for_leader_epoch: OFFSET_FOR_LEADER_EPOCH OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
+    add_partitions_to_txn: ADD_PARTITIONS_TO_TXN AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
+    add_offsets_to_txn: ADD_OFFSETS_TO_TXN AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
+    end_txn: END_TXN EndTxnRequest EndTxnResponse;
+    write_txn_markers: WRITE_TXN_MARKERS WriteTxnMarkersRequest WriteTxnMarkersResponse;
+    txn_offset_commit: TXN_OFFSET_COMMIT TxnOffsetCommitRequest TxnOffsetCommitResponse;
+    describe_acls: DESCRIBE_ACLS DescribeAclsRequest DescribeAclsResponse;
+    describe_log_dirs: DESCRIBE_LOG_DIRS DescribeLogDirsRequest DescribeLogDirsResponse;
+    elect_leaders: ELECT_LEADERS ElectLeadersRequest ElectLeadersResponse;
+    alter_partition_reassignments: ALTER_PARTITION_REASSIGNMENTS AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
+    list_partition_reassignments: LIST_PARTITION_REASSIGNMENTS ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
+    describe_cluster: DESCRIBE_CLUSTER DescribeClusterRequest DescribeClusterResponse;
+    describe_producers: DESCRIBE_PRODUCERS DescribeProducersRequest DescribeProducersResponse;
+    describe_transactions: DESCRIBE_TRANSACTIONS DescribeTransactionsRequest DescribeTransactionsResponse;
+    list_transactions: LIST_TRANSACTIONS ListTransactionsRequest ListTransactionsResponse;
+    consumer_group_heartbeat: CONSUMER_GROUP_HEARTBEAT ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
+    consumer_group_describe: CONSUMER_GROUP_DESCRIBE ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse;
+    describe_topic_partitions: DESCRIBE_TOPIC_PARTITIONS DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
+}
+
+#[test]
+fn features_stand_behind_versions() {
+    let mut out = Vec::new();
+    let mut writer = Writer {
+        out: &mut out,
+        version: 3,
+        flexible: true,
+    };
+    ours::ApiVersionsResponse::default().write_with(&mut writer, &[("a", 2)]);
+    let read = theirs::ApiVersionsResponse::decode(&mut Bytes::from(out), 3).unwrap();
+    let (supported, used) = (&read.supported_features[0], &read.finalized_features[0]);
+    assert_eq!((&*supported.name, supported.max_version), ("a", 2));
+    assert_eq!(
+        (&*used.name, used.max_version_level, read.finalized_features_epoch),
+        ("a", 2, 1)
+    );
 }
 
 #[test]
@@ -136,6 +172,7 @@ fn fetch_response() {
         partition,
         error: ErrorCode(partition as i16),
         high_watermark: 70,
+        last_stable: 60,
         log_start: 7,
         records: records.iter().map(|piece| Bytes::from(*piece)).collect(),
     };
@@ -163,7 +200,7 @@ fn fetch_response() {
                 for (partition, expected) in topic.partitions.iter().zip(&expected.partitions) {
                     assert_eq!(partition.partition_index, expected.partition);
                     assert_eq!(partition.error_code, expected.error.0);
-                    assert_eq!((partition.high_watermark, partition.last_stable_offset), (70, 70));
+                    assert_eq!((partition.high_watermark, partition.last_stable_offset), (70, 60));
                     let records = partition.records.as_deref().unwrap_or_default();
                     assert_eq!(records, expected.records.concat());
                 }
@@ -174,7 +211,7 @@ fn fetch_response() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_without_a_panic(key in 0..50_i16, version in -1..14_i16, body: Vec<u8>) {
+    fn any_bytes_are_read_without_a_panic(key in 0..80_i16, version in -1..14_i16, body: Vec<u8>) {
         let frame = [&key.to_be_bytes()[..], &version.to_be_bytes(), &[0; 4], &body].concat();
         if let Ok(Request { body: Some((api, reader)), .. }) = Request::read(&frame) {
             prop_assert!(APIS.contains(api));

@@ -53,3 +53,9 @@ impl<T: Sample> Sample for Option<Vec<T>> {
         Some(Vec::sample(number))
     }
 }
+
+impl<T: Sample> Sample for Option<Box<T>> {
+    fn sample(number: &mut i64) -> Self {
+        Some(Box::new(T::sample(number)))
+    }
+}

@@ -7,14 +7,13 @@ use wire_kafka::ErrorCode;
 use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGroupResponse};
 
 use super::{Caller, Group, Member, State, Tell, Whom, failed};
+use crate::groups::MAX_MEMBERS;
 
 /// The first members of a group are waited for: mostly several start at once.
 const GATHERING: Duration = Duration::from_millis(250);
 
 /// What a member may ask for, as with Kafka but for the shortest one.
 const SESSIONS_MS: std::ops::RangeInclusive<i32> = 100..=1_800_000;
-
-const MAX_MEMBERS: usize = 10_000;
 
 impl Group {
     /// A member joins, for the first time or again. It is told when all have.

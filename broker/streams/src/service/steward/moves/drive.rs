@@ -232,6 +232,12 @@ impl Drive {
         self.copy_gone(door).await?;
         self.give(door, self.look(|view, leaving| leaving.consumers(view)))
             .await?;
+        let (leaving, mut next) = (self.leaving, Some(0));
+        while let Some(from) = next {
+            let (writers, then) = self.lane.look(|view| Ok(leaving.writers(view, from)?)).await?;
+            self.give(door, writers).await?;
+            next = then;
+        }
         let settle = self
             .look(|view, leaving| leaving.settle(view))
             .ok_or(Error::StreamNotFound)?;

@@ -1,0 +1,98 @@
+//! Transactions and compaction, as far as one stream is concerned. Who decides about them is a front.
+
+use super::Streams;
+use super::steward::level::Level2;
+use crate::command::{Command, Marker, Outcome, StreamId, Writer};
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::keys::ledger::{Ledger, Period};
+use crate::machine::{View, WriterInfo};
+
+impl Streams {
+    /// Begins or ends a transaction in a stream, wherever that is led. It does no harm to say it again.
+    ///
+    /// # Errors
+    /// [`Error::Writer`]: it can not begin. Others as [`store`](Streams::store).
+    pub async fn mark(&self, _: Level2, stream: StreamId, marker: Marker) -> Result<(), Error> {
+        if self.meta.with(|names| names.get(stream).is_none()) {
+            // Who is told that there is none never says it again.
+            self.refresh().await?;
+        }
+        self.by_steps(stream, &Command::Mark { stream, marker })
+            .await
+            .map(drop)
+    }
+
+    /// Removes messages that later ones stand for, and says how many. `note`, unless it is empty, is [kept](Streams::compaction_note).
+    ///
+    /// # Errors
+    /// Not all of them are known to be removed.
+    pub async fn compact(
+        &self,
+        _: Level2,
+        stream: StreamId,
+        ranges: Vec<(u64, u64)>,
+        note: &[u8],
+    ) -> Result<u64, Error> {
+        let note = note.into();
+        self.by_steps(stream, &Command::Compact { stream, ranges, note })
+            .await
+    }
+
+    /// Gives a command until it is done. Returns how many messages it removed.
+    pub(super) async fn by_steps(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
+        let mut all = 0;
+        loop {
+            match self.command(stream, command).await? {
+                Outcome::Refused(error) => return Err(error),
+                Outcome::Partly { removed } => all += removed,
+                Outcome::Done { removed } => return Ok(all + removed),
+                _ => return Ok(all),
+            }
+        }
+    }
+
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub fn compaction_note(&self, stream: &StreamRef) -> Result<Box<[u8]>, Error> {
+        self.in_ledger(stream, |ledger| ledger.note.clone())
+    }
+
+    /// When what writers stored was made. Nothing is known of messages before the first period, or of plain publishes.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub fn periods(&self, stream: &StreamRef) -> Result<Vec<Period>, Error> {
+        self.in_ledger(stream, |ledger| ledger.periods.clone())
+    }
+
+    fn in_ledger<T: Default>(&self, stream: &StreamRef, look: impl FnOnce(&Ledger) -> T) -> Result<T, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        let look = |view: &mut View| view.stream(stream.id())?.ledger.as_deref().map(look);
+        Ok(lane.machine.with(look).unwrap_or_default())
+    }
+
+    /// The writers that this node's replica remembers, from an id on.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub async fn writers(
+        &self,
+        stream: &StreamRef,
+        from: u64,
+        most: usize,
+    ) -> Result<Vec<WriterInfo>, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        lane.look(|view| Ok(view.writers(stream.id(), from, most)?)).await
+    }
+
+    /// The writer has a transaction open in this node's replica.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub async fn is_in_transaction(&self, stream: &StreamRef, writer: Writer) -> Result<bool, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        lane.look(|view| Ok(view.is_in_transaction(stream.id(), writer)?))
+            .await
+    }
+}

@@ -1,0 +1,235 @@
+//! What tools ask about the cluster: its nodes, who leads, what takes room, who may do what.
+
+use super::{OffsetsTopic, messages};
+use crate::error::ErrorCode;
+
+messages! {
+    DescribeClusterRequest {
+        with_operations: bool [0..],
+    }
+
+    DescribeClusterResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [0..],
+        error_message: Option<String> [0..],
+        cluster_id: String [0..],
+        controller_id: i32 [0..],
+        brokers: Vec<ClusterBroker> [0..],
+        operations: i32 [0..] or i32::MIN,
+    }
+
+    ClusterBroker {
+        node_id: i32 [0..],
+        host: String [0..],
+        port: i32 [0..],
+        rack: Option<String> [0..],
+    }
+
+    DescribeTopicPartitionsRequest {
+        /// Empty: all.
+        topics: Vec<TopicName> [0..],
+        most: i32 [0..],
+        from: Option<Box<Cursor>> [0..],
+    }
+
+    TopicName {
+        name: String [0..],
+    }
+
+    Cursor {
+        topic: String [0..],
+        partition: i32 [0..],
+    }
+
+    DescribeTopicPartitionsResponse {
+        throttle_ms: i32 [0..],
+        topics: Vec<PagedTopic> [0..],
+        next: Option<Box<Cursor>> [0..],
+    }
+
+    PagedTopic {
+        error: ErrorCode [0..],
+        name: Option<String> [0..],
+        id: [u8; 16] [0..],
+        is_internal: bool [0..],
+        partitions: Vec<PagedPartition> [0..],
+        operations: i32 [0..],
+    }
+
+    PagedPartition {
+        error: ErrorCode [0..],
+        partition: i32 [0..],
+        leader_id: i32 [0..],
+        leader_epoch: i32 [0..] or -1,
+        replicas: Vec<i32> [0..],
+        in_sync: Vec<i32> [0..],
+        eligible: Vec<i32> [0..],
+        last_eligible: Vec<i32> [0..],
+        offline: Vec<i32> [0..],
+    }
+
+    OffsetForLeaderEpochRequest {
+        replica_id: i32 [3..],
+        topics: Vec<EpochTopic> [0..],
+    }
+
+    EpochTopic {
+        name: String [0..],
+        partitions: Vec<EpochPartition> [0..],
+    }
+
+    EpochPartition {
+        partition: i32 [0..],
+        current_epoch: i32 [2..],
+        epoch: i32 [0..],
+    }
+
+    OffsetForLeaderEpochResponse {
+        throttle_ms: i32 [2..],
+        topics: Vec<EpochEndsTopic> [0..],
+    }
+
+    EpochEndsTopic {
+        name: String [0..],
+        partitions: Vec<EpochEnd> [0..],
+    }
+
+    EpochEnd {
+        error: ErrorCode [0..],
+        partition: i32 [0..],
+        epoch: i32 [1..],
+        offset: i64 [0..],
+    }
+
+    DescribeLogDirsRequest {
+        /// `None`: all.
+        topics: Option<Vec<OffsetsTopic>> [0..],
+    }
+
+    DescribeLogDirsResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [3..],
+        folders: Vec<LogDir> [0..],
+    }
+
+    LogDir {
+        error: ErrorCode [0..],
+        path: String [0..],
+        topics: Vec<SizedTopic> [0..],
+    }
+
+    SizedTopic {
+        name: String [0..],
+        partitions: Vec<SizedPartition> [0..],
+    }
+
+    SizedPartition {
+        partition: i32 [0..],
+        bytes: i64 [0..],
+        lag: i64 [0..],
+        is_future: bool [0..],
+    }
+
+    ElectLeadersRequest {
+        kind: i8 [1..],
+        /// `None`: all that need it.
+        topics: Option<Vec<OffsetsTopic>> [0..],
+        timeout_ms: i32 [0..],
+    }
+
+    ElectLeadersResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [1..],
+        topics: Vec<TopicOutcomes> [0..],
+    }
+
+    TopicOutcomes {
+        name: String [0..],
+        partitions: Vec<PartitionOutcome> [0..],
+    }
+
+    PartitionOutcome {
+        partition: i32 [0..],
+        error: ErrorCode [0..],
+        error_message: Option<String> [0..],
+    }
+
+    AlterPartitionReassignmentsRequest {
+        timeout_ms: i32 [0..],
+        topics: Vec<ReassignedTopic> [0..],
+    }
+
+    ReassignedTopic {
+        name: String [0..],
+        partitions: Vec<ReassignedPartition> [0..],
+    }
+
+    ReassignedPartition {
+        partition: i32 [0..],
+        /// `None`: what is under way is to end.
+        replicas: Option<Vec<i32>> [0..],
+    }
+
+    AlterPartitionReassignmentsResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [0..],
+        error_message: Option<String> [0..],
+        topics: Vec<TopicOutcomes> [0..],
+    }
+
+    ListPartitionReassignmentsRequest {
+        timeout_ms: i32 [0..],
+        topics: Option<Vec<OffsetsTopic>> [0..],
+    }
+
+    ListPartitionReassignmentsResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [0..],
+        error_message: Option<String> [0..],
+        topics: Vec<MovingTopic> [0..],
+    }
+
+    MovingTopic {
+        name: String [0..],
+        partitions: Vec<MovingPartition> [0..],
+    }
+
+    MovingPartition {
+        partition: i32 [0..],
+        replicas: Vec<i32> [0..],
+        coming: Vec<i32> [0..],
+        going: Vec<i32> [0..],
+    }
+
+    /// A filter: 1 and `None` mean any.
+    DescribeAclsRequest {
+        kind: i8 [0..],
+        name: Option<String> [0..],
+        pattern: i8 [1..],
+        principal: Option<String> [0..],
+        host: Option<String> [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+
+    DescribeAclsResponse {
+        throttle_ms: i32 [0..],
+        error: ErrorCode [0..],
+        error_message: Option<String> [0..],
+        resources: Vec<AclResource> [0..],
+    }
+
+    AclResource {
+        kind: i8 [0..],
+        name: String [0..],
+        pattern: i8 [1..],
+        acls: Vec<Acl> [0..],
+    }
+
+    Acl {
+        principal: String [0..],
+        host: String [0..],
+        operation: i8 [0..],
+        permission: i8 [0..],
+    }
+}
