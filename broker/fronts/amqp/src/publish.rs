@@ -269,6 +269,11 @@ pub(crate) fn send(
     });
     let ticket = ticket.map(Ticket::encode);
     let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
+    let level = store
+        .as_ref()
+        .filter(|_| queues.len() > 1)
+        .and_then(|store| store.streams.try_level_2());
+    let sharing = level.map(|level| connection.local.own.batch.borrow_mut().share(level));
     for stream in queues {
         let (subject, of_stream);
         let headers = match is_queue(stream) {
@@ -299,7 +304,7 @@ pub(crate) fn send(
             let mut batch = connection.local.own.batch.borrow_mut();
             match batch.to(stream, 1, bytes) {
                 Ok(mut publishing) => {
-                    publishing.push(&message, ticket);
+                    publishing.push_shared(sharing.filter(|_| is_queue(stream)), &message, ticket);
                     None
                 }
                 Err(error) => Some(error),
