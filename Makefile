@@ -9,6 +9,7 @@ MAKEFLAGS += --no-builtin-rules
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/mainstem
 export CARGO_TARGET_DIR ?= $(CACHE)/target
 CLIENTS := $(CACHE)/clients
+KAFKA := $(CACHE)/kafka/4.3.1
 KUBERNETES := $(CACHE)/kubernetes/1.34.3
 # One profile for the product and its tests, and exactly the dependencies of Cargo.lock.
 CARGO_FLAGS := --release --locked
@@ -70,11 +71,16 @@ test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm cha
 	@.ci/need ip openssl unshare
 	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
 
+.PHONY: test-kafka-tools
+test-kafka-tools: build $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
+	MAINSTEM_BIN=$(CURDIR)/bin/mainstem KAFKA_LIBRARIES=$(KAFKA) \
+	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test kafka -- --ignored
+
 MINUTES ?= 30
 NODES ?= 3
 
 .PHONY: torture
-torture: build ## kill, pause and cut off NODES (3) nodes of a cluster for MINUTES (30), with what SEED (1) makes of it
+torture: build clients-python ## kill, pause and cut off NODES (3) nodes of a cluster for MINUTES (30), with what SEED (1) makes of it
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test torture -- --nocapture a_cluster_loses_nothing
 
@@ -82,13 +88,18 @@ FROM ?= HEAD~1
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
 
+# Queues and topics are younger than the first format, and there is one step to level 2.
+has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
+NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level::) \
+    $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::)
+
 # The old binary first: what is built last stays in the target folder.
 .PHONY: upgrade
 upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after the other, and one of them back and forth
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
-	@$(MAKE) --no-print-directory build
+	@$(MAKE) --no-print-directory build clients-kcat
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test upgrade -- --ignored --nocapture
+	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test upgrade -- --ignored --nocapture $(NOT_FROM)
 
 # All commits are built in one place, so that what they have in common is compiled once.
 $(PREVIOUS)/%/mainstem:
@@ -115,6 +126,7 @@ lint: ## check format, lints and the links of the pages
 	@.ci/need cargo cc c++ libclang python3
 	.ci/links
 	cargo fmt --all -- --check
+	cargo fmt --manifest-path $(CLIENT_SOURCES)/rust/Cargo.toml -- --check
 	.ci/precompiled cargo clippy $(CARGO_FLAGS) --workspace --all-targets -- -D warnings
 
 .PHONY: deny
@@ -204,8 +216,6 @@ $(RABBITMQ)/installed:
 	micromamba create --yes --quiet --prefix $(@D) --override-channels --channel conda-forge rabbitmq-server=$(notdir $(@D))
 	@touch $@
 
-KAFKA := $(CACHE)/kafka/4.3.1
-
 # Ours syncs before it acknowledges. Kafka leaves that to the system, or does it for each batch.
 .PHONY: bench-kafka
 bench-kafka: build $(KAFKA)/installed ## measure Kafka's protocol against Kafka 4.3.1, as it comes and with a sync a batch, with ARGS
@@ -249,9 +259,9 @@ $(PROMTOOL):
 CLIENT_SOURCES := tests/clients
 
 .PHONY: clients
-clients: clients-python clients-node clients-go clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
+clients: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
 
-.PHONY: clients-python clients-node clients-go clients-natscli clients-mosquitto clients-kcat
+.PHONY: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat
 clients-python: $(CLIENTS)/python/installed
 	@install -m 644 $(CLIENT_SOURCES)/python/*.py $(CLIENTS)/python/
 
@@ -277,6 +287,10 @@ clients-go:
 	@.ci/need go
 	@mkdir -p $(CLIENTS)/go
 	cd $(CLIENT_SOURCES)/go && go build -o $(CLIENTS)/go/client .
+
+clients-rust:
+	@.ci/need cargo cc c++
+	cargo build --locked --manifest-path $(CLIENT_SOURCES)/rust/Cargo.toml --target-dir $(CLIENTS)/rust
 
 NATSCLI_VERSION := v0.4.0
 

@@ -1,5 +1,5 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
-  <!-- What Kafka needs to run; `make bench-kafka` copies it into the cache. -->
+  <!-- Kafka and its tools; `make bench-kafka` and `make test-kafka-tools` copy them into the cache. -->
   <modelVersion>4.0.0</modelVersion>
   <groupId>mainstem</groupId>
   <artifactId>kafka</artifactId>
@@ -8,6 +8,16 @@
     <dependency>
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka_2.13</artifactId>
+      <version>4.3.1</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-tools</artifactId>
+      <version>4.3.1</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-streams</artifactId>
       <version>4.3.1</version>
     </dependency>
     <dependency>

@@ -282,10 +282,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// # Errors
     /// The broker refuses.
     pub async fn declare(&mut self, queue: &str) -> Result<u32> {
+        self.declare_with(queue, &[]).await
+    }
+
+    /// Binds a queue to `amq.direct`.
+    ///
+    /// # Errors
+    /// The broker refuses.
+    pub async fn bind(&mut self, queue: &str, key: &str) -> Result<()> {
+        let mut bind = vec![0, 0];
+        [queue, "amq.direct", key]
+            .into_iter()
+            .for_each(|text| short(&mut bind, text));
+        bind.push(0);
+        bind.extend(EMPTY);
+        self.call((50, 20), &bind, (50, 21)).await.map(drop)
+    }
+
+    /// As [`declare`](Self::declare), with arguments. Those that are digits are numbers.
+    ///
+    /// # Errors
+    /// The broker refuses.
+    pub async fn declare_with(&mut self, queue: &str, arguments: &[(&str, &str)]) -> Result<u32> {
+        let mut table = Vec::new();
+        for (name, value) in arguments {
+            short(&mut table, name);
+            if let Ok(number) = value.parse::<i32>() {
+                table.push(b'I');
+                table.extend(number.to_be_bytes());
+            } else {
+                table.push(b'S');
+                long(&mut table, value.as_bytes());
+            }
+        }
         let mut declare = vec![0, 0];
         short(&mut declare, queue);
         declare.push(0b10);
-        declare.extend(EMPTY);
+        long(&mut declare, &table);
         let declared = self.call((50, 10), &declare, (50, 11)).await?;
         let (_, counts) = read_short(&declared)?;
         let count = counts.first_chunk().context("a count")?;
@@ -305,8 +338,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// # Errors
     /// The connection has ended.
     pub async fn publish(&mut self, queue: &str, body: &str) -> Result<()> {
-        let mut publish = vec![0, 0, 0];
-        short(&mut publish, queue);
+        self.publish_by("", queue, body).await
+    }
+
+    /// The same to an exchange.
+    ///
+    /// # Errors
+    /// The connection has ended.
+    pub async fn publish_by(&mut self, exchange: &str, key: &str, body: &str) -> Result<()> {
+        let mut publish = vec![0, 0];
+        short(&mut publish, exchange);
+        short(&mut publish, key);
         publish.push(0);
         self.say(CHANNEL, (60, 40), &publish).await?;
         let mut header = b"\0\x3c\0\0".to_vec();

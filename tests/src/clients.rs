@@ -3,6 +3,7 @@
 //! `make clients` installs them into a folder of the cache; [`FOLDER_VARIABLE`] names another one.
 
 use std::env;
+use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -70,9 +71,6 @@ const KAFKA_CHECKS: [&str; 8] = [
     "operate",
 ];
 
-/// Every check of the programs for other clients of Kafka.
-const KAFKA_BASICS: [&str; 3] = ["records", "group", "topics"];
-
 /// Every check of the program for stomp.py; the last one needs 1.1.
 const STOMP_CHECKS: [&str; 5] = [
     "topics",
@@ -109,6 +107,7 @@ pub enum Client {
     Python,
     Node,
     Go,
+    Rust,
 }
 
 /// The broker under test, as a client finds it: every default, a free port, JetStream on.
@@ -245,24 +244,6 @@ pub fn check_kafka_python(brokers: &[SocketAddr]) -> Result<()> {
     judge(&output, &KAFKA_CHECKS)
 }
 
-/// Does the same with confluent-kafka, KafkaJS or franz-go.
-///
-/// # Errors
-/// As [`check`].
-pub fn check_kafka(client: Client, brokers: &[SocketAddr]) -> Result<()> {
-    let mut command = match client {
-        Client::Python => client.command(&folder()?, "confluent_py")?,
-        Client::Node => client.command(&folder()?, "kafka")?,
-        Client::Go => {
-            let mut command = client.command(&folder()?, "client")?;
-            command.arg("kafka");
-            command
-        }
-    };
-    let output = command.args(brokers.iter().map(SocketAddr::to_string)).output()?;
-    judge(&output, &KAFKA_BASICS)
-}
-
 /// The program of kafka-python, to do this with some brokers.
 ///
 /// # Errors
@@ -354,6 +335,24 @@ fn installed(program: &Path) -> Result<Command> {
 }
 
 impl Client {
+    /// One of the client's programs. Those that are compiled are one, which is told the name.
+    ///
+    /// # Errors
+    /// It is not installed.
+    pub fn program(self, name: &str) -> Result<Command> {
+        let mut command = self.command(&folder()?, name)?;
+        command.args(matches!(self, Self::Go | Self::Rust).then_some(name));
+        Ok(command)
+    }
+
+    /// Runs it, and wants these checks to pass.
+    ///
+    /// # Errors
+    /// As [`check`].
+    pub fn passes(self, name: &str, arguments: &[impl AsRef<OsStr>], checks: &[&str]) -> Result<()> {
+        judge(&self.program(name)?.args(arguments).output()?, checks)
+    }
+
     /// Runs a part of the client's program (`tests/clients/README.md`), and wants these checks to pass.
     fn run(self, part: &str, checks: &[&str], server: &Server) -> Result<()> {
         let url = format!("nats://{}", server.nats_address()?);
@@ -361,12 +360,13 @@ impl Client {
         judge(&output, checks).map_err(|error| anyhow!("{error:#}\nthe broker wrote:\n{}", server.log()))
     }
 
-    /// One of the client's programs, which Go has one of.
+    /// One of the client's programs, which Go and Rust have one of.
     fn command(self, folder: &Path, name: &str) -> Result<Command> {
         let (program, argument) = match self {
             Self::Python => ("python/venv/bin/python", Some(format!("python/{name}.py"))),
             Self::Node => ("node/node", Some(format!("node/{name}.mjs"))),
             Self::Go => ("go/client", None),
+            Self::Rust => ("rust/debug/client", None),
         };
         let mut command = installed(&folder.join(program))?;
         command.args(argument.map(|argument| folder.join(argument)));

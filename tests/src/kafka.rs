@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -28,10 +29,18 @@ pub fn start(yaml: &str) -> Result<Server> {
 /// # Errors
 /// There is no binary, or one does not start.
 pub fn start_cluster() -> Result<Vec<Server>> {
+    start_cluster_of(&binaries::broker()?)
+}
+
+/// The same of this binary.
+///
+/// # Errors
+/// As [`start_cluster`].
+pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2, 3, 4, 5])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let launch = |(peer, number): (&String, u16)| {
-        Launch::serve(&binaries::broker()?, "")?
+        Launch::serve(program, "")?
             .args(OTHERS)
             .args(["--kafka-port", &(base + 3 + number).to_string()])
             .args(["--server-name", &format!("n{number}")])
@@ -49,6 +58,35 @@ pub fn address(server: &Server) -> Result<SocketAddr> {
     server.address("kafka")
 }
 
+/// The same of several.
+///
+/// # Errors
+/// As [`address`].
+pub fn addresses(nodes: &[Server]) -> Result<Vec<SocketAddr>> {
+    nodes.iter().map(address).collect()
+}
+
+/// As `bootstrap.servers` has them.
+#[must_use]
+pub fn bootstrap(addresses: &[SocketAddr]) -> String {
+    addresses
+        .iter()
+        .map(SocketAddr::to_string)
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
+/// Runs a test on one node, and on three.
+///
+/// # Errors
+/// Its own, with what the nodes wrote.
+pub fn on_one_and_three(test: impl Fn(&[Server]) -> Result<()>) -> Result<()> {
+    [vec![start("")?], start_cluster()?].iter().try_for_each(|nodes| {
+        let logs = || nodes.iter().map(Server::log).collect::<Vec<_>>().join("\n");
+        test(nodes).with_context(|| format!("{} nodes wrote:\n{}", nodes.len(), logs()))
+    })
+}
+
 /// Runs kcat on a server. Returns what it prints.
 ///
 /// # Errors
@@ -60,7 +98,11 @@ pub fn kcat(server: &Server, arguments: &[&str], input: &str) -> Result<String> 
     run(command.args(arguments), input)
 }
 
-fn run(command: &mut Command, input: &str) -> Result<String> {
+/// What a program prints for an input.
+///
+/// # Errors
+/// It fails.
+pub fn run(command: &mut Command, input: &str) -> Result<String> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -51,6 +51,8 @@ pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
                 "--server-name",
                 &name,
             ])
+            .env("MAINSTEM_STOMP_WEBSOCKET_HOST", "127.0.0.1")
+            .env("MAINSTEM_STOMP_WEBSOCKET_PORT", "0")
             .args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")])
             .start()
     };
@@ -113,7 +115,22 @@ impl Client {
     /// # Errors
     /// It is not let in.
     pub fn connect(address: SocketAddr) -> Result<Self> {
+        Self::connect_within(address, PATIENCE)
+    }
+
+    /// Messages that came while an answer was waited for.
+    #[must_use]
+    pub fn waiting(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// Connects, and waits so long for each frame.
+    ///
+    /// # Errors
+    /// It is not let in.
+    pub fn connect_within(address: SocketAddr, patience: Duration) -> Result<Self> {
         let mut client = Self::open(address)?;
+        client.stream.get_ref().set_read_timeout(Some(patience))?;
         client.send("CONNECT", &[("accept-version", "1.2"), ("host", "/")], "")?;
         let frame = client.frame()?;
         ensure!(frame.command == "CONNECTED", "{frame:?}");

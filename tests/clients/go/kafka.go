@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -16,7 +17,7 @@ func runKafka(brokers []string) *report {
 	for _, check := range []struct {
 		name string
 		run  func(context.Context, []string) error
-	}{{"records", kafkaRecords}, {"group", kafkaGroup}, {"topics", kafkaTopics}} {
+	}{{"records", kafkaRecords}, {"group", kafkaGroup}, {"topics", kafkaTopics}, {"transactions", kafkaTransactions}} {
 		within, cancel := context.WithTimeout(context.Background(), 4*patience)
 		if err := check.run(within, brokers); err != nil {
 			result.Failed[check.name] = err.Error()
@@ -47,7 +48,7 @@ func kafkaSend(within context.Context, brokers []string, topic string, values ..
 func kafkaRead(within context.Context, brokers []string, topic, group string, count int) ([]*kgo.Record, error) {
 	client, err := kgo.NewClient(
 		kgo.SeedBrokers(brokers...), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	if err != nil {
 		return nil, err
 	}
@@ -124,6 +125,31 @@ func kafkaTopics(within context.Context, brokers []string) error {
 	listed, err = keeper.ListTopics(within)
 	if err != nil || slices.Contains(listed.Names(), "go.topics") {
 		return fmt.Errorf("still listed: %v (%v)", listed, err)
+	}
+	return nil
+}
+
+// kafkaTransactions runs them as KIP-890 has it: each with an epoch of its own.
+func kafkaTransactions(within context.Context, brokers []string) error {
+	client, err := kgo.NewClient(
+		kgo.SeedBrokers(brokers...), kgo.AllowAutoTopicCreation(), kgo.TransactionalID("go"), kgo.DefaultProduceTopic("go.transactions"))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	for _, value := range []string{"no", "a", "no", "b"} {
+		err := errors.Join(client.BeginTransaction(), client.ProduceSync(within, kgo.StringRecord(value)).FirstErr(),
+			client.EndTransaction(within, value != "no"))
+		if err != nil {
+			return err
+		}
+	}
+	if _, epoch, err := client.ProducerID(within); epoch < 3 {
+		return fmt.Errorf("the epoch is %d (%v)", epoch, err)
+	}
+	records, err := kafkaRead(within, brokers, "go.transactions", "go-transactions", 2)
+	if err != nil || string(records[0].Value)+string(records[1].Value) != "ab" {
+		return fmt.Errorf("read %v (%v)", records, err)
 	}
 	return nil
 }

@@ -1,5 +1,7 @@
 // What all checks share.
 
+import { EventEmitter, on } from "node:events";
+
 export const PATIENCE_MS = 10_000;
 
 export function expect(condition, message) {
@@ -31,4 +33,21 @@ export async function take(iterator, count) {
   clearTimeout(late);
   expect(items.length === count, `got ${items.length} of ${count}`);
   return items;
+}
+
+/** What a callback is given, one after the other. */
+export function inbox() {
+  const emitter = new EventEmitter();
+  const items = on(emitter, "item", { signal: AbortSignal.timeout(6 * PATIENCE_MS) });
+  return { put: (item) => emitter.emit("item", item), next: async () => (await items.next()).value[0] };
+}
+
+/** Runs the checks, says what came of them, and ends. */
+export async function report(client, checks) {
+  const [passed, failed] = [[], {}];
+  for (const check of checks) {
+    await check().then(() => passed.push(check.name), (problem) => (failed[check.name] = String(problem)));
+  }
+  console.log(JSON.stringify({ client, passed, failed }));
+  process.exit(Object.keys(failed).length > 0 ? 1 : 0);
 }

@@ -2,7 +2,7 @@
 
 import { createRequire } from "node:module";
 import kafkajs from "kafkajs";
-import { PATIENCE_MS, expectEqual, numbers } from "./checks.mjs";
+import { PATIENCE_MS, expectEqual, numbers, report } from "./checks.mjs";
 
 const { CompressionTypes, Kafka, logLevel } = kafkajs;
 const kafka = new Kafka({ clientId: "js", brokers: process.argv.slice(2), logLevel: logLevel.NOTHING });
@@ -17,7 +17,7 @@ async function send(topic, messages, options) {
 
 /** The next messages of a topic for a group. */
 async function read(topic, groupId, count) {
-  const consumer = kafka.consumer({ groupId });
+  const consumer = kafka.consumer({ groupId, maxWaitTimeInMs: 200 });
   await consumer.connect();
   await consumer.subscribe({ topics: [topic], fromBeginning: true });
   const got = [];
@@ -65,16 +65,18 @@ async function topics() {
   await admin.disconnect();
 }
 
-const passed = [];
-const failed = {};
-for (const check of [records, group, topics]) {
-  try {
-    await check();
-    passed.push(check.name);
-  } catch (problem) {
-    failed[check.name] = String(problem);
+async function transactions() {
+  const producer = kafka.producer({ transactionalId: "js", idempotent: true, maxInFlightRequests: 1 });
+  await producer.connect();
+  for (const value of ["no", "a", "no", "b"]) {
+    const transaction = await producer.transaction();
+    await transaction.send({ topic: "js.transactions", messages: [{ value }] });
+    await (value === "no" ? transaction.abort() : transaction.commit());
+    // The group goes on behind what was aborted, and behind markers.
+    if (value !== "no") expectEqual(texts(await read("js.transactions", "js-transactions", 1)), [value], "committed");
   }
+  await producer.disconnect();
 }
+
 const library = createRequire(import.meta.url)("kafkajs/package.json").version;
-console.log(JSON.stringify({ client: `KafkaJS ${library}`, passed, failed }));
-process.exit(Object.keys(failed).length > 0 ? 1 : 0);
+await report(`KafkaJS ${library}`, [records, group, topics, transactions]);

@@ -1,5 +1,9 @@
 """What all checks share."""
 
+import json
+import sys
+from collections.abc import Callable
+
 import nats.js.errors
 
 PATIENCE_S = 10
@@ -22,3 +26,16 @@ async def expect_error(err_code, call):
         expect_equal(problem.err_code, err_code, "err_code")
         return
     raise AssertionError(f"was not refused with {err_code}")
+
+
+def report(client: str, checks: list[Callable[[], None]]) -> None:
+    """Runs the checks, says what came of them, and ends."""
+    passed, failed = [], {}
+    for check in checks:
+        try:
+            check()
+            passed.append(check.__name__)
+        except Exception as problem:  # every failure belongs in the report
+            failed[check.__name__] = repr(problem)
+    print(json.dumps({"client": client, "passed": passed, "failed": failed}))
+    sys.exit(1 if failed else 0)

@@ -1,6 +1,5 @@
 """Checks brokers with confluent-kafka, which is librdkafka; see ../README.md."""
 
-import json
 import sys
 import time
 
@@ -8,7 +7,7 @@ import confluent_kafka
 from confluent_kafka import Consumer, Message, Producer
 from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 
-from checks import PATIENCE_S, expect, expect_equal
+from checks import PATIENCE_S, expect, expect_equal, report
 
 BROKERS = {"bootstrap.servers": ",".join(sys.argv[1:])}
 
@@ -70,13 +69,4 @@ def topics():
     expect("rd.topics" not in keeper.list_topics().topics, "it is still there")
 
 
-passed, failed = [], {}
-for check in [records, group, topics]:
-    try:
-        check()
-        passed.append(check.__name__)
-    except Exception as problem:  # every failure belongs in the report
-        failed[check.__name__] = repr(problem)
-client = f"confluent-kafka {confluent_kafka.version()}"
-print(json.dumps({"client": client, "passed": passed, "failed": failed}))
-sys.exit(1 if failed else 0)
+report(f"confluent-kafka {confluent_kafka.version()}", [records, group, topics])

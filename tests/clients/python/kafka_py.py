@@ -162,7 +162,7 @@ def topics():
     expect_equal({name: config["value"] for name, config in shown.items()}, {"retention.ms": "60000"}, "settings")
     for wrong in [
         {"py.topics": {}},
-        {"py.compacted": {"configs": {"cleanup.policy": "compact"}}},
+        {"py.kept": {"configs": {"cleanup.policy": "keep"}}},
         {"py.wide": {"num_partitions": 0}},
         {"py/slash": {}},
     ]:

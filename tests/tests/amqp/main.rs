@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
 use anyhow::{Context, Result};
-use mainstem_tests::clients::{check_amqp, check_celery, load_amqp};
+use mainstem_tests::clients::{self, check_amqp, check_celery, load_amqp};
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start, start_cluster};
 
@@ -28,6 +28,17 @@ fn pika_finds_a_broker_as_it_knows_it() -> Result<()> {
 fn queues_do_what_pika_tells_them() -> Result<()> {
     let server = start("")?;
     check_amqp(&url(&server)?, "queues").with_context(|| format!("the broker wrote:\n{}", server.log()))
+}
+
+#[test]
+fn amqplib_amqp091_go_and_lapin_work_on_one_node_and_on_three() -> Result<()> {
+    for nodes in [vec![start("")?], start_cluster()?] {
+        let all = [clients::Client::Node, clients::Client::Go, clients::Client::Rust];
+        for (client, node) in all.into_iter().zip(nodes.iter().cycle()) {
+            client.passes("amqp", &[url(node)?], &["work"])?;
+        }
+    }
+    Ok(())
 }
 
 #[test]

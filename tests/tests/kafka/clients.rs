@@ -1,39 +1,36 @@
 //! Client libraries: the checks of `tests/clients/README.md`, on one node and on three.
 
-use std::net::SocketAddr;
+use anyhow::Result;
+use mainstem_tests::clients::{Client, check_kafka_python};
+use mainstem_tests::kafka::{address, addresses, on_one_and_three};
 
-use anyhow::{Context, Result};
-use mainstem_tests::clients::{Client, check_kafka, check_kafka_python};
-use mainstem_tests::kafka::{address, start, start_cluster};
-use mainstem_tests::server::Server;
+const CHECKS: [&str; 4] = ["records", "group", "topics", "transactions"];
 
-fn check(run: impl Fn(&[SocketAddr]) -> Result<()>) -> Result<()> {
-    for nodes in [vec![start("")?], start_cluster()?] {
-        let brokers = nodes.iter().map(address).collect::<Result<Vec<_>>>()?;
-        run(&brokers).with_context(|| {
-            let logs: Vec<String> = nodes.iter().map(Server::log).collect();
-            format!("{} nodes wrote:\n{}", nodes.len(), logs.join("\n"))
-        })?;
-    }
-    Ok(())
+fn check(client: Client, program: &str, checks: &[&str]) -> Result<()> {
+    on_one_and_three(|nodes| client.passes(program, &[address(&nodes[0])?.to_string()], checks))
 }
 
 #[test]
 fn kafka_python_works() -> Result<()> {
-    check(check_kafka_python)
+    on_one_and_three(|nodes| check_kafka_python(&addresses(nodes)?))
 }
 
 #[test]
 fn confluent_kafka_works() -> Result<()> {
-    check(|brokers| check_kafka(Client::Python, brokers))
+    check(Client::Python, "confluent_py", &CHECKS[..3])
 }
 
 #[test]
 fn kafkajs_works() -> Result<()> {
-    check(|brokers| check_kafka(Client::Node, brokers))
+    check(Client::Node, "kafka", &CHECKS)
 }
 
 #[test]
 fn franz_go_works() -> Result<()> {
-    check(|brokers| check_kafka(Client::Go, brokers))
+    check(Client::Go, "kafka", &CHECKS)
+}
+
+#[test]
+fn rdkafka_works() -> Result<()> {
+    check(Client::Rust, "kafka", &CHECKS[3..])
 }

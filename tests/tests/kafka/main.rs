@@ -3,7 +3,9 @@
 
 mod clients;
 mod cluster;
+mod exact;
 mod groups;
+mod java;
 mod malformed;
 mod records;
 mod users;

@@ -1,7 +1,7 @@
 //! Users, and what they may do.
 
 use anyhow::Result;
-use mainstem_tests::kafka::{kcat, start};
+use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::Server;
 
 const USERS: &str = "
@@ -70,5 +70,62 @@ fn permissions_are_those_of_subjects() -> Result<()> {
         listed.contains("orders.new") && !listed.contains("payments"),
         "{listed}"
     );
+    Ok(())
+}
+
+/// Logs in by one message. `None`: it is refused.
+fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<Client>> {
+    let mut client = Client::open(server)?;
+    client.send(
+        17,
+        1,
+        &[&[0, mechanism.len() as u8], mechanism.as_bytes()].concat(),
+    )?;
+    client.answer()?;
+    client.send(
+        36,
+        0,
+        &[&[0, 0, 0, message.len() as u8], message.as_bytes()].concat(),
+    )?;
+    Ok(client.answer()?.starts_with(&[0, 0]).then_some(client))
+}
+
+#[test]
+fn a_token_is_taken_from_its_bearer() -> Result<()> {
+    let server = start("auth: { token: s3cret }")?;
+    for (shown, is_right) in [
+        ("Bearer s3cret", true),
+        ("Bearer other", false),
+        ("Bearer ", false),
+        ("s3cret", false),
+    ] {
+        let client = login(&server, "OAUTHBEARER", &format!("n,,\x01auth={shown}\x01\x01"))?;
+        assert_eq!(client.is_some(), is_right, "{shown}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_user_sees_its_permissions_as_acls() -> Result<()> {
+    let server = start(USERS)?;
+    let topics = ["orders.new", "orders.old", "payments"];
+    for topic in topics {
+        run(
+            &server,
+            &of("root", "secret", "PLAIN", &["-t", topic, "-P"]),
+            "x\n",
+        )?;
+    }
+    let mut client = login(&server, "PLAIN", "\0alice\0s3cret")?.unwrap();
+    // To read, to write, and to delete: whatever else an ACL says.
+    for (operation, wanted) in [
+        (3, [true, false, false]),
+        (4, [true, true, false]),
+        (6, [false; 3]),
+    ] {
+        client.send(29, 1, &[1, 255, 255, 1, 255, 255, 255, 255, operation, 1])?;
+        let told = String::from_utf8_lossy(&client.answer()?).into_owned();
+        assert_eq!(topics.map(|topic| told.contains(topic)), wanted, "{operation}");
+    }
     Ok(())
 }

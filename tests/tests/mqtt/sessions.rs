@@ -252,7 +252,16 @@ async fn a_session_ends_when_its_time_is_up() -> Result<()> {
 
 #[tokio::test]
 async fn of_too_many_messages_the_last_ones_stay() -> Result<()> {
-    let broker = Broker::start_with("mqtt: { max_session_messages: 3 }")?;
+    the_last_three_stay("mqtt: { max_session_messages: 3 }").await
+}
+
+#[tokio::test]
+async fn of_too_many_bytes_the_last_ones_stay() -> Result<()> {
+    the_last_three_stay("mqtt: { max_session_bytes: 4000B }").await
+}
+
+async fn the_last_three_stay(config: &str) -> Result<()> {
+    let broker = Broker::start_with(config)?;
     let mut publisher = Login::v5("p").connect(broker.address()?).await?;
     let (full, other) = (Login::v5("full").keeping(), Login::v5("other").keeping());
     for (login, filter) in [(&full, "a/#"), (&other, "b")] {
@@ -262,7 +271,7 @@ async fn of_too_many_messages_the_last_ones_stay() -> Result<()> {
     }
     publish(&mut publisher, "b", &["0"], 1).await?;
     for number in 0..20 {
-        let topic = format!("a/{}", number % 3);
+        let topic = format!("a/{:01000}", number % 3);
         publish(&mut publisher, &topic, &[&number.to_string()], 1).await?;
     }
     // Another session's messages are not touched.

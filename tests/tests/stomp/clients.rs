@@ -1,8 +1,8 @@
 //! stomp.py: the checks of `tests/clients/README.md`.
 
 use anyhow::{Context, Result};
-use mainstem_tests::clients::check_stomp;
-use mainstem_tests::stomp::{address, start};
+use mainstem_tests::clients::{Client, check_stomp};
+use mainstem_tests::stomp::{address, start, start_cluster};
 
 fn check(version: &str) -> Result<()> {
     let server = start("")?;
@@ -30,4 +30,22 @@ fn stomp_py_speaks_over_websocket() -> Result<()> {
     let server = start("")?;
     let url = format!("ws://{}", server.address("stomp_websocket")?);
     check_stomp(&url, "1.2").with_context(|| format!("the broker wrote:\n{}", server.log()))
+}
+
+#[test]
+fn stomp_py_works_on_three_nodes() -> Result<()> {
+    let nodes = start_cluster()?;
+    check_stomp(&format!("stomp://{}", address(&nodes[2])?), "1.2")
+}
+
+#[test]
+fn stompjs_works_on_one_node_and_on_three() -> Result<()> {
+    for nodes in [vec![start("")?], start_cluster()?] {
+        Client::Node.passes(
+            "stomp",
+            &[format!("ws://{}", nodes[0].address("stomp_websocket")?)],
+            &["work"],
+        )?;
+    }
+    Ok(())
 }

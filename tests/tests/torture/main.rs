@@ -16,10 +16,12 @@ mod nemesis;
 mod net;
 mod nodes;
 mod queues;
+mod receipts;
 mod report;
 mod run;
 mod sessions;
 mod signs;
+mod transactions;
 mod work;
 mod world;
 

@@ -16,10 +16,15 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::damage::Damage;
 use crate::net::Network;
 
-const CLIENT_PORT: u16 = 4222;
-const CLUSTER_PORT: u16 = 6222;
-const MQTT_PORT: u16 = 1883;
-const AMQP_PORT: u16 = 5672;
+/// What a node listens for.
+const PORTS: [(&str, u16); 6] = [
+    ("cluster", 6222),
+    ("nats", 4222),
+    ("mqtt", 1883),
+    ("amqp", 5672),
+    ("stomp", 61613),
+    ("kafka", 9092),
+];
 
 /// Somebody who may ask for the state of the cluster.
 const USERS: &str = "auth:
@@ -52,9 +57,7 @@ static ALONE: Mutex<()> = Mutex::const_new(());
 struct Node {
     server: Server,
     power: Option<Power>,
-    client: SocketAddr,
-    mqtt: SocketAddr,
-    amqp: SocketAddr,
+    ports: BTreeMap<&'static str, SocketAddr>,
     is_up: bool,
     /// What it wrote before it was started last.
     earlier_log: String,
@@ -64,46 +67,44 @@ impl Nodes {
     pub async fn start(options: Options) -> Result<Nodes> {
         let alone = ALONE.lock().await;
         let network = Network::make(options.count);
-        let addresses = (0..options.count).map(|node| match &network {
-            Some(network) => {
-                let host = network.address(node);
-                Ok([CLIENT_PORT, CLUSTER_PORT, MQTT_PORT, AMQP_PORT].map(|port| (host, port).into()))
-            }
-            None => Ok([
-                free_address(4 * node)?,
-                free_address(4 * node + 1)?,
-                free_address(4 * node + 2)?,
-                free_address(4 * node + 3)?,
-            ]),
-        });
-        let addresses: Vec<[SocketAddr; 4]> = addresses.collect::<Result<_>>()?;
+        let address = |node: usize, (place, (name, port))| match &network {
+            Some(network) => Ok((name, (network.address(node), port).into())),
+            None => free_address(PORTS.len() * node + place).map(|free| (name, free)),
+        };
+        let of_node = |node| {
+            PORTS
+                .into_iter()
+                .enumerate()
+                .map(|port| address(node, port))
+                .collect()
+        };
+        let addresses: Vec<BTreeMap<_, SocketAddr>> =
+            (0..options.count).map(of_node).collect::<Result<_>>()?;
         let peers: Vec<String> = addresses
             .iter()
-            .map(|[_, cluster, ..]| cluster.to_string())
+            .map(|ports| ports["cluster"].to_string())
             .collect();
         let mut nodes = Vec::new();
-        for (number, [client, cluster, mqtt, amqp]) in addresses.into_iter().enumerate() {
+        for (number, ports) in addresses.into_iter().enumerate() {
             let space = network.as_ref().map(|network| network.namespace(number));
             let (launch, power) = launch(space.as_deref(), options)?;
             let store = launch.folder().join("store");
             let config = launch.folder().join("mainstem.yaml");
             std::fs::write(&config, USERS)?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
-            for (front, address) in [("nats", client), ("mqtt", mqtt), ("amqp", amqp)] {
+            for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
                 let (host, port) = (address.ip().to_string(), address.port().to_string());
                 launch = launch.args([format!("--{front}-host"), host, format!("--{front}-port"), port]);
             }
             let launch = launch
-                .args(["--stomp", "false", "--admin-port", "off"])
+                .args(["--admin-port", "off"])
                 .args(["--server-name", &format!("n{number}")])
-                .args(["--cluster-listen", &cluster.to_string()])
+                .args(["--cluster-listen", &peers[number]])
                 .args(["--cluster-peers", &peers.join(",")]);
             nodes.push(Node {
                 server: launch.start()?,
                 power,
-                client,
-                mqtt,
-                amqp,
+                ports,
                 is_up: true,
                 earlier_log: String::new(),
             });
@@ -122,17 +123,12 @@ impl Nodes {
 
     /// Where clients connect to; it stays the same.
     pub fn address(&self, number: usize) -> SocketAddr {
-        self.nodes[number].client
+        self.nodes[number].ports["nats"]
     }
 
-    /// The same for clients of MQTT.
-    pub fn mqtt_address(&self, number: usize) -> SocketAddr {
-        self.nodes[number].mqtt
-    }
-
-    /// The same for clients of AMQP.
-    pub fn amqp_address(&self, number: usize) -> SocketAddr {
-        self.nodes[number].amqp
+    /// Where the clients of a front connect to, on all nodes.
+    pub fn addresses(&self, front: &str) -> Vec<SocketAddr> {
+        self.nodes.iter().map(|node| node.ports[front]).collect()
     }
 
     pub fn has_power(&self) -> bool {
@@ -334,8 +330,8 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
 
 /// A port that nobody listens on, below those of outgoing connections.
 fn free_address(which: usize) -> Result<SocketAddr> {
-    let first = 10_000 + (std::process::id() as u16 % 200) * 100 + which as u16 * 5;
-    let free = (first..first + 5).find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
+    let first = 10_000 + (std::process::id() as u16 % 200) * 100 + which as u16 * 3;
+    let free = (first..first + 3).find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
     Ok((Ipv4Addr::LOCALHOST, free.context("a free port")?).into())
 }
 

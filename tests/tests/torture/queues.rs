@@ -1,5 +1,7 @@
 //! AMQP: queues with one publisher and one reader each, who go from node to node. What was confirmed comes, in order; and what was
 //! acknowledged by a transaction that was answered never comes again.
+//!
+//! The first queue shares its messages with one in which they die at once: each of them is a dead letter in the end.
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
@@ -13,27 +15,29 @@ use tokio::net::TcpStream;
 
 use crate::world::{Findings, World, Wrong, within};
 
+const DYING: &str = "dying";
+const DEAD: &str = "dead";
 const QUEUES: u64 = 3;
 /// Messages without a confirm, and messages that a reader has.
 const WINDOW: u64 = 20;
 const PREFETCH: u16 = 50;
 /// How long an answer may take: the broker waits for a new leader for some seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+pub const PATIENCE: Duration = Duration::from_secs(15);
 /// Without a message for so long a reader acknowledges what it has.
 const SILENCE: Duration = Duration::from_millis(500);
 /// How long it may take until all is read.
-const DRAIN: Duration = Duration::from_secs(60);
+pub const DRAIN: Duration = Duration::from_secs(60);
 
 /// What is known of one queue.
 #[derive(Debug, Default)]
-struct Known {
-    last: u64,
-    confirmed: BTreeSet<u64>,
-    seen: HashSet<u64>,
+pub struct Known {
+    pub last: u64,
+    pub confirmed: BTreeSet<u64>,
+    pub seen: HashSet<u64>,
     /// Acknowledged by transactions that were answered.
-    done: HashSet<u64>,
+    pub done: HashSet<u64>,
     /// What came for the first time, connection by connection.
-    first: Vec<Vec<u64>>,
+    pub first: Vec<Vec<u64>>,
 }
 
 #[derive(Clone)]
@@ -62,6 +66,15 @@ impl Queues {
         for queue in 0..queues.known.len() {
             client.declare(&name(queue)).await?;
         }
+        client.declare(DEAD).await?;
+        let arguments = [
+            ("x-message-ttl", "1"),
+            ("x-dead-letter-exchange", ""),
+            ("x-dead-letter-routing-key", DEAD),
+        ];
+        client.declare_with(DYING, &arguments).await?;
+        client.bind(DYING, &name(0)).await?;
+        client.bind(&name(0), &name(0)).await?;
         Ok(queues)
     }
 
@@ -114,7 +127,10 @@ impl Queues {
             while sent < count && (open.len() as u64) < WINDOW && !self.world.is_over() {
                 let number = first + sent;
                 self.known(queue).last = number;
-                client.publish(&name(queue), &number.to_string()).await?;
+                let exchange = if queue == 0 { "amq.direct" } else { "" };
+                client
+                    .publish_by(exchange, &name(queue), &number.to_string())
+                    .await?;
                 sent += 1;
                 open.insert(sent);
             }
@@ -193,21 +209,10 @@ impl Queues {
 
     async fn note(&self, reader: &mut Reader) -> Result<()> {
         let delivery = reader.client.delivery().await?;
-        let queue = reader.queue;
-        let mut known = self.known(queue);
-        // What is no number was never sent: as good as another one.
-        let number = delivery.body.parse().unwrap_or(0);
-        let findings = &self.world.findings;
-        findings.check((1..=known.last).contains(&number), Wrong::Invented, || {
-            format!("queue {queue}: {:?}", delivery.body)
-        });
-        findings.check(!known.done.contains(&number), Wrong::Twice, || {
-            format!("queue {queue}: {number} came again after tx.commit-ok")
-        });
-        let is_new = known.seen.insert(number);
-        if is_new && !delivery.redelivered {
-            known.first.last_mut().context("a connection")?.push(number);
-        }
+        let said = (&*delivery.body, delivery.redelivered);
+        let number = self
+            .known(reader.queue)
+            .note(reader.queue, said, &self.world.findings)?;
         reader.taken.push(number);
         reader.last_tag = delivery.tag;
         Ok(())
@@ -226,6 +231,26 @@ impl Queues {
             }
             self.known(queue).check(queue, &self.world.findings);
         }
+        let mut missing = self.known(0).confirmed.clone();
+        if let Err(error) = self.find_dead(&mut missing).await {
+            let what = format!(
+                "{} dead letters never came, from {:?} on: {error:#}",
+                missing.len(),
+                missing.first()
+            );
+            self.world.findings.add(Wrong::Lost, what);
+        }
+    }
+
+    async fn find_dead(&self, missing: &mut BTreeSet<u64>) -> Result<()> {
+        let mut client = connect(self.nodes[0]).await?;
+        client.consume(DEAD, 1000).await?;
+        while !missing.is_empty() {
+            let letter = within(PATIENCE, client.delivery()).await?;
+            missing.remove(&letter.body.parse()?);
+            client.ack(letter.tag, false).await?;
+        }
+        Ok(())
     }
 
     async fn drain(&self, queue: usize) -> Result<()> {
@@ -254,7 +279,24 @@ struct Reader {
 }
 
 impl Known {
-    fn check(&self, queue: usize, findings: &Findings) {
+    /// A message came. Returns its number.
+    pub fn note(&mut self, queue: usize, (body, is_again): (&str, bool), findings: &Findings) -> Result<u64> {
+        // What is no number was never sent: as good as another one.
+        let number = body.parse().unwrap_or(0);
+        findings.check((1..=self.last).contains(&number), Wrong::Invented, || {
+            format!("queue {queue}: {body:?}")
+        });
+        findings.check(!self.done.contains(&number), Wrong::Twice, || {
+            format!("queue {queue}: {number} came again after its commit was answered")
+        });
+        let is_new = self.seen.insert(number);
+        if is_new && !is_again {
+            self.first.last_mut().context("a connection")?.push(number);
+        }
+        Ok(number)
+    }
+
+    pub fn check(&self, queue: usize, findings: &Findings) {
         let missing = self.confirmed.iter().find(|number| !self.seen.contains(number));
         findings.check(missing.is_none(), Wrong::Lost, || {
             format!("queue {queue}: {missing:?} was confirmed and never came")

@@ -22,6 +22,8 @@ pub struct Report {
     pub updates: u64,
     pub of_sessions: u64,
     pub of_queues: u64,
+    pub receipts: u64,
+    pub transactions: u64,
     pub acks: u64,
     pub redelivered: u64,
     pub findings: Findings,
@@ -70,6 +72,8 @@ impl fmt::Display for Report {
             ("key updates acknowledged", self.updates),
             ("MQTT messages acknowledged", self.of_sessions),
             ("AMQP messages confirmed", self.of_queues),
+            ("STOMP messages with a receipt", self.receipts),
+            ("Kafka transactions committed", self.transactions),
             ("deliveries' acks confirmed", self.acks),
             ("messages delivered again", self.redelivered),
         ];

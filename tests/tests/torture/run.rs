@@ -14,8 +14,10 @@ use crate::look::look;
 use crate::nemesis::{Fault, Nemesis, PROBE};
 use crate::nodes::{Nodes, Options};
 use crate::queues::Queues;
+use crate::receipts::Receipts;
 use crate::report::Report;
 use crate::sessions::Sessions;
+use crate::transactions::Transactions;
 use crate::work::Work;
 use crate::world::{World, Wrong, login, within};
 
@@ -62,20 +64,21 @@ async fn torture(
     if plan.disks_lie {
         nemesis.nodes.let_disks_lie()?;
     }
-    let nodes = 0..nemesis.nodes.len();
-    let sessions = Sessions::begin(
-        nodes.map(|node| nemesis.nodes.mqtt_address(node)).collect(),
-        world,
-    )
-    .await
-    .context("no sessions of MQTT")?;
-    let nodes = 0..nemesis.nodes.len();
-    let queues = Queues::begin(
-        nodes.map(|node| nemesis.nodes.amqp_address(node)).collect(),
-        world,
-    )
-    .await
-    .context("no queues of AMQP")?;
+    let addresses = |front| nemesis.nodes.addresses(front);
+    let sessions = Sessions::begin(addresses("mqtt").into(), world)
+        .await
+        .context("no sessions of MQTT")?;
+    let queues = Queues::begin(addresses("amqp").into(), world)
+        .await
+        .context("no queues of AMQP")?;
+    // Where disks lie, these would wait for minutes for what is gone.
+    let is_honest = !plan.disks_lie;
+    let transactions = is_honest
+        .then(|| Transactions::begin(&addresses("kafka")))
+        .transpose()?;
+    let receipts = is_honest
+        .then(|| Receipts::begin(addresses("stomp"), world))
+        .transpose()?;
     let mut clients = Clients::start(nemesis, world, random);
     clients.join(sessions.clients(random));
     clients.join(queues.clients(random));
@@ -86,6 +89,7 @@ async fn torture(
     world.end();
     let producers = clients.end(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
+    let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
     let looked = look(&nemesis.nodes, &producers, &clients.bucket, &clients.work, world).await;
     looked.context("what is left can not be read")?;
     sessions.check().await;
@@ -104,6 +108,8 @@ async fn torture(
         updates,
         of_sessions: sessions.count(),
         of_queues: queues.count(),
+        receipts: receipts.map_or(Ok(0), Receipts::check)?,
+        transactions,
         acks,
         redelivered,
         findings: world.findings.clone(),

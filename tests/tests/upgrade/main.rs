@@ -4,6 +4,7 @@
 
 mod kept;
 mod lead;
+mod level;
 mod passing;
 mod queues;
 mod worker;

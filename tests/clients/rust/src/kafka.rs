@@ -1,0 +1,37 @@
+use anyhow::{Context, Result, ensure};
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{ClientConfig, Message};
+
+use crate::PATIENCE;
+
+pub fn transactions(brokers: &str) -> Result<()> {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", brokers);
+    let producer: BaseProducer = config.clone().set("transactional.id", "rs").create()?;
+    producer.init_transactions(PATIENCE)?;
+    for value in ["no", "a", "no", "b"] {
+        producer.begin_transaction()?;
+        producer
+            .send(BaseRecord::to("rs").key("k").payload(value))
+            .map_err(|(error, _)| error)?;
+        producer.flush(PATIENCE)?;
+        match value {
+            "no" => producer.abort_transaction(PATIENCE)?,
+            _ => producer.commit_transaction(PATIENCE)?,
+        }
+    }
+    let reader: BaseConsumer = config
+        .set("group.id", "rs")
+        .set("auto.offset.reset", "earliest")
+        .create()?;
+    reader.subscribe(&["rs"])?;
+    for value in [b"a", b"b"] {
+        // It returns without a message for each event.
+        let got = (0..4)
+            .find_map(|_| reader.poll(PATIENCE / 2))
+            .context("a record")??;
+        ensure!(got.payload() == Some(value), "{got:?}");
+    }
+    Ok(())
+}

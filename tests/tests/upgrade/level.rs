@@ -1,0 +1,43 @@
+//! Formats of level 2 are written only when all nodes understand them, and from then on an older one is turned away.
+
+use anyhow::Result;
+use mainstem_tests::binaries;
+use mainstem_tests::kafka::{kcat, start_cluster_of};
+use mainstem_tests::operator::until;
+use mainstem_tests::server::{Server, Signal};
+
+use crate::STEPS;
+
+#[tokio::test]
+#[ignore = "needs the last binary of level 1: make upgrade FROM=ba538af"]
+async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
+    let (previous, new) = (
+        binaries::previous()?.canonicalize()?,
+        binaries::broker()?.canonicalize()?,
+    );
+    let (mut nodes, mut sent) = (start_cluster_of(&previous)?, String::new());
+    let mut go_on = |node: &Server, setting: &str| {
+        let line = format!("{}\n", sent.len());
+        kcat(node, &["-t", "t", "-P", "-m", "30", "-X", setting], &line)?;
+        sent += &line;
+        assert_eq!(kcat(node, &["-t", "t", "-C", "-e", "-q", "-m", "30"], "")?, sent);
+        anyhow::Ok(())
+    };
+    let is_said = |nodes: &[Server], what| nodes.iter().any(|node| node.log().contains(what));
+    for (node, is_upgrade) in STEPS {
+        go_on(&nodes[node], "enable.idempotence=true")?;
+        assert!(!is_said(&nodes, "level 2 are in use"));
+        nodes[node].set_program(if is_upgrade { &new } else { &previous });
+        nodes[node].restart(Signal::TERM)?;
+    }
+    go_on(&nodes[0], "transactional.id=t")?;
+    assert!(is_said(&nodes, "level 2 are in use"));
+    nodes[2].set_program(&previous);
+    // Whether it comes as far as to serve clients is no matter.
+    let _ = nodes[2].restart(Signal::TERM);
+    until("it is turned away", async || {
+        Ok(is_said(&nodes, "uses level 2: upgrade it").then_some(()))
+    })
+    .await?;
+    go_on(&nodes[0], "transactional.id=t")
+}
