@@ -1,10 +1,12 @@
 """Runs transactions until its input ends, whatever happens to the brokers, and prints what it is told; see ../README.md."""
 
+import faulthandler
 import itertools
 import os
 import sys
 import threading
 from collections.abc import Callable
+from concurrent import futures
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -15,6 +17,7 @@ TOPIC = "torture"
 PLAIN = 3
 WRITERS = 2
 PATIENCE_S = 20
+ASIDE = futures.ThreadPoolExecutor(1000)
 OVER, ENDED = threading.Event(), threading.Event()
 
 
@@ -53,7 +56,9 @@ def transact(writer: int) -> None:
                 producer.begin_transaction()
                 for partition in range(PLAIN):
                     producer.produce(TOPIC, str(number), partition=partition, on_delivery=stored)
-                producer.send_offsets_to_transaction([TopicPartition(TOPIC, writer, number)], group.consumer_group_metadata(), PATIENCE_S)
+                # librdkafka 2.16 may wait here beyond its timeout, for ever, when brokers come and go.
+                offsets = [TopicPartition(TOPIC, writer, number)], group.consumer_group_metadata()
+                ASIDE.submit(producer.send_offsets_to_transaction, *offsets, PATIENCE_S).result(PATIENCE_S)
                 producer.flush(PATIENCE_S)
                 if number % 5 == 0:
                     producer.abort_transaction(PATIENCE_S)
@@ -61,8 +66,8 @@ def transact(writer: int) -> None:
                 say("commits", writer, number)
                 producer.commit_transaction(PATIENCE_S)
                 say("committed", writer, number)
-        except (KafkaException, SystemError):
-            continue
+        except (KafkaException, SystemError, futures.TimeoutError) as problem:
+            print(f"writer {writer} begins again: {problem!r}", file=sys.stderr)
 
 
 def count() -> None:
@@ -100,7 +105,7 @@ for thread in [*writing, threading.Thread(target=read, args=["read", lambda _: E
 say("begun")
 sys.stdin.read()
 OVER.set()
-threading.Timer(120, os._exit, [2]).start()
+faulthandler.dump_traceback_later(120, exit=True)
 for thread in writing:
     thread.join()
 ENDED.set()

@@ -5,6 +5,7 @@ use anyhow::{Context, Result};
 use mainstem_tests::clients::{self, check_amqp, check_celery, load_amqp};
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start, start_cluster};
+use mainstem_tests::{amqp, watch};
 
 #[allow(dead_code)] // it has more than these tests use
 #[path = "../common/mod.rs"]
@@ -77,6 +78,43 @@ fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
             nodes[victim].signal(Signal::KILL).unwrap()
         })
         .with_context(|| format!("without node {victim}, priorities up to {max_priority}"))?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_for_many_queues_is_written_once() -> Result<()> {
+    let (mut server, body) = (start("")?, "x".repeat(3000));
+    let queues: Vec<String> = (0..50).map(|number| format!("q{number}")).collect();
+    let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
+    for queue in &queues {
+        client.declare(queue).await?;
+        client.bind(queue, "all").await?;
+    }
+    client.confirm().await?;
+    for _ in 0..40 {
+        client.publish_by("amq.direct", "all", &body).await?;
+        assert!(matches!(
+            client.next().await?,
+            amqp::Event::Confirm { is_stored: true, .. }
+        ));
+    }
+    let figures = watch::text(&server, "/metrics")?;
+    let written = figures
+        .lines()
+        .find_map(|line| line.strip_prefix("mainstem_log_batch_bytes_sum "));
+    let written: f64 = written.context("what the log has taken")?.parse()?;
+    assert!(
+        written < 1_500_000.0,
+        "{written} bytes, of 6,000,000 in all queues"
+    );
+    server.restart(Signal::KILL)?;
+    for queue in &queues {
+        let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
+        client.consume(queue, 40).await?;
+        for _ in 0..40 {
+            assert_eq!(client.delivery().await?.body, body);
+        }
     }
     Ok(())
 }

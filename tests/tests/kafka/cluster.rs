@@ -50,3 +50,22 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
+    let mut nodes = start_cluster()?;
+    kcat(&nodes[0], &["-t", "t", "-P"], "x\n")?;
+    nodes.truncate(1);
+    // Longer than the addresses of the others are taken for good.
+    ensure!(
+        kcat(
+            &nodes[0],
+            &["-t", "t", "-P", "-X", "message.timeout.ms=3000"],
+            "y\n"
+        )
+        .is_err()
+    );
+    let listed = kcat(&nodes[0], &["-L", "-m", "30"], "")?;
+    ensure!(listed.contains("3 brokers"), "{listed}");
+    Ok(())
+}

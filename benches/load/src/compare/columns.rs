@@ -87,7 +87,7 @@ const MEMORY: [Column; 1] = [Column {
 }];
 
 /// Beside the percentiles of the latency.
-const FIXED_RATE: [Column; 3] = [
+const FIXED_RATE: [Column; 4] = [
     Column {
         title: "lost",
         read: |report| report.is_paced_publishing().then_some(report.lost as f64),
@@ -100,6 +100,7 @@ const FIXED_RATE: [Column; 3] = [
         write: |cores| format!("{cores:.2}"),
         has_ratio: true,
     },
+    RESIDENT,
     Column {
         title: "sent late, p99",
         read: |report| report.send_delay.as_ref().map(|delay| delay.p99_ns as f64),
@@ -121,13 +122,15 @@ const STREAMS: [Column; 3] = [
         write: |percent| format!("{percent:.1}%"),
         has_ratio: true,
     },
-    Column {
-        title: "resident a node",
-        read: |report| Some(report.broker.as_ref()?.resident_bytes_a_node()),
-        write: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
-        has_ratio: true,
-    },
+    RESIDENT,
 ];
+
+const RESIDENT: Column = Column {
+    title: "resident a node",
+    read: |report| Some(report.broker.as_ref()?.resident_bytes_a_node()),
+    write: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
+    has_ratio: true,
+};
 
 const GAP: [Column; 2] = [
     Column {

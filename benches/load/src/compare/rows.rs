@@ -276,6 +276,12 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
         ("produce-12", flow(12, kafka::BATCH, produce())),
         ("large-batches", flow(1, 256, produce())),
         ("consume", flow(1, 256, kafka::Work::Consume(RECORDS))),
+        (
+            "latency",
+            flow(1, kafka::BATCH, kafka::Work::Latency(KAFKA_RATE, duration)),
+        ),
+        // Kafka makes fewer than 10,000 at once.
+        ("idle", flow(MANY - 1, 1, kafka::Work::Idle(duration))),
     ]
     .into_iter()
     .map(|(name, job)| Row { name, job })
@@ -331,6 +337,8 @@ const LONG: Duration = Duration::from_secs(10);
 const MANY: usize = 10_000;
 /// Records that are read.
 const RECORDS: u64 = 500_000;
+/// About half of what Kafka takes in one partition, on two cores.
+const KAFKA_RATE: u32 = 15_000;
 /// Keys of a bucket.
 const KEYS: usize = 1000;
 /// Acknowledging takes longer than reading: one in so many of the messages is pulled.

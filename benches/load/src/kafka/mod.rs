@@ -4,6 +4,7 @@
 
 pub(crate) mod args;
 mod client;
+mod paced;
 mod take;
 mod topic;
 
@@ -48,6 +49,10 @@ pub enum Work {
     Produce(Stop),
     /// Reading so many records, which are produced before.
     Consume(u64),
+    /// How long records take, at so many a second.
+    Latency(u32, Duration),
+    /// What partitions cost that only stand there.
+    Idle(Duration),
 }
 
 /// Records of a batch, and batches under way, as Kafka's own producer has them with records of 1 KiB.
@@ -92,6 +97,8 @@ impl Flow {
         report: &mut Report,
     ) -> Result<()> {
         let (stop, stored) = match self.work {
+            Work::Latency(rate, time) => return self.follow(topic, target, (rate, time), report),
+            Work::Idle(time) => return self.hold(topic, target, time, report),
             Work::Produce(stop) => (stop, None),
             Work::Consume(count) => (
                 Stop::AfterMessages(count.div_ceil(self.partitions as u64)),
@@ -120,7 +127,7 @@ impl Flow {
         progress.begin(&report.work, Some(report.published));
         let meter = Meter::start(&target.server_pids)?;
         let taken = each(&topic.leaders, progress, |index, address, gauge| {
-            take::read(address, (&topic.name, index), produced[index], gauge)
+            take::read(address, (&topic.name, index), produced[index], gauge, drop)
         })?;
         meter.stop(Instant::now(), taken.iter().sum(), report)
     }
@@ -216,7 +223,8 @@ impl Flow {
     fn check(&self) -> Result<()> {
         let partitions = 1..=MAX_PARTITIONS;
         ensure!(
-            partitions.contains(&self.partitions),
+            partitions.contains(&self.partitions)
+                || (matches!(self.work, Work::Idle(_)) && self.partitions > 0),
             "not 1 to {MAX_PARTITIONS} partitions"
         );
         ensure!(self.batch > 0 && self.window > 0, "there is nothing to produce");
@@ -241,6 +249,11 @@ impl Flow {
                 let (batch, window) = (self.batch, self.window);
                 format!("produce to {partitions}, {size} B, {window} batches of {batch} under way")
             }
+            Work::Latency(rate, _) => format!(
+                "producer to consumer, {} a second, {size} B",
+                thousands(rate.into())
+            ),
+            Work::Idle(_) => format!("{partitions}, idle"),
             Work::Consume(count) => format!("consume {} x {size} B of {partitions}", thousands(count)),
         }
     }

@@ -1,5 +1,7 @@
 //! Consumers.
 
+use std::ops::Range;
+
 use anyhow::Result;
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchTopic};
 use wire_kafka::{Batch, ErrorCode, Malformed, Reader, Value};
@@ -13,8 +15,14 @@ const MAX_PARTITION_BYTES: i32 = 1 << 20;
 const MAX_BYTES: i32 = 50 << 20;
 const MAX_WAIT_MS: i32 = 500;
 
-/// Reads so many records of a partition from its beginning.
-pub fn read(address: &Address, (topic, partition): (&str, usize), count: u64, gauge: &Gauge) -> Result<u64> {
+/// Reads so many records of a partition from its beginning, and tells of the offsets that came.
+pub fn read(
+    address: &Address,
+    (topic, partition): (&str, usize),
+    count: u64,
+    gauge: &Gauge,
+    mut came: impl FnMut(Range<u64>),
+) -> Result<u64> {
     let mut client = Client::open(address)?;
     let mut offset = 0;
     while (offset as u64) < count && !gauge.is_aborted() {
@@ -40,6 +48,7 @@ pub fn read(address: &Address, (topic, partition): (&str, usize), count: u64, ga
         check("fetching", error)?;
         let next = next.unwrap_or(offset);
         gauge.add_delivered((next - offset).unsigned_abs());
+        came(offset as u64..next as u64);
         offset = next;
     }
     Ok(offset as u64)

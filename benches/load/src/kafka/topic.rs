@@ -22,6 +22,8 @@ const STEP: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Topic {
     pub name: String,
+    /// When the broker was asked for it.
+    pub asked: Instant,
     /// Who leads each partition.
     pub leaders: Vec<Address>,
 }
@@ -46,6 +48,7 @@ impl Topic {
             timeout_ms: TIMEOUT_MS,
             validate_only: false,
         };
+        let asked = Instant::now();
         let made: CreateTopicsResponse = client.ask(CREATE_TOPICS, &request)?;
         let made = made
             .topics
@@ -55,7 +58,7 @@ impl Topic {
         let begun = Instant::now();
         loop {
             if let Some(leaders) = leaders(&mut client, target.address(0), &name, partitions)? {
-                return Ok(Self { name, leaders });
+                return Ok(Self { name, asked, leaders });
             }
             if begun.elapsed() > PATIENCE {
                 bail!("partitions have no leader");

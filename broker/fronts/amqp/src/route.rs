@@ -170,11 +170,12 @@ fn to_queues(
     for name in &names {
         let stream = stream_of(name);
         match store.streams.find(&account, &stream) {
-            Ok(stream) if queues.iter().any(|queue| queue.id() == stream.id()) => {}
             Ok(stream) => queues.push(stream),
             Err(_) => missing.push(stream),
         }
     }
+    queues.sort_unstable_by_key(StreamRef::id);
+    queues.dedup_by_key(|queue| queue.id());
     if missing.is_empty() || !store.streams.is_clustered() {
         return publish::routed(connection, conn, number, content, queues);
     }

@@ -25,7 +25,10 @@ pub(crate) struct Broker {
 
 /// The other nodes, as they said last.
 #[derive(Default)]
-pub(crate) struct Brokers(Mutex<Option<(Instant, Arc<Vec<Broker>>)>>);
+pub(crate) struct Brokers(Mutex<Option<Asked>>);
+
+/// When which nodes were asked, and what came of it.
+type Asked = (Instant, Vec<(u64, Box<str>)>, Arc<Vec<Broker>>);
 
 /// A node's number among brokers, which has 31 bits: those of nodes are drawn from 64. One that is alone has none yet, and will be
 /// the first one.
@@ -36,7 +39,7 @@ pub(crate) fn id_of(node: u64) -> i32 {
 impl Brokers {
     /// The nodes that can be reached from here, this one first. `local`: the address that the client came by.
     pub(crate) async fn all(&self, front: &Front, streams: &Streams, local: SocketAddr) -> Vec<Broker> {
-        let (host, port) = advertised(front).unwrap_or_else(|| (local.ip().to_string(), local.port()));
+        let (host, port) = reached_at(front, local);
         let own = Broker {
             id: id_of(streams.node_id()),
             host,
@@ -51,9 +54,10 @@ impl Brokers {
 
     async fn others(&self, streams: &Streams) -> Arc<Vec<Broker>> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reached = streams.others();
         let before = match known {
-            Some((at, brokers)) if at.elapsed() < GOOD => return brokers,
-            known => known.map(|(_, brokers)| brokers).unwrap_or_default(),
+            Some((at, asked, brokers)) if at.elapsed() < GOOD && asked == reached => return brokers,
+            known => known.map(|(.., brokers)| brokers).unwrap_or_default(),
         };
         let ask = async |(node, address): (u64, Box<str>)| {
             let asked = timeout(PATIENCE, streams.ask_front(node, questions::address())).await;
@@ -70,12 +74,29 @@ impl Brokers {
             let id = id_of(node);
             Some(Broker { id, host, port })
         };
-        let others = streams.others().into_iter().map(ask);
-        let brokers: Arc<Vec<Broker>> = Arc::new(join_all(others).await.into_iter().flatten().collect());
-        let now = (Instant::now(), Arc::clone(&brokers));
+        let mut brokers: Vec<Broker> = join_all(reached.clone().into_iter().map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        if 2 * (reached.len() + 1) <= streams.node_count() {
+            // It may be this node that is cut off. Clients forget who is not named, and would have nobody else to ask.
+            for old in before.iter() {
+                if !brokers.iter().any(|new| new.id == old.id) {
+                    brokers.push(old.clone());
+                }
+            }
+        }
+        let brokers = Arc::new(brokers);
+        let now = (Instant::now(), reached, Arc::clone(&brokers));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
         brokers
     }
+}
+
+/// What this node tells a client that came by this address.
+pub(crate) fn reached_at(front: &Front, local: SocketAddr) -> (String, u16) {
+    advertised(front).unwrap_or_else(|| (local.ip().to_string(), local.port()))
 }
 
 /// What the configuration tells clients.

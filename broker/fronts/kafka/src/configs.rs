@@ -9,9 +9,10 @@ use wire_kafka::messages::{
     IncrementalAlterConfigsRequest,
 };
 
+use crate::brokers;
 use crate::connection::Client;
 use crate::error::Refused;
-use crate::manage::{Doing, find};
+use crate::manage::{Doing, find, replicas};
 use crate::orders::{Change, Order};
 use crate::settings;
 use crate::topics::Topic;
@@ -189,7 +190,22 @@ fn configs_of(
         }
         BROKER => {
             let config = client.front.config.load();
+            let (host, port) = brokers::reached_at(&client.front, client.local);
+            let sasl = if client.front.auth.load().is_required() {
+                "SASL_"
+            } else {
+                ""
+            };
+            let layer = if config.tls.is_some() { "SSL" } else { "PLAINTEXT" };
+            let host = if host.contains(':') {
+                format!("[{host}]")
+            } else {
+                host
+            };
             Ok(vec![
+                settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
+                settings::of_broker("default.replication.factor", replicas(streams)),
+                settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
                 settings::of_broker("auto.create.topics.enable", config.auto_create),
                 settings::of_broker("num.partitions", config.partitions),
                 settings::of_broker("message.max.bytes", config.max_batch_bytes),

@@ -14,21 +14,33 @@ use crate::topics::Topic;
 /// Records of a batch: who reads them one by one begins with the first one each time.
 const MAX_RECORDS: i32 = 1 << 17;
 
+/// Records of a batch that an answer names.
+const MAX_BLAMED: usize = 1024;
+
 /// What streams count for a batch besides its bytes, at least.
 const OVERHEAD_BYTES: usize = 30;
 
 /// Why records are not stored.
-pub(crate) struct Refusal(pub(crate) ErrorCode, pub(crate) String);
+pub(crate) struct Refusal {
+    pub(crate) error: ErrorCode,
+    pub(crate) why: String,
+    /// The places of those that are to blame, where the others are not.
+    pub(crate) records: Vec<i32>,
+}
 
 impl Refusal {
-    pub(crate) fn new(code: ErrorCode, why: impl Into<String>) -> Self {
-        Self(code, why.into())
+    pub(crate) fn new(error: ErrorCode, why: impl Into<String>) -> Self {
+        Self {
+            error,
+            why: why.into(),
+            records: Vec::new(),
+        }
     }
 }
 
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
-        Self(code(&error), error.to_string())
+        Self::new(code(&error), error.to_string())
     }
 }
 
@@ -38,7 +50,7 @@ impl From<InvalidBatch> for Refusal {
             InvalidBatch::Checksum | InvalidBatch::Short => ErrorCode::CORRUPT_MESSAGE,
             _ => ErrorCode::INVALID_RECORD,
         };
-        Self(code, error.to_string())
+        Self::new(code, error.to_string())
     }
 }
 
@@ -103,18 +115,23 @@ pub(crate) fn take<'a>(
 }
 
 fn check_keys(batch: &Batch<'_>) -> Result<(), Refusal> {
-    let mut keys = 0;
-    let read = messages::read(batch.bytes(), &mut |_, seen| {
-        keys += i32::from(matches!(seen, Seen::Record(record) if record.key.is_some()));
+    let mut records = Vec::new();
+    let read = messages::read(batch.bytes(), &mut |number, seen| {
+        if !matches!(seen, Seen::Record(record) if record.key.is_some()) && records.len() < MAX_BLAMED {
+            records.push(number as i32);
+        }
         ControlFlow::Continue(())
     });
     read.map_err(|error| Refusal::new(ErrorCode::INVALID_RECORD, error.to_string()))?;
-    match keys == batch.count() {
+    match records.is_empty() {
         true => Ok(()),
-        false => Err(Refusal::new(
-            ErrorCode::INVALID_RECORD,
-            "each record of a compacted topic has a key",
-        )),
+        false => Err(Refusal {
+            records,
+            ..Refusal::new(
+                ErrorCode::INVALID_RECORD,
+                "each record of a compacted topic has a key",
+            )
+        }),
     }
 }
 

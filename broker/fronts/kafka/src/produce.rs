@@ -11,7 +11,7 @@ use mainstem_streams::command::{Conditions, Numbering, Publish, Storable, Write}
 use mainstem_streams::{Error, FrontId, PublishBatch, Stored as Place};
 use tokio::time::{Instant, timeout_at};
 use wire_kafka::messages::{
-    ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic,
+    ProducePartition, ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic, RecordError,
 };
 use wire_kafka::{Batch, ErrorCode};
 
@@ -70,7 +70,7 @@ pub(crate) async fn send(desk: &Desk<'_>, request: &ProduceRequest<'_>) -> Pendi
                 )),
                 (Err(refusal), _) => Err(refusal),
             };
-            if let (Err(Refusal(error, _)), Some(turn)) = (&sent, turn) {
+            if let (Err(Refusal { error, .. }), Some(turn)) = (&sent, turn) {
                 client.numbers.refused(turn, *error);
             }
             partitions.push((records.partition, sent));
@@ -289,7 +289,14 @@ fn told(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> Produced
             offset,
             ..ProducedPartition::default()
         },
-        Err(Refusal(error, why)) => ProducedPartition {
+        Err(Refusal { error, why, records }) => ProducedPartition {
+            record_errors: records
+                .into_iter()
+                .map(|index| RecordError {
+                    index,
+                    error_message: None,
+                })
+                .collect(),
             partition,
             error,
             error_message: (!why.is_empty()).then_some(why),

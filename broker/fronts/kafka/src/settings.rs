@@ -169,7 +169,7 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// `None`: it is not.
     pub(crate) fn of(config: &StreamConfig) -> Option<Self> {
-        if !policy(config).contains("compact") {
+        if !policy(config).contains("compact") || config.sealed || config.deny_delete {
             return None;
         }
         let ms = |setting: Setting| (setting.show)(config).parse().ok().filter(|ms: &i64| *ms >= 0);

@@ -29,6 +29,8 @@ pub struct MqttConfig {
     pub max_queued: usize,
     /// QoS 1 and 2 messages that wait for a client that is away; the oldest ones go. 0: no limit.
     pub max_session_messages: u64,
+    /// The same in bytes, as streams count them.
+    pub max_session_bytes: u64,
     /// Topic aliases that a client may use.
     pub max_topic_aliases: u16,
     pub max_subscriptions: usize,
@@ -61,6 +63,7 @@ impl Default for MqttConfig {
             max_inflight: 100,
             max_queued: 1_000,
             max_session_messages: 0,
+            max_session_bytes: 0,
             max_topic_aliases: 10,
             max_subscriptions: 10_000,
             // As mosquitto: 200 slashes.

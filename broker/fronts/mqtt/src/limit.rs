@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
+use mainstem_streams::matching::Filters;
 
 use crate::operate::clients::waiting;
 use crate::record::Record;
@@ -12,14 +13,51 @@ use crate::store::{MESSAGES, Shelf, Store};
 impl Store {
     /// Has a session go on where no more messages wait for it than may. `end`: the last sequence. Returns whether it loses any.
     pub(crate) async fn shorten(&self, account: &str, record: &mut Record, end: u64) -> Result<bool, Error> {
+        let lost = self.pass_messages(account, record, end).await? + self.pass_bytes(account, record).await?;
+        if lost > 0 {
+            let before = self.overflowed.fetch_add(lost, Ordering::Relaxed);
+            // Ever more seldom: many sessions may be full for long.
+            if before.checked_ilog2() < (before + lost).checked_ilog2() {
+                tracing::warn!(
+                    account,
+                    lost,
+                    in_all = before + lost,
+                    "an MQTT session is full, and loses its oldest messages: see mqtt.max_session_messages and mqtt.max_session_bytes"
+                );
+            }
+        }
+        Ok(lost > 0)
+    }
+
+    /// Passes over what takes too many bytes. Returns how many messages that were.
+    async fn pass_bytes(&self, account: &str, record: &mut Record) -> Result<u64, Error> {
+        let most = self.max_waiting_bytes.load(Ordering::Relaxed);
+        if most == 0 || record.stored_filters().next().is_none() {
+            return Ok(0);
+        }
+        let filters = Filters::new(
+            record
+                .stored_filters()
+                .map(|filter| [MESSAGES.prefix.as_bytes(), &filter].concat()),
+        );
+        let (cursor, lost) = self
+            .streams
+            .surplus(account, MESSAGES.name, &filters, record.cursor, most)
+            .await?;
+        record.cursor = cursor;
+        Ok(lost)
+    }
+
+    /// The same for too many messages.
+    async fn pass_messages(&self, account: &str, record: &mut Record, end: u64) -> Result<u64, Error> {
         let most = self.max_waiting.load(Ordering::Relaxed);
         if most == 0 || (end + 1).saturating_sub(record.cursor) <= most {
-            return Ok(false);
+            return Ok(0);
         }
         let filters: Vec<Vec<u8>> = record.stored_filters().collect();
         let all = waiting(self, account, &filters, record.cursor).await?;
         if all <= most {
-            return Ok(false);
+            return Ok(0);
         }
         // From the first on there are too many, from the second on there are not.
         let (mut many, mut few) = (record.cursor, end + 1);
@@ -31,17 +69,18 @@ impl Store {
             }
         }
         record.cursor = few;
-        self.overflowed.fetch_add(all - most, Ordering::Relaxed);
-        Ok(true)
+        Ok(all - most)
     }
 
     /// The same for a client that comes back. Where messages can not be counted, all come.
     pub(crate) async fn shorten_now(&self, account: &str, record: &mut Record) {
-        if self.max_waiting.load(Ordering::Relaxed) == 0 {
+        if self.max_waiting.load(Ordering::Relaxed) == 0
+            && self.max_waiting_bytes.load(Ordering::Relaxed) == 0
+        {
             return;
         }
         if let Ok(end) = self.end_of(account, &MESSAGES).await {
-            // It has not changed where this fails.
+            // More come where this fails.
             let _ = self.shorten(account, record, end).await;
         }
     }

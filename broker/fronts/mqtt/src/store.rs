@@ -102,6 +102,7 @@ pub struct Store {
     pub(crate) grace_ms: AtomicU64,
     /// As [`MqttConfig::max_session_messages`](crate::config::MqttConfig).
     pub(crate) max_waiting: AtomicU64,
+    pub(crate) max_waiting_bytes: AtomicU64,
     /// Sessions that nobody came back to in time.
     pub(crate) expired: AtomicU64,
     /// Messages that were too many for a session.
@@ -139,6 +140,7 @@ impl Store {
             start: rand::random::<u64>() | 1,
             grace_ms: AtomicU64::new(MqttConfig::default().return_grace_ms),
             max_waiting: AtomicU64::new(0),
+            max_waiting_bytes: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             overflowed: AtomicU64::new(0),
             shelves: Mutex::default(),
@@ -154,6 +156,8 @@ impl Store {
 
     pub(crate) fn configure(&self, config: &MqttConfig) {
         self.grace_ms.store(config.return_grace_ms, Ordering::Relaxed);
+        self.max_waiting_bytes
+            .store(config.max_session_bytes, Ordering::Relaxed);
         self.max_waiting
             .store(config.max_session_messages, Ordering::Relaxed);
     }

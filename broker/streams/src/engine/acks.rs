@@ -60,7 +60,7 @@ impl Engine {
 
     fn takes_acks(&self, key: Key) -> bool {
         let consumer = self.consumers.get(&key);
-        consumer.is_some_and(Consumer::takes_acks)
+        consumer.is_some_and(|consumer| consumer.takes_acks())
     }
 
     pub(super) fn acknowledge(&mut self, key: Key, seq: u64, reply: Option<Bytes>) {

@@ -95,7 +95,7 @@ impl Engine {
         let name = Box::from(&**consumer.handle.name());
         self.names.insert((key.0, name), key);
         self.by_stream.entry(key.0).or_default().push(key);
-        self.consumers.insert(key, consumer);
+        self.consumers.insert(key, Box::new(consumer));
         self.set_policy(key);
         if waits {
             // Nobody told it of what was removed while it was at rest.
@@ -111,7 +111,7 @@ impl Engine {
 
     /// Who creates a push consumer learns how much there is for it, although that is on its way by then.
     fn note_first(&mut self, key: Key, wall_ns: u64) {
-        let is_new = |consumer: &&mut Consumer| {
+        let is_new = |consumer: &&mut Box<Consumer>| {
             consumer.is_push() && consumer.delivered.consumer == 0 && is_recent(consumer.created_ns, wall_ns)
         };
         if self.consumers.get_mut(&key).filter(is_new).is_some() {

@@ -142,7 +142,7 @@ impl Engine {
                 let dead = consumer.dead.as_ref().filter(|_| consumer.waiting.is_empty());
                 dead.is_some_and(|dead| is_other_head || consumer.ranks.is_some() || dead.wants_look())
             };
-            if self.consumers.get(&key).is_some_and(wants_look) {
+            if self.consumers.get(&key).is_some_and(|of| wants_look(of)) {
                 self.serve(key);
             }
         }

@@ -99,7 +99,7 @@ enum End {
 /// All consumers in use of one group.
 pub(crate) struct Engine {
     parts: Parts,
-    consumers: HashMap<Key, Consumer, foldhash::fast::FixedState>,
+    consumers: HashMap<Key, Box<Consumer>, foldhash::fast::FixedState>,
     /// Those in use, by the names that clients use.
     names: HashMap<(StreamId, Box<str>), Key, foldhash::fast::FixedState>,
     by_stream: HashMap<StreamId, Vec<Key>, foldhash::fast::FixedState>,

@@ -111,7 +111,7 @@ impl Engine {
             let dead = consumer.dead.as_ref();
             dead.is_some_and(|dead| dead.limits_line() || consumer.waiting.is_empty())
         };
-        if !self.consumers.get(&key).is_some_and(is_concerned) || self.is_leaving(key.0) {
+        if !self.consumers.get(&key).is_some_and(|of| is_concerned(of)) || self.is_leaving(key.0) {
             return true;
         }
         let mut is_clear = false;

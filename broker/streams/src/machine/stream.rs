@@ -45,7 +45,8 @@ pub struct StreamState {
     /// When the last message came, whether it is there or not; 0: none came.
     pub last_ns: u64,
     pub num_subjects: u64,
-    pub(super) consumers: BTreeMap<ConsumerId, ConsumerState>,
+    /// Each by itself: a node of the map has room for eleven, and a queue has one.
+    pub(super) consumers: BTreeMap<ConsumerId, Box<ConsumerState>>,
     consumer_names: HashMap<Arc<str>, ConsumerId>,
     /// What its consumers want.
     pub(super) interest: Interest,
@@ -264,11 +265,11 @@ impl StreamState {
 
     /// In the order of their ids.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &ConsumerState> + DoubleEndedIterator {
-        self.consumers.values()
+        self.consumers.values().map(Box::as_ref)
     }
 
     pub fn consumer(&self, id: ConsumerId) -> Option<&ConsumerState> {
-        self.consumers.get(&id)
+        self.consumers.get(&id).map(Box::as_ref)
     }
 
     pub fn consumer_named(&self, name: &str) -> Option<&ConsumerState> {
@@ -279,14 +280,14 @@ impl StreamState {
         self.consumer_names
             .insert(Arc::clone(&consumer.name), consumer.id);
         self.interest.add(consumer.id, &consumer.filters);
-        self.consumers.insert(consumer.id, consumer);
+        self.consumers.insert(consumer.id, Box::new(consumer));
     }
 
     pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Option<ConsumerState> {
         let consumer = self.consumers.remove(&id)?;
         self.consumer_names.remove(&consumer.name);
         self.interest.remove(id, &consumer.filters);
-        Some(consumer)
+        Some(*consumer)
     }
 
     /// The first message at or after `seq`; `None`: there is none.

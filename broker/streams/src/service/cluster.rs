@@ -84,6 +84,11 @@ impl Streams {
         })
     }
 
+    /// How many nodes the cluster has, whether they can be reached or not.
+    pub fn node_count(&self) -> usize {
+        self.meta.with_members(|members| members.nodes().count()).max(1)
+    }
+
     /// The cluster's name; empty: the node is alone.
     pub fn cluster_name(&self) -> &str {
         self.peers.as_ref().map_or("", |peers| peers.cluster())

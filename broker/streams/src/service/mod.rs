@@ -18,6 +18,7 @@ mod reconcile;
 mod start;
 mod steward;
 mod streams;
+mod surplus;
 pub mod tail;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mainstem_streams::command::StreamId;
+use mainstem_streams::command::{MarkerKind, StreamId};
 use mainstem_streams::{Chain, Error, Level2, PurgeOptions};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
@@ -127,7 +127,9 @@ impl<'a> Turn<'a> {
         let marked = timeout(PATIENCE, join_all(marks)).await;
         let marked = marked.map_err(|_| ErrorCode::CONCURRENT_TRANSACTIONS)?;
         marked.into_iter().try_for_each(|marked| match marked {
-            Ok(()) | Err(Error::StreamNotFound) => Ok(()),
+            Ok(()) => Ok(()),
+            // It went with its partition.
+            Err(Error::StreamNotFound) if marker.kind != MarkerKind::Begin => Ok(()),
             Err(_) => Err(ErrorCode::CONCURRENT_TRANSACTIONS),
         })
     }

@@ -85,6 +85,12 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         "Messages of QoS 1 and 2 that wait for a client that is away; of more, the oldest go. The same on all nodes. 0: no limit.",
     ),
     Key::value(
+        "max_session_bytes",
+        Kind::Size { min: 0, max: 1 << 40 },
+        at!(MqttConfig, max_session_bytes),
+        "What these messages may take, with their topics and properties; of more, the oldest go. The same on all nodes. 0: no limit.",
+    ),
+    Key::value(
         "max_topic_aliases",
         Kind::Count { min: 0, max: 65_535 },
         at!(MqttConfig, max_topic_aliases),

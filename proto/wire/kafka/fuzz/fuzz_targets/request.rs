@@ -3,13 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use wire_kafka::messages::{
-    ApiVersionsRequest, CreateTopicsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
-    DescribeGroupsRequest, FetchRequest, FindCoordinatorRequest, HeartbeatRequest, InitProducerIdRequest,
-    JoinGroupRequest, LeaveGroupRequest, ListGroupsRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
-    SyncGroupRequest,
-};
+use wire_kafka::messages::*;
 use wire_kafka::{Api, Reader, Request, Value, Writer};
 
 fuzz_target!(|data: &[u8]| {
@@ -38,10 +32,33 @@ fuzz_target!(|data: &[u8]| {
         Api::API_VERSIONS => check::<ApiVersionsRequest>(body),
         Api::CREATE_TOPICS => check::<CreateTopicsRequest>(body),
         Api::DELETE_TOPICS => check::<DeleteTopicsRequest>(body),
+        Api::DELETE_RECORDS => check::<DeleteRecordsRequest>(body),
         Api::INIT_PRODUCER_ID => check::<InitProducerIdRequest>(body),
+        Api::OFFSET_FOR_LEADER_EPOCH => check::<OffsetForLeaderEpochRequest>(body),
+        Api::ADD_PARTITIONS_TO_TXN => check::<AddPartitionsToTxnRequest>(body),
+        Api::ADD_OFFSETS_TO_TXN => check::<AddOffsetsToTxnRequest>(body),
+        Api::END_TXN => check::<EndTxnRequest>(body),
+        Api::WRITE_TXN_MARKERS => check::<WriteTxnMarkersRequest>(body),
+        Api::TXN_OFFSET_COMMIT => check::<TxnOffsetCommitRequest>(body),
+        Api::DESCRIBE_ACLS => check::<DescribeAclsRequest>(body),
         Api::DESCRIBE_CONFIGS => check::<DescribeConfigsRequest>(body),
+        Api::ALTER_CONFIGS => check::<AlterConfigsRequest>(body),
+        Api::DESCRIBE_LOG_DIRS => check::<DescribeLogDirsRequest>(body),
         Api::SASL_AUTHENTICATE => check::<SaslAuthenticateRequest>(body),
+        Api::CREATE_PARTITIONS => check::<CreatePartitionsRequest>(body),
         Api::DELETE_GROUPS => check::<DeleteGroupsRequest>(body),
+        Api::ELECT_LEADERS => check::<ElectLeadersRequest>(body),
+        Api::INCREMENTAL_ALTER_CONFIGS => check::<IncrementalAlterConfigsRequest>(body),
+        Api::ALTER_PARTITION_REASSIGNMENTS => check::<AlterPartitionReassignmentsRequest>(body),
+        Api::LIST_PARTITION_REASSIGNMENTS => check::<ListPartitionReassignmentsRequest>(body),
+        Api::OFFSET_DELETE => check::<OffsetDeleteRequest>(body),
+        Api::DESCRIBE_CLUSTER => check::<DescribeClusterRequest>(body),
+        Api::DESCRIBE_PRODUCERS => check::<DescribeProducersRequest>(body),
+        Api::DESCRIBE_TRANSACTIONS => check::<DescribeTransactionsRequest>(body),
+        Api::LIST_TRANSACTIONS => check::<ListTransactionsRequest>(body),
+        Api::CONSUMER_GROUP_HEARTBEAT => check::<ConsumerGroupHeartbeatRequest>(body),
+        Api::CONSUMER_GROUP_DESCRIBE => check::<ConsumerGroupDescribeRequest>(body),
+        Api::DESCRIBE_TOPIC_PARTITIONS => check::<DescribeTopicPartitionsRequest>(body),
         _ => unreachable!("{} is served and not read here", api.name),
     }
 });
