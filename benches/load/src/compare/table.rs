@@ -217,7 +217,7 @@ mod tests {
         let text = table("r3", [runs(vec![report(0)]), runs(vec![report(7)])]);
         assert!(text.contains("| r3 | 1.50 ms | 1.50 ms | 1.00 |"), "{text}");
         assert!(
-            text.contains("| r3 | 0 | 7 | - | - | - | 2.00 ms | 2.00 ms |"),
+            text.contains("| r3 | 0 | 7 | - | - | - | - | - | - | 2.00 ms | 2.00 ms |"),
             "{text}"
         );
         assert!(!text.contains("Speed"), "{text}");

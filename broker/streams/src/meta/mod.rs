@@ -9,6 +9,7 @@ mod members;
 mod mend;
 mod names;
 mod rows;
+pub(crate) mod totals;
 
 pub(crate) use command::{Changed, MetaCommand, MetaOutcome};
 pub(crate) use machine::MetaMachine;

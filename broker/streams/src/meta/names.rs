@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::totals::Totals;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::matching;
@@ -45,6 +46,8 @@ pub(crate) struct Names {
     /// Those that move.
     moving: BTreeSet<u64>,
     accounts: HashMap<Arc<str>, Account>,
+    totals: Totals,
+    groups: BTreeMap<u32, Totals>,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +56,7 @@ struct Account {
     /// Subjects without wildcards.
     literals: HashMap<Box<str>, StreamId>,
     wildcards: Vec<(Box<str>, StreamId)>,
+    totals: Totals,
 }
 
 impl Names {
@@ -69,6 +73,28 @@ impl Names {
         self.accounts
             .get(account)
             .map_or(0, |account| account.names.len())
+    }
+
+    /// Of an account, or of all.
+    pub(crate) fn totals(&self, account: Option<&str>) -> Totals {
+        let of = |account| self.accounts.get(account).map(|account| account.totals);
+        account.map_or(Some(self.totals), of).unwrap_or_default()
+    }
+
+    /// What a group holds or is about to.
+    pub(crate) fn load(&self, group: u32) -> Totals {
+        self.groups.get(&group).copied().unwrap_or_default()
+    }
+
+    fn add_up(&mut self, placed: &Placed, sign: i64) {
+        let account = self.accounts.entry(Arc::clone(&placed.account)).or_default();
+        let group = self
+            .groups
+            .entry(placed.moves.to.unwrap_or(placed.group))
+            .or_default();
+        for totals in [&mut self.totals, &mut account.totals, group] {
+            totals.count(&placed.config, sign);
+        }
     }
 
     pub(crate) fn accounts(&self) -> Vec<Arc<str>> {
@@ -110,6 +136,7 @@ impl Names {
 
     pub(crate) fn insert(&mut self, placed: Arc<Placed>) {
         self.remove(placed.id);
+        self.add_up(&placed, 1);
         let account = self.accounts.entry(Arc::clone(&placed.account)).or_default();
         account.names.insert(Box::from(&*placed.config.name), placed.id);
         for subject in &placed.config.subjects {
@@ -127,6 +154,7 @@ impl Names {
     pub(crate) fn remove(&mut self, id: StreamId) -> Option<Arc<Placed>> {
         let placed = self.by_id.remove(&id.0)?;
         self.moving.remove(&id.0);
+        self.add_up(&placed, -1);
         if let Some(account) = self.accounts.get_mut(&placed.account) {
             account.names.remove(&*placed.config.name);
             for subject in &placed.config.subjects {
@@ -184,6 +212,26 @@ mod tests {
 
     fn overlaps(names: &Names, subject: &str, but: Option<u64>) -> bool {
         names.overlaps("A", &[subject.into()], but.map(StreamId))
+    }
+
+    #[test]
+    fn totals_follow_streams_that_change_move_and_go() {
+        use crate::config::Storage::{File, Memory};
+        let mut names = Names::default();
+        for (id, max_bytes, to) in [(1, 7, None), (2, i64::MAX, None), (1, 10, Some(2))] {
+            let mut one = Arc::unwrap_or_clone(placed(id, &id.to_string(), &[]));
+            let config = Arc::make_mut(&mut one.config);
+            (config.max_bytes, config.num_replicas, one.moves.to) = (max_bytes, 3, to);
+            names.insert(one.into());
+        }
+        assert_eq!(names.totals(None).reserved_bytes(File), i64::MAX);
+        names.remove(StreamId(2));
+        let asked = [(None, File), (Some("A"), File), (Some("B"), File), (None, Memory)];
+        assert_eq!(
+            asked.map(|(of, storage)| names.totals(of).reserved_bytes(storage)),
+            [30, 30, 0, 0]
+        );
+        assert_eq!([1, 2].map(|group| names.load(group).streams), [0, 1]);
     }
 
     #[test]

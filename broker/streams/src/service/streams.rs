@@ -384,16 +384,10 @@ impl Streams {
             true => (config.max_bytes - had).saturating_mul(replicas(config)),
             false => i64::from(is_new),
         };
-        let reserved = |account: Option<&str>| {
-            self.meta.with(|names| {
-                let of = names
-                    .all()
-                    .filter(|placed| account.is_none_or(|account| &*placed.account == account));
-                let same = of.filter(|placed| placed.config.storage == config.storage);
-                let bytes = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(replicas(config));
-                same.map(|placed| bytes(&placed.config))
-                    .fold(0_i64, i64::saturating_add)
-            })
+        let reserved = |account| {
+            self.meta
+                .with(|names| names.totals(account))
+                .reserved_bytes(config.storage)
         };
         let of_all = self.registry.node_limits();
         let (of_account, of_node, error) = match config.storage {

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::meta::totals::is_dedicated;
 use crate::meta::{GroupRecord, Members, MetaCommand, Names, Placed};
 use crate::service::cluster::{LEADER_PATIENCE, kept};
 use crate::service::{HANDED_OVER, Streams};
@@ -21,42 +22,6 @@ const TRIES: usize = 64;
 
 /// How long a stream is left alone whose move did not begin, or was given up.
 const AGAIN: Duration = Duration::from_secs(20);
-
-/// A stream's metadata that has it alone in a group.
-const GROUP_KEY: &str = "mainstem.group";
-const DEDICATED: &str = "dedicated";
-
-/// What each group holds or is about to.
-struct Load(BTreeMap<u32, Held>);
-
-#[derive(Clone, Copy, Default)]
-struct Held {
-    streams: usize,
-    /// One of them is to be alone.
-    is_taken: bool,
-}
-
-impl Load {
-    fn of(names: &Names) -> Self {
-        let mut load: BTreeMap<u32, Held> = BTreeMap::new();
-        for placed in names.all() {
-            let held = load.entry(placed.moves.to.unwrap_or(placed.group)).or_default();
-            held.streams += 1;
-            held.is_taken |= is_dedicated(&placed.config);
-        }
-        Self(load)
-    }
-
-    fn on(&self, group: u32) -> Held {
-        self.0.get(&group).copied().unwrap_or_default()
-    }
-}
-
-/// The stream is to have a group of its own.
-fn is_dedicated(config: &StreamConfig) -> bool {
-    let wanted = config.metadata.get(GROUP_KEY);
-    wanted.is_some_and(|wanted| **wanted == *DEDICATED)
-}
 
 /// The group may hold a stream of this configuration, as far as its members go.
 fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
@@ -90,7 +55,7 @@ pub(in crate::service) fn replicas(config: &StreamConfig) -> usize {
 
 /// The fitting group with the fewest streams, of those that most members of are up and stay. A stream that is to be alone
 /// takes an empty one, which is not the only one of its members.
-fn best(members: &Members, load: &Load, config: &StreamConfig, is_up: impl Fn(u64) -> bool) -> Option<u32> {
+fn best(members: &Members, names: &Names, config: &StreamConfig, is_up: impl Fn(u64) -> bool) -> Option<u32> {
     let is_well = |id: &&u64| is_up(**id) && members.is_active(**id);
     let missing = |group: &GroupRecord| {
         let well = group.members.iter().filter(is_well).count();
@@ -103,22 +68,21 @@ fn best(members: &Members, load: &Load, config: &StreamConfig, is_up: impl Fn(u6
         first.is_some_and(|first| first.id == group.id)
     };
     let has_room = |group: &GroupRecord| match is_dedicated(config) {
-        true => load.on(group.id).streams == 0 && !is_first(group),
-        false => !load.on(group.id).is_taken,
+        true => names.load(group.id).streams == 0 && !is_first(group),
+        false => names.load(group.id).dedicated == 0,
     };
     let fitting = members.groups().filter(|group| fits(members, group, config));
     fitting
         .filter(|group| has_room(group))
-        .min_by_key(|group| (missing(group), load.on(group.id).streams, group.id))
+        .min_by_key(|group| (missing(group), names.load(group.id).streams, group.id))
         .map(|group| group.id)
 }
 
 /// Streams in groups that do not fit them, and do not move yet. Where one is to be alone and is not, it goes and the others
 /// stay.
 fn misplaced(names: &Names, members: &Members) -> Vec<Arc<Placed>> {
-    let load = Load::of(names);
     let fits_in = |group: &GroupRecord, config: &StreamConfig| {
-        let is_alone = load.on(group.id).streams == 1;
+        let is_alone = names.load(group.id).streams == 1;
         fits(members, group, config) && (is_alone || !is_dedicated(config))
     };
     let is_misplaced = |placed: &&Arc<Placed>| {
@@ -155,7 +119,7 @@ impl Streams {
         self.check_cluster(config)?;
         let is_up = |node: u64| node == peers.node_id() || peers.is_connected(node);
         self.meta
-            .with_all(|names, members| best(members, &Load::of(names), config, is_up))
+            .with_all(|names, members| best(members, names, config, is_up))
             .ok_or(Error::NoSuitablePeers)
     }
 
@@ -272,6 +236,7 @@ mod tests {
 
     use super::*;
     use crate::config::StreamPlacement;
+    use crate::meta::totals::{DEDICATED, GROUP_KEY};
     use crate::meta::{Moves, NodeRecord};
 
     /// Three nodes, each with a group of its own, and two groups of all; the groups have the numbers 16 to 20.
@@ -336,19 +301,18 @@ mod tests {
     fn the_group_with_the_fewest_streams_is_taken() {
         let (members, one, three) = (cluster(), config(1, &[], &[]), config(3, &[], &[]));
         let names = names(&[(16, &one), (18, &one), (19, &three)]);
-        let load = Load::of(&names);
-        assert_eq!(best(&members, &load, &one, |_| true), Some(17));
-        assert_eq!(best(&members, &load, &one, |id| id != 2), Some(16));
-        assert_eq!(best(&members, &load, &three, |_| true), Some(20));
-        assert_eq!(best(&members, &load, &config(5, &[], &[]), |_| true), None);
+        assert_eq!(best(&members, &names, &one, |_| true), Some(17));
+        assert_eq!(best(&members, &names, &one, |id| id != 2), Some(16));
+        assert_eq!(best(&members, &names, &three, |_| true), Some(20));
+        assert_eq!(best(&members, &names, &config(5, &[], &[]), |_| true), None);
         assert!(moving(&names, &members).is_empty());
     }
 
     #[test]
     fn tags_are_those_of_all_members() {
         let members = cluster();
-        let load = Load::of(&Names::default());
-        let best = |replicas, tags: &[&str]| best(&members, &load, &config(replicas, tags, &[]), |_| true);
+        let names = Names::default();
+        let best = |replicas, tags: &[&str]| best(&members, &names, &config(replicas, tags, &[]), |_| true);
         assert_eq!(best(1, &["az:2", "ssd"]), Some(17));
         assert_eq!(best(3, &["ssd"]), Some(19));
         assert_eq!(best(3, &["az:2"]), None);
@@ -393,10 +357,10 @@ mod tests {
         );
         let shared = names(&[(19, &other), (19, &alone)]);
         assert_eq!(moving(&shared, &members), [2]);
-        assert_eq!(best(&members, &Load::of(&shared), &alone, |_| true), Some(20));
+        assert_eq!(best(&members, &shared, &alone, |_| true), Some(20));
         let apart = names(&[(19, &other), (20, &alone)]);
         assert!(moving(&apart, &members).is_empty());
-        assert_eq!(best(&members, &Load::of(&apart), &other, |_| true), Some(19));
-        assert_eq!(best(&members, &Load::of(&apart), &alone, |_| true), None);
+        assert_eq!(best(&members, &apart, &other, |_| true), Some(19));
+        assert_eq!(best(&members, &apart, &alone, |_| true), None);
     }
 }
