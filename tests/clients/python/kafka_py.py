@@ -9,7 +9,7 @@ import time
 
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient
-from kafka.errors import KafkaError
+from kafka.errors import KafkaError, RebalanceInProgressError
 
 from checks import PATIENCE_S, expect, expect_equal
 
@@ -119,10 +119,13 @@ def group():
                 got.update(record.value for record in of_partition)
         shares = [len(member.assignment()) for member in members]
         if len(got) == 200 and shares == [2, 2]:
-            break
+            try:
+                for member in members:
+                    member.commit()
+                break
+            except RebalanceInProgressError:
+                pass  # A member has begun to join again, and goes on with that when it polls.
     expect_equal((len(got), shares), (200, [2, 2]), "records, and partitions of each member")
-    for member in members:
-        member.commit()
     for member in members:
         member.close()
     send("py.group", [b"later"])

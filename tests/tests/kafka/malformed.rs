@@ -54,10 +54,8 @@ fn a_client_from_the_future_is_told_what_there_is() -> Result<()> {
     let mut client = Client::open(&server)?;
     client.send(API_VERSIONS, 99, b"whatever")?;
     let answer = client.answer()?;
-    // In the first version: an error, and a list with six bytes an item.
-    assert_eq!(answer[..2], 35_i16.to_be_bytes());
-    let count = i32::from_be_bytes(answer[2..6].try_into()?);
-    assert_eq!(answer.len(), 6 + count as usize * 6);
+    // In the first version: error 35, and a list of this one request with its versions.
+    assert_eq!(answer[..], [0, 35, 0, 0, 0, 1, 0, 18, 0, 0, 0, 4]);
     // And goes on with that.
     client.send(API_VERSIONS, 0, b"")?;
     assert_eq!(client.answer()?[..2], [0, 0]);

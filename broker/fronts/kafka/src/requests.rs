@@ -148,7 +148,8 @@ pub(crate) fn write(api: (&Api, i16), correlation_id: i32, answer: &impl Value) 
     vec![out.into()]
 }
 
-/// A client that wants a version that is not served is answered in the first one, which all understand.
+/// A client that wants a version that is not served is answered in the first one, which all understand. That names no other
+/// request, so that it asks again: only later versions have the features.
 fn versions(request: &Request<'_>) -> Vec<Bytes> {
     let error = match request.body {
         Some(_) => ErrorCode::NONE,
@@ -160,9 +161,10 @@ fn versions(request: &Request<'_>) -> Vec<Bytes> {
         first: api.first,
         last: api.last,
     };
+    let apis = request.body.map_or(&[Api::API_VERSIONS][..], |_| APIS);
     let answer = ApiVersionsResponse {
         error,
-        apis: APIS.iter().map(of_api).collect(),
+        apis: apis.iter().map(of_api).collect(),
         throttle_ms: 0,
     };
     let mut out = Vec::new();
