@@ -1,5 +1,6 @@
 //! What is due: acknowledgements that did not come, requests that end, heartbeats, consumers that nobody uses.
 
+use super::consumer::Consumer;
 use super::input::Key;
 use super::{Engine, Timer};
 use crate::command::Command;
@@ -8,9 +9,20 @@ use crate::outlet::{Advisory, Status};
 
 /// A consumer without a threshold of its own loses its runtime state when it was not used for so long.
 const IDLE_NS: u64 = 30_000_000_000;
+/// One that never delivered anything loses it sooner where so many are in use: most queues of a great many only stand there.
+const CROWD: usize = 1024;
+const IDLE_IN_CROWD_NS: u64 = 2_000_000_000;
 
 /// What is due for dead messages is seen to when the consumer is served: until then it is looked at so often.
 const SOON_NS: u64 = 1_000_000;
+
+fn rests_after_ns(consumer: &Consumer, in_use: usize) -> u64 {
+    let is_untouched = consumer.delivered.consumer == 0 && !consumer.is_push() && consumer.waiting.is_empty();
+    match in_use > CROWD && is_untouched {
+        true => IDLE_IN_CROWD_NS,
+        false => IDLE_NS,
+    }
+}
 
 impl Engine {
     pub(super) fn take_due(&mut self) {
@@ -44,6 +56,7 @@ impl Engine {
 
     /// Sets when the consumer is to be looked at again.
     pub(super) fn arm(&mut self, key: Key) {
+        let in_use = self.consumers.len();
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -59,7 +72,9 @@ impl Engine {
         }
         let push = consumer.push.as_ref();
         let not_before_ns = consumer.pace.not_before_ns;
-        let idle_ns = consumer.inactive_threshold_ns().unwrap_or(IDLE_NS);
+        let idle_ns = consumer
+            .inactive_threshold_ns()
+            .unwrap_or_else(|| rests_after_ns(consumer, in_use));
         let dead_ns = consumer.dead.as_ref().and_then(|dead| dead.next_time());
         let times = [
             consumer.pending.next_deadline(),
@@ -233,6 +248,7 @@ impl Engine {
 
     /// Lets go of a consumer that nobody uses: of its runtime state, or of all of it where it has a threshold.
     fn retire(&mut self, key: Key) -> bool {
+        let in_use = self.consumers.len();
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return true;
         };
@@ -263,7 +279,7 @@ impl Engine {
                 true
             }
             None => {
-                if idle_ns < IDLE_NS {
+                if idle_ns < rests_after_ns(consumer, in_use) {
                     return false;
                 }
                 // What the machine does not know would be lost.
