@@ -33,11 +33,25 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
     go_on(&nodes[0], "transactional.id=t")?;
     assert!(is_said(&nodes, "level 2 are in use"));
     nodes[2].set_program(&previous);
-    // Whether it comes as far as to serve clients is no matter.
-    let _ = nodes[2].restart(Signal::TERM);
+    assert!(
+        nodes[2].restart(Signal::TERM).is_err(),
+        "it can not read its folder"
+    );
+    nodes[2].await_exit()?;
+    let [folder, aside] = ["mainstem-data", "aside"].map(|name| nodes[2].folder().join(name));
+    std::fs::rename(&folder, &aside)?;
+    nodes[2].start_again()?;
     until("it is turned away", async || {
         Ok(is_said(&nodes, "uses level 2: upgrade it").then_some(()))
     })
     .await?;
-    go_on(&nodes[0], "transactional.id=t")
+    // Its folder has come to no harm.
+    nodes[2].signal(Signal::KILL)?;
+    nodes[2].await_exit()?;
+    std::fs::remove_dir_all(&folder)?;
+    std::fs::rename(&aside, &folder)?;
+    nodes[2].set_program(&new);
+    nodes[2].start_again()?;
+    nodes[2].await_ready()?;
+    go_on(&nodes[2], "transactional.id=t")
 }
