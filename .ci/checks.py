@@ -13,6 +13,7 @@ DEADLINE = time.monotonic() + 80 * 60
 # More failures than that are no chance.
 MAX_AGAIN = 10
 SLOWEST = 10
+WIDTH = 400
 
 
 def make(report: Report, target: str, *variables: str) -> None:
@@ -64,6 +65,9 @@ def main() -> int:
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
     failures = [failure for failure in report.failures if failure not in flaky]
 
+    # Whoever has only the end of the output learns why.
+    for failure in [*flaky, *failures]:
+        print(f"\n{failure.name} printed:", *(line[:WIDTH] for line in failure.words), sep="\n    ")
     print("\nslowest test programs:")
     for seconds, program in sorted(report.times, reverse=True)[:SLOWEST]:
         print(f"{seconds:6.0f} s  {program}")

@@ -58,6 +58,13 @@ class ChecksTest(unittest.TestCase):
         status, lines, _ = run(failing("torture", "a"), [PROGRAM.format("torture"), SUMMARY.format(1, 0)])
         self.assertEqual((status, lines[-2:]), (1, ["failed: torture a", "4 passed, 1 failed"]))
 
+    def test_the_end_says_why(self) -> None:
+        program, failed, *rest = failing("torture", "a")
+        output = ["---- a stdout ----", "Error: 7 is lost", "", "Stack backtrace:", "   0: main"]
+        _, lines, _ = run([program, failed, *output, *rest], [])
+        at = lines.index("torture a printed:")
+        self.assertEqual(lines[at + 1 : at + 4], ["    Error: 7 is lost", "", "slowest test programs:"])
+
     def test_lints_count(self) -> None:
         status, lines, _ = run([PROGRAM.format("tls"), SUMMARY.format(5, 0)], [], lint_status=2)
         self.assertEqual((status, lines[-2:]), (1, ["failed: make lint", "5 passed, 1 failed"]))

@@ -1,6 +1,7 @@
 """Results of tests, from the lines that cargo and its test programs print."""
 
 import re
+from collections import deque
 from dataclasses import dataclass, field
 
 # `     Running tests/golden.rs (/folder/release/deps/golden-0123456789abcdef)`, `   Doc-tests wire_nats`, `     Running tests/chart`
@@ -14,6 +15,9 @@ AGAIN = re.compile(r"to rerun pass `(.+)`$")
 # What these find is real, also if it does not come again at once.
 ALWAYS_REAL = re.compile(r"crash|torture|simulat|chaos|model")
 PROPERTY = "minimal failing input"
+# Lines that are kept of what a test that failed has printed: the last ones before its backtrace.
+WORDS = 60
+BACKTRACE = re.compile(r"^(stack backtrace:|failures:)$", re.IGNORECASE)
 
 
 @dataclass
@@ -24,6 +28,7 @@ class Failure:
     # What tells cargo which program it is.
     target: str = ""
     is_property: bool = False
+    words: deque[str] = field(default_factory=lambda: deque(maxlen=WORDS), compare=False)
 
     @property
     def name(self) -> str:
@@ -46,6 +51,7 @@ class Report:
     _failed: dict[str, Failure] = field(default_factory=dict)
     _has_ended: bool = True
     _output_of: str = ""
+    _is_quoted: bool = False
 
     def read(self, line: str) -> None:
         """Takes the next line, without its end."""
@@ -56,7 +62,7 @@ class Report:
         elif found := FAILED.match(line):
             self._fail(found[1])
         elif found := OUTPUT_OF.match(line):
-            self._output_of = found[1]
+            self._output_of, self._is_quoted = found[1], True
         elif PROPERTY in line and self._output_of in self._failed:
             self._failed[self._output_of].is_property = True
         elif found := SUMMARY.match(line):
@@ -70,6 +76,10 @@ class Report:
             self.end()
             for failure in self._failed.values():
                 failure.target = found[1]
+        elif BACKTRACE.match(line):
+            self._is_quoted = False
+        elif line and self._is_quoted and self._output_of in self._failed:
+            self._failed[self._output_of].words.append(line)
 
     def end(self) -> None:
         """No more lines of this program come. One that has not summed up has failed."""
