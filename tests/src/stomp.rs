@@ -36,11 +36,19 @@ pub fn start_cluster() -> Result<Vec<Server>> {
 /// # Errors
 /// As [`start_cluster`].
 pub fn start_cluster_of(program: &Path) -> Result<Vec<Server>> {
+    start_cluster_with(program, "")
+}
+
+/// The same with a configuration file.
+///
+/// # Errors
+/// As [`start_cluster`].
+pub fn start_cluster_with(program: &Path, yaml: &str) -> Result<Vec<Server>> {
     let base = free_base(&[0, 1, 2])?;
     let peers: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let launch = |peer: &String| {
         let name = format!("n{}", peer.rsplit(':').next().unwrap_or_default());
-        Launch::serve(program, "")?
+        Launch::serve(program, yaml)?
             .args([
                 "--stomp-port",
                 "0",

@@ -178,19 +178,13 @@ impl Queues {
     /// It can not be used, or nobody can keep it now.
     pub async fn set_policy(&self, account: &str, policy: &Policy) -> Result<(), PolicyError> {
         policy.read()?;
-        let streams = self.streams()?;
-        let stream = match streams.look_up(account, STREAM).await {
-            Err(Error::StreamNotFound) => {
-                let config = StreamConfig {
-                    name: STREAM.into(),
-                    subjects: vec![STREAM.into()],
-                    max_msgs: 1,
-                    ..StreamConfig::default()
-                };
-                self.create(account, &config).await?
-            }
-            found => found?,
+        let config = StreamConfig {
+            name: STREAM.into(),
+            subjects: vec![STREAM.into()],
+            max_msgs: 1,
+            ..StreamConfig::default()
         };
+        let stream = self.streams()?.provide(account, &config).await?;
         // Strings and numbers always serialize.
         let text = serde_json::to_string(policy).unwrap_or_default();
         self.ask_with(&stream, Order::Policy, &[policy.name.as_bytes(), text.as_bytes()])

@@ -21,8 +21,6 @@ use crate::routes::Routes;
 /// The consumer of each of these streams.
 pub const CONSUMER: &str = "queue";
 
-/// Replicas in a cluster: what is acknowledged stands a node's loss.
-const REPLICAS: i32 = 3;
 /// A message comes back by itself when its client has neither acknowledged it nor gone for so long, as with RabbitMQ.
 const ACK_WAIT_NS: i64 = 1_800_000_000_000;
 /// Subscriptions of a queue that wait for messages at once.
@@ -30,6 +28,8 @@ const MAX_WAITING: i64 = 65_536;
 /// How long a queue may take to be there, and how often that is tried.
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long an order is given again while the lead of its queue moves.
+const HANDOVER: Duration = Duration::from_secs(3);
 
 /// A queue as a client wants it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -115,7 +115,9 @@ impl Queues {
         loop {
             match self.queue_once(account, &stream, wish).await {
                 // Somebody else takes the lead in a moment.
-                Err(QueueError::Streams(Error::NotAvailable)) if Instant::now() < until => {
+                Err(QueueError::Streams(Error::NotAvailable | Error::OutcomeUnknown))
+                    if Instant::now() < until =>
+                {
                     tokio::time::sleep(PAUSE).await
                 }
                 found => return found,
@@ -194,27 +196,7 @@ impl Queues {
         };
         arguments.limit(&mut config);
         self.govern_new(account, &wish.name, &mut config);
-        self.create(account, &config).await
-    }
-
-    /// Makes a stream with as many replicas as there can be.
-    pub(crate) async fn create(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
-        let stream = &*config.name;
-        let config = |num_replicas| StreamConfig {
-            num_replicas,
-            ..config.clone()
-        };
-        let streams = self.streams()?;
-        let replicas = if streams.is_clustered() { REPLICAS } else { 1 };
-        let made = streams.create_stream(account, config(replicas), false).await;
-        if made.is_err() && replicas > 1 && streams.look_up(account, stream).await.is_err() {
-            // Fewer nodes than that.
-            streams.create_stream(account, config(1), false).await?;
-        }
-        match (streams.look_up(account, stream).await, made) {
-            (Err(Error::StreamNotFound), Err(error)) => Err(error),
-            (found, _) => found,
-        }
+        self.streams()?.provide(account, &config).await
     }
 
     /// Sees to it that a queue has its consumer, or has none of it any more. Only the node that leads its stream can do that.
@@ -227,16 +209,36 @@ impl Queues {
         self.ask_with(stream, order, &[]).await
     }
 
-    /// The same with what the order needs to know.
+    /// The same with what the order needs to know. No order does harm when it is carried out twice.
     pub(crate) async fn ask_with(
         &self,
         stream: &StreamRef,
         order: Order,
         rest: &[&[u8]],
     ) -> Result<Bytes, Error> {
+        let (streams, until) = (self.streams()?, Instant::now() + HANDOVER);
+        let question = orders::question(stream.account(), stream.name(), order, rest);
+        loop {
+            match self.ask_leader(&streams, stream, question.clone()).await {
+                Err(Error::NotAvailable | Error::OutcomeUnknown)
+                    if streams.is_clustered() && Instant::now() < until =>
+                {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                answer => return answer,
+            }
+            // One that is made under the same name is not meant.
+            streams.by_id(stream.id()).ok_or(Error::StreamNotFound)?;
+        }
+    }
+
+    async fn ask_leader(
+        &self,
+        streams: &Streams,
+        stream: &StreamRef,
+        question: Bytes,
+    ) -> Result<Bytes, Error> {
         let (account, name) = (stream.account(), stream.name());
-        let streams = self.streams()?;
-        let question = orders::question(account, name, order, rest);
         let node = match streams.place_when_led(stream).await {
             Place::Here => {
                 let asked = orders::asked(&question).map_err(|_| Error::BadRequest)?;

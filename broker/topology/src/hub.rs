@@ -16,8 +16,6 @@ use crate::row::PREFIX;
 
 /// The stream of each account.
 pub(crate) const STREAM: &str = "$EXCHANGES";
-/// Replicas in a cluster: what is acknowledged stands a node's loss.
-const REPLICAS: i32 = 3;
 
 /// How much an account may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,29 +76,15 @@ impl Hub {
 
     /// The account's stream, which is made if there is none.
     pub(crate) async fn stream(&self, account: &str) -> Result<StreamRef, Error> {
-        let found = self.streams.look_up(account, STREAM).await;
-        if !matches!(found, Err(Error::StreamNotFound)) {
-            return found;
-        }
-        let config = |num_replicas| StreamConfig {
+        let config = StreamConfig {
             name: STREAM.into(),
             subjects: vec![format!("{PREFIX}>").into()],
             max_msgs_per_subject: 1,
             duplicate_window_ns: 0,
             allow_direct: true,
-            num_replicas,
             ..StreamConfig::default()
         };
-        let replicas = if self.streams.is_clustered() { REPLICAS } else { 1 };
-        let made = self.streams.create_stream(account, config(replicas), false).await;
-        if made.is_err() && replicas > 1 && self.streams.look_up(account, STREAM).await.is_err() {
-            // Fewer nodes than that.
-            self.streams.create_stream(account, config(1), false).await?;
-        }
-        match (self.streams.look_up(account, STREAM).await, made) {
-            (Err(Error::StreamNotFound), Err(error)) => Err(error),
-            (found, _) => found,
-        }
+        self.streams.provide(account, &config).await
     }
 
     /// How far the stream is, as its leader says. This node may route by that for a while.

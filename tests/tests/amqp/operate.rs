@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Result, ensure};
 use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::server::Server;
-use mainstem_tests::stomp::{start, start_cluster};
+use mainstem_tests::stomp::{start, start_cluster, start_cluster_with};
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 
@@ -243,6 +243,18 @@ async fn a_policy_holds_on_all_nodes() -> Result<()> {
         .flatten()
         .map(|queue| queue["messages_ready"].as_u64());
     assert_eq!(ready.collect::<Vec<_>>(), [Some(1); 4], "{queues}");
+    Ok(())
+}
+
+#[test]
+fn a_queue_that_can_not_have_three_replicas_does_not_get_one_instead() -> Result<()> {
+    let nodes = start_cluster_with(&binaries::broker()?, "streams: { max_store: 10MB }")?;
+    let declare = "queue declare q --arg x-overflow=reject-publish --arg x-max-length-bytes=";
+    let complained = complaint(&nodes[0], &format!("{declare}15000000"))?;
+    ensure!(complained.contains("insufficient storage"), "{complained}");
+    printed(&nodes[0], &format!("{declare}5000000"), &[])?;
+    let info = listed(&nodes[0], "stream info $QUEUE_q")?;
+    assert_eq!(info["config"]["num_replicas"], 3, "{info}");
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use wire_kafka::messages::{
 use crate::brokers;
 use crate::connection::Client;
 use crate::error::Refused;
-use crate::manage::{Doing, find, replicas};
+use crate::manage::{Doing, find};
 use crate::orders::{Change, Order};
 use crate::settings;
 use crate::topics::Topic;
@@ -204,7 +204,7 @@ fn configs_of(
             };
             Ok(vec![
                 settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
-                settings::of_broker("default.replication.factor", replicas(streams)),
+                settings::of_broker("default.replication.factor", streams.usual_replicas()),
                 settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
                 settings::of_broker("auto.create.topics.enable", config.auto_create),
                 settings::of_broker("num.partitions", config.partitions),

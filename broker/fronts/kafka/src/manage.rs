@@ -12,9 +12,6 @@ use crate::orders::Order;
 use crate::settings;
 use crate::topics::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
-/// Replicas in a cluster: what is acknowledged stands a node's loss.
-const REPLICAS: i32 = 3;
-
 const NOTHING: &str = "nothing";
 
 /// Partitions that are made or removed at once.
@@ -68,7 +65,7 @@ pub(crate) fn plan(
         return Err((ErrorCode::INVALID_PARTITIONS, why));
     }
     let num_replicas = match wish.replicas {
-        -1 => replicas(streams),
+        -1 => streams.usual_replicas(),
         0 => {
             return Err((
                 ErrorCode::INVALID_REPLICATION_FACTOR,
@@ -101,7 +98,13 @@ pub(crate) async fn make(client: &Client, streams: &Streams, wish: &Wish<'_>) ->
         (PARTITIONS_KEY.into(), partitions.to_string().into()),
         (MARK_KEY.into(), mark.into()),
     ]);
-    let made = create_stream(streams, client.account(), config, wish.replicas == -1).await;
+    let made = match wish.replicas {
+        -1 => streams.create_replicated(client.account(), &config).await,
+        _ => streams
+            .create_stream(client.account(), config, false)
+            .await
+            .map(drop),
+    };
     made.map_err(refused)?;
     let topic = Topic::find(streams, client.account(), wish.name);
     let topic = topic.ok_or_else(|| refused(Error::StreamNotFound))?;
@@ -152,30 +155,6 @@ async fn add(client: &Client, streams: &Streams, topic: &Topic, partition: u32) 
     }
     let made = streams.create_stream(account, config, false).await;
     made.map(drop).map_err(refused)
-}
-
-/// As many replicas as a stream gets of which nobody said how many.
-pub(crate) fn replicas(streams: &Streams) -> i32 {
-    if streams.is_clustered() { REPLICAS } else { 1 }
-}
-
-/// Makes a stream. `is_default`: where there are too few nodes for its replicas, it has one.
-pub(crate) async fn create_stream(
-    streams: &Streams,
-    account: &str,
-    config: StreamConfig,
-    is_default: bool,
-) -> Result<(), Error> {
-    match streams.create_stream(account, config.clone(), false).await {
-        Err(Error::NoSuitablePeers) if is_default => {
-            let alone = StreamConfig {
-                num_replicas: 1,
-                ..config
-            };
-            streams.create_stream(account, alone, false).await.map(drop)
-        }
-        made => made.map(drop),
-    }
 }
 
 /// What an operator does to a topic. A topic is a stream: who may do it to that by NATS may do it to this.

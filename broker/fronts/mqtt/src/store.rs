@@ -57,8 +57,6 @@ pub(crate) const KEPT: [Kept; 3] = [MESSAGES, RETAINED, SESSIONS];
 const MAX_ID_BYTES: usize = 256;
 /// How long a QoS 2 message that comes again is known for the same one.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
-/// Replicas in a cluster: what is acknowledged stands a node's loss.
-const REPLICAS: i32 = 3;
 /// Longer notes of sessions are refused where messages are.
 const MAX_NOTE_BYTES: usize = 64 << 10;
 /// How long a stream of the front may take to be there.
@@ -245,25 +243,15 @@ impl Store {
     }
 
     async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
-        if let Ok(stream) = self.streams.look_up(account, kept.name).await {
-            return Ok(stream);
-        }
-        let config = |num_replicas| StreamConfig {
+        let config = StreamConfig {
             name: kept.name.into(),
             subjects: vec![format!("{}>", kept.prefix).into()],
             max_msgs_per_subject: i64::from(kept.is_last),
             duplicate_window_ns: if kept.is_last { 0 } else { DUPLICATE_WINDOW_NS },
             allow_direct: true,
-            num_replicas,
             ..StreamConfig::default()
         };
-        let replicas = if self.streams.is_clustered() { REPLICAS } else { 1 };
-        let made = self.streams.create_stream(account, config(replicas), false).await;
-        if made.is_err() && replicas > 1 && self.streams.look_up(account, kept.name).await.is_err() {
-            // Fewer nodes than that.
-            self.streams.create_stream(account, config(1), false).await?;
-        }
-        self.streams.look_up(account, kept.name).await
+        self.streams.provide(account, &config).await
     }
 
     /// Publishes to a stream of the front, and waits for the outcome.

@@ -8,9 +8,13 @@ use super::cluster::LEADER_PATIENCE;
 use super::{HANDED_OVER, Streams};
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, Placed};
 use crate::outlet::Advisory;
 use crate::types::StreamInfo;
+
+/// Replicas of what a front makes in a cluster: what is acknowledged stands a node's loss.
+const REPLICAS: i32 = 3;
 
 /// A stream's name, and whether it was there before.
 enum Named {
@@ -61,6 +65,63 @@ impl Streams {
                 self.spread(placed.id).await;
                 self.describe_new(&placed).await
             }
+        }
+    }
+
+    /// Replicas of a stream of which nobody said how many.
+    pub fn usual_replicas(&self) -> i32 {
+        if self.is_clustered() { REPLICAS } else { 1 }
+    }
+
+    /// Creates a stream with the [usual](Streams::usual_replicas) replicas. It has one where the cluster has too few nodes, and for
+    /// no other reason: nobody would know that its acknowledgements are worth less.
+    ///
+    /// # Errors
+    /// As [`create_stream`](Streams::create_stream).
+    pub async fn create_replicated(&self, account: &str, config: &StreamConfig) -> Result<(), Error> {
+        let until = Instant::now() + LEADER_PATIENCE;
+        let mut num_replicas = self.usual_replicas();
+        loop {
+            let config = StreamConfig {
+                num_replicas,
+                ..config.clone()
+            };
+            match self.create_stream(account, config, false).await {
+                Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
+                Err(Error::NotAvailable | Error::OutcomeUnknown)
+                    if self.is_clustered() && Instant::now() < until =>
+                {
+                    tokio::time::sleep(HANDED_OVER).await;
+                }
+                Err(error) => return Err(error),
+                Ok(info) if num_replicas < self.usual_replicas() => {
+                    let stream = &*info.config.name;
+                    tracing::warn!(
+                        account,
+                        stream,
+                        "a stream is made with one replica: the cluster has fewer than three nodes"
+                    );
+                    return Ok(());
+                }
+                Ok(_) => return Ok(()),
+            }
+        }
+    }
+
+    /// The stream of that name, which is [created](Streams::create_replicated) if there is none. Somebody else may be faster, and
+    /// configure it otherwise.
+    ///
+    /// # Errors
+    /// There is none, and none can be made; or nobody can say.
+    pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
+        match self.look_up(account, &config.name).await {
+            Err(Error::StreamNotFound) => {}
+            found => return found,
+        }
+        let made = self.create_replicated(account, config).await;
+        match (self.look_up(account, &config.name).await, made) {
+            (Err(Error::StreamNotFound), Err(error)) => Err(error),
+            (found, _) => found,
         }
     }
 

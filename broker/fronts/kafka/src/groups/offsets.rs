@@ -16,7 +16,6 @@ use wire_kafka::ErrorCode;
 use super::Entry;
 use crate::error::of_coordinator;
 use crate::front::Store;
-use crate::manage;
 
 pub(crate) const STREAM: &str = "$KAFKA_offsets";
 const VERSION: u8 = 1;
@@ -85,22 +84,13 @@ fn place(subject: &[u8]) -> Option<(String, i32)> {
 
 /// The stream of an account's offsets, which is made if there is none.
 pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
-    match streams.look_up(account, STREAM).await {
-        Err(Error::StreamNotFound) => {}
-        found => return found,
-    }
     let config = StreamConfig {
         name: STREAM.into(),
         max_msgs_per_subject: 1,
-        num_replicas: manage::replicas(streams),
         metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
         ..StreamConfig::default()
     };
-    match manage::create_stream(streams, account, config, true).await {
-        // Another node that sees other nodes made it at the same time.
-        Ok(()) | Err(Error::StreamNameInUse) => streams.look_up(account, STREAM).await,
-        Err(error) => Err(error),
-    }
+    streams.provide(account, &config).await
 }
 
 /// Shows the last message of each subject that matches, as far as it was acknowledged.
