@@ -2,17 +2,19 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::clients::kafka_python;
 use mainstem_tests::kafka::{address, kcat, start_cluster};
-use mainstem_tests::server::Server;
+use mainstem_tests::server::{PATIENCE, Server};
 
 #[test]
 fn each_node_tells_of_all_and_leads_some() -> Result<()> {
     let nodes = start_cluster()?;
     kcat(&nodes[0], &["-t", "t", "-P"], "x\n")?;
     for node in &nodes {
+        await_brokers(node, 3)?;
         let listed = kcat(node, &["-L", "-t", "t"], "")?;
         for other in &nodes {
             ensure!(listed.contains(&address(other)?.to_string()), "{listed}");
@@ -51,10 +53,25 @@ fn producers_and_groups_go_on_without_a_node() -> Result<()> {
     Ok(())
 }
 
+/// Asks a node until it tells of so many brokers.
+fn await_brokers(node: &Server, count: usize) -> Result<()> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let listed = kcat(node, &["-L"], "")?;
+        if listed.contains(&format!(" {count} brokers")) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < until, "{listed}");
+    }
+}
+
 #[test]
 fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
     let mut nodes = start_cluster()?;
+    await_brokers(&nodes[0], 3)?;
     kcat(&nodes[0], &["-t", "t", "-P"], "x\n")?;
+    nodes.truncate(2);
+    await_brokers(&nodes[0], 2)?;
     nodes.truncate(1);
     // Longer than the addresses of the others are taken for good.
     ensure!(

@@ -1,11 +1,12 @@
 //! Where clients reach the nodes that speak Kafka. Each says its own address; the others ask, and remember it for a moment.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mainstem_streams::Streams;
+use mainstem_streams::{Error, Streams};
 use tokio::time::{Instant, timeout};
 
 use crate::front::Front;
@@ -25,10 +26,29 @@ pub(crate) struct Broker {
 
 /// The other nodes, as they said last.
 #[derive(Default)]
-pub(crate) struct Brokers(Mutex<Option<Asked>>);
+pub(crate) struct Brokers(Mutex<Known>);
 
-/// When which nodes were asked, and what came of it.
-type Asked = (Instant, Vec<(u64, Box<str>)>, Arc<Vec<Broker>>);
+#[derive(Default)]
+struct Known {
+    /// Also of nodes that can not be reached now.
+    said: BTreeMap<u64, Broker>,
+    /// When which nodes were asked.
+    asked: Option<(Instant, Vec<Reached>)>,
+}
+
+/// A node, and the address by which this one reaches it.
+type Reached = (u64, Box<str>);
+
+impl Known {
+    /// The brokers that clients are told of, where this node reaches so many of `nodes`.
+    fn told(&self, reached: &[Reached], nodes: usize) -> Vec<Broker> {
+        // It may be this node that is cut off. Clients forget who is not named, and would have nobody else to ask.
+        let is_minority = 2 * (reached.len() + 1) <= nodes;
+        let is_told = |node: u64| is_minority || reached.iter().any(|(other, _)| *other == node);
+        let told = self.said.iter().filter(|(node, _)| is_told(**node));
+        told.map(|(_, broker)| broker.clone()).collect()
+    }
+}
 
 /// A node's number among brokers, which has 31 bits: those of nodes are drawn from 64. One that is alone has none yet, and will be
 /// the first one.
@@ -47,51 +67,50 @@ impl Brokers {
         };
         let mut all = vec![own];
         if streams.is_clustered() {
-            all.extend(self.others(streams).await.iter().cloned());
+            all.extend(self.others(streams).await);
         }
         all
     }
 
-    async fn others(&self, streams: &Streams) -> Arc<Vec<Broker>> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let reached = streams.others();
-        let before = match known {
-            Some((at, asked, brokers)) if at.elapsed() < GOOD && asked == reached => return brokers,
-            known => known.map(|(.., brokers)| brokers).unwrap_or_default(),
-        };
-        let ask = async |(node, address): (u64, Box<str>)| {
-            let asked = timeout(PATIENCE, streams.ask_front(node, questions::address())).await;
-            // One that is busy is where it was.
-            let Ok(Ok(answer)) = asked else {
-                return before.iter().find(|broker| broker.id == id_of(node)).cloned();
-            };
-            let (host, port) = questions::read_address(&answer?)?;
-            // One that listens on all its addresses is reached as other nodes reach it.
-            let host = match host.is_empty() {
-                true => address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned(),
-                false => host,
-            };
-            let id = id_of(node);
-            Some(Broker { id, host, port })
-        };
-        let mut brokers: Vec<Broker> = join_all(reached.clone().into_iter().map(ask))
-            .await
-            .into_iter()
-            .flatten()
-            .collect();
-        if 2 * (reached.len() + 1) <= streams.node_count() {
-            // It may be this node that is cut off. Clients forget who is not named, and would have nobody else to ask.
-            for old in before.iter() {
-                if !brokers.iter().any(|new| new.id == old.id) {
-                    brokers.push(old.clone());
+    async fn others(&self, streams: &Streams) -> Vec<Broker> {
+        let (reached, nodes) = (streams.others(), streams.node_ids());
+        let is_good = |(at, asked): &(Instant, Vec<Reached>)| at.elapsed() < GOOD && *asked == reached;
+        if !self.lock().asked.as_ref().is_some_and(is_good) {
+            let answers = join_all(reached.iter().map(|other| ask(streams, other))).await;
+            let mut known = self.lock();
+            for ((node, _), answer) in reached.iter().zip(answers) {
+                match answer {
+                    Ok(Some(broker)) => drop(known.said.insert(*node, broker)),
+                    Ok(None) => drop(known.said.remove(node)),
+                    // One that is busy is where it was.
+                    Err(_) => {}
                 }
             }
+            known.said.retain(|node, _| nodes.contains(node));
+            known.asked = Some((Instant::now(), reached.clone()));
         }
-        let brokers = Arc::new(brokers);
-        let now = (Instant::now(), reached, Arc::clone(&brokers));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-        brokers
+        self.lock().told(&reached, nodes.len())
     }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Where another node takes clients; `None`: it takes none.
+async fn ask(streams: &Streams, (node, address): &Reached) -> Result<Option<Broker>, Error> {
+    let asked = timeout(PATIENCE, streams.ask_front(*node, questions::address())).await;
+    let answer = asked.map_err(|_| Error::OutcomeUnknown)??;
+    Ok(answer.and_then(|answer| {
+        let (host, port) = questions::read_address(&answer)?;
+        // One that listens on all its addresses is reached as other nodes reach it.
+        let host = match host.is_empty() {
+            true => address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned(),
+            false => host,
+        };
+        let id = id_of(*node);
+        Some(Broker { id, host, port })
+    }))
 }
 
 /// What this node tells a client that came by this address.

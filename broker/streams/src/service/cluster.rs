@@ -84,9 +84,10 @@ impl Streams {
         })
     }
 
-    /// How many nodes the cluster has, whether they can be reached or not.
-    pub fn node_count(&self) -> usize {
-        self.meta.with_members(|members| members.nodes().count()).max(1)
+    /// The nodes of the cluster, whether they can be reached or not.
+    pub fn node_ids(&self) -> Vec<u64> {
+        self.meta
+            .with_members(|members| members.nodes().map(|node| node.id).collect())
     }
 
     /// The cluster's name; empty: the node is alone.
