@@ -1,7 +1,7 @@
 //! What comes to the inbox of who reads a queue.
 
 use bytes::Bytes;
-use mainstem_streams::{Ack, AckKind, Said, StreamRef, Streams};
+use mainstem_streams::{Ack, AckKind, Lead, Said, StreamRef, Streams};
 
 use crate::queues::CONSUMER;
 
@@ -9,11 +9,13 @@ use crate::queues::CONSUMER;
 const OF_OLDER: &str = "$JS.ACK.";
 
 /// A delivery of the queue's consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Held {
     pub seq: u64,
     pub consumer_seq: u64,
     pub delivered: u64,
+    /// Nodes of an older version do not say it.
+    pub lead: Lead,
 }
 
 impl Held {
@@ -58,7 +60,16 @@ impl Word {
             Self::Again => return out.extend_from_slice(b"again"),
             Self::Gone => return out.extend_from_slice(b"gone"),
         };
-        let numbers = [held.seq, held.consumer_seq, held.delivered, timestamp_ns, left];
+        let (group, term) = (held.lead.group.into(), held.lead.term);
+        let numbers = [
+            held.seq,
+            held.consumer_seq,
+            held.delivered,
+            timestamp_ns,
+            left,
+            group,
+            term,
+        ];
         for (place, number) in numbers.into_iter().enumerate() {
             if place > 0 {
                 out.push(b'.');
@@ -83,6 +94,7 @@ impl Word {
                 seq,
                 consumer_seq,
                 delivered,
+                lead: Lead::default(),
             };
             return Some(Self::Message {
                 held,
@@ -92,16 +104,23 @@ impl Word {
         }
         let mut numbers = reply.split(|&byte| byte == b'.').map(number);
         let mut next = || numbers.next()?;
+        let (seq, consumer_seq, delivered, timestamp_ns) = (next()?, next()?, next()?, next()?);
+        // Nodes of an older version say less.
+        let [left, group, term] = [(); 3].map(|()| next().unwrap_or_default());
+        let lead = Lead {
+            group: group.try_into().ok()?,
+            term,
+        };
         let held = Held {
-            seq: next()?,
-            consumer_seq: next()?,
-            delivered: next()?,
+            seq,
+            consumer_seq,
+            delivered,
+            lead,
         };
         Some(Self::Message {
             held,
-            timestamp_ns: next()?,
-            // Nodes of an older version do not say it.
-            left: next().unwrap_or_default(),
+            timestamp_ns,
+            left,
         })
     }
 }
@@ -124,10 +143,12 @@ mod tests {
             seq: 7,
             consumer_seq: u64::MAX,
             delivered: 1,
+            lead: Lead::default(),
         };
+        let lead = Lead { group: 16, term: 5 };
         for word in [
             Word::Message {
-                held,
+                held: Held { lead, ..held },
                 timestamp_ns: 9,
                 left: 3,
             },

@@ -92,6 +92,7 @@ impl Inboxes {
                     seq: delivery.stream_seq,
                     consumer_seq: delivery.consumer_seq,
                     delivered: delivery.delivered,
+                    lead: delivery.lead,
                 },
                 timestamp_ns: delivery.timestamp_ns,
                 left: delivery.pending,

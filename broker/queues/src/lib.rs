@@ -9,6 +9,7 @@ mod dead_letters;
 mod deaths;
 mod delays;
 mod delivery;
+mod fence;
 pub mod headers;
 mod inboxes;
 mod life;

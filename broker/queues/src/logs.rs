@@ -232,8 +232,8 @@ impl Follower {
             let word = Word::Message {
                 held: Held {
                     seq: message.seq,
-                    consumer_seq: 0,
                     delivered: 1,
+                    ..Held::default()
                 },
                 timestamp_ns: message.timestamp_ns,
                 left: last_seq.saturating_sub(message.seq),

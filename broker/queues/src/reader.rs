@@ -11,6 +11,7 @@ use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams};
 use tokio::runtime::Handle;
 
 use crate::delivery::Held;
+use crate::fence::Fence;
 use crate::logs::{Course, Offset};
 use crate::queues::CONSUMER;
 
@@ -41,6 +42,7 @@ pub struct Reader {
     passed: Vec<(Held, AckKind)>,
     /// Its way through a queue that keeps what is read: what is acknowledged makes room, and nothing else.
     course: Option<Course>,
+    fence: Fence,
 }
 
 impl Reader {
@@ -59,6 +61,7 @@ impl Reader {
             open: BTreeMap::new(),
             passed: Vec::new(),
             course: None,
+            fence: Fence::default(),
         }
     }
 
@@ -101,7 +104,12 @@ impl Reader {
         if self.is_of_log() {
             return is_wanted.then(|| self.take(held));
         }
-        if is_done {
+        if !self.fence.admits(held.lead, Instant::now) {
+            // Who has handed over has named this client as its owner.
+            if self.open.values().all(|known| known.seq != held.seq) {
+                self.passed.push((held, AckKind::Nak { delay_ns: 0 }));
+            }
+        } else if is_done {
             self.pass(held, AckKind::Ack);
         } else if held.delivered > 1 && self.has(held) {
             // The client is at work on it, and the leader before this one did not tell.

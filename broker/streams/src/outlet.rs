@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_record::{Batch, Native};
 
+use crate::Lead;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
@@ -168,6 +169,8 @@ pub struct Delivery<'a> {
     pub pending: u64,
     /// The consumer takes acknowledgements.
     pub ack: bool,
+    /// During which it is delivered.
+    pub lead: Lead,
 }
 
 /// A word about a pull request or a push consumer.

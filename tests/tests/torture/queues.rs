@@ -18,6 +18,7 @@ use crate::world::{Findings, World, Wrong, within};
 const DYING: &str = "dying";
 const DEAD: &str = "dead";
 const QUEUES: u64 = 3;
+const STEADY: usize = 2;
 /// Messages without a confirm, and messages that a reader has.
 const WINDOW: u64 = 20;
 const PREFETCH: u16 = 50;
@@ -166,7 +167,13 @@ impl Queues {
         answers: &mut u64,
     ) -> Result<()> {
         let mut reader = within(PATIENCE, self.reader(queue, address)).await?;
-        for _ in 0..random.within(2..40) {
+        // One reader stays for as long as it can: what an earlier leader has sent finds it still there.
+        let rounds = if queue == STEADY {
+            u64::MAX
+        } else {
+            random.within(2..40)
+        };
+        for _ in 0..rounds {
             if self.world.is_over() {
                 break;
             }

@@ -8,6 +8,7 @@ use super::Parts;
 use super::consumer::Consumer;
 use super::picks::{Pick, Picks, Stop};
 use super::reading::Entries;
+use crate::Lead;
 use crate::handle::ConsumerRef;
 use crate::letters::Cause;
 use crate::outlet::{Delivery, Room, Status};
@@ -117,7 +118,12 @@ pub(super) fn load(
     Ok((frames, places))
 }
 
-fn delivery_of<'a>(consumer: &Consumer, pick: &Pick, frame: &'a Bytes, native: Native<'a>) -> Delivery<'a> {
+fn delivery_of<'a>(
+    parts: &Parts,
+    consumer: &Consumer,
+    pick: &Pick,
+    (frame, native): (&'a Bytes, Native<'a>),
+) -> Delivery<'a> {
     let headers_only = consumer.config.headers_only;
     Delivery {
         subject: native.subject,
@@ -133,6 +139,10 @@ fn delivery_of<'a>(consumer: &Consumer, pick: &Pick, frame: &'a Bytes, native: N
         delivered: pick.count,
         pending: pick.pending,
         ack: consumer.takes_acks(),
+        lead: Lead {
+            group: parts.group,
+            term: parts.term,
+        },
     }
 }
 
@@ -174,7 +184,7 @@ impl<'a> Slice<'a> {
                             continue;
                         }
                     }
-                    let delivery = delivery_of(consumer, pick, frame, native);
+                    let delivery = delivery_of(self.parts, consumer, pick, (frame, native));
                     if !self.offer(consumer, delivery, pick, given, share) {
                         self.flush(consumer);
                         consumer.put_back(&picks[*at..]);

@@ -12,10 +12,11 @@ use crate::outlet::Stored;
 use crate::proposer::Door;
 
 /// A time during which one node leads what holds a stream. No other one, before or after, is equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
-    group: u32,
-    term: u64,
+    pub group: u32,
+    /// A later lead of the same group has a higher one; none has 0.
+    pub term: u64,
 }
 
 /// Messages of one stream that are stored in the order in which they are handed over: once one is not, none behind it is.

@@ -170,6 +170,7 @@ mod tests {
             delivered: 1,
             pending: 4,
             ack: true,
+            lead: mainstem_streams::Lead::default(),
         };
         let mut subject = Vec::new();
         write_subject(&mut subject, b"$JS.ACK.S.c.", &delivery);

@@ -1,0 +1,46 @@
+//! What a leader has delivered may come late, when the next one has delivered it again and the client is done with it.
+
+use std::time::{Duration, Instant};
+
+use mainstem_streams::Lead;
+
+/// Nothing is under way between nodes for so long. Terms begin anew where a group in memory has forgotten everything.
+const HOLDS: Duration = Duration::from_secs(60);
+
+/// The latest lead that a reader got something of, and since when.
+#[derive(Debug, Default)]
+pub(crate) struct Fence(Option<(Lead, Instant)>);
+
+impl Fence {
+    /// A delivery came. False: the client is not to get it, since it may be settled.
+    pub(crate) fn admits(&mut self, lead: Lead, now: impl FnOnce() -> Instant) -> bool {
+        let is_unknown = lead == Lead::default();
+        if is_unknown || self.0.is_some_and(|(latest, _)| latest == lead) {
+            return true;
+        }
+        let now = now();
+        let is_late = self.0.is_some_and(|(latest, since)| {
+            lead.group == latest.group && lead.term < latest.term && now < since + HOLDS
+        });
+        if !is_late {
+            self.0 = Some((lead, now));
+        }
+        !is_late
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_leader_of_the_same_group_is_not_heard_for_a_while() {
+        let (mut fence, begin) = (Fence::default(), Instant::now());
+        let mut admits = |group, term, after| fence.admits(Lead { group, term }, || begin + after);
+        assert!(admits(16, 4, Duration::ZERO) && admits(16, 5, Duration::ZERO));
+        assert!(admits(0, 0, Duration::ZERO), "of an older version");
+        assert!(!admits(16, 4, HOLDS / 2) && admits(16, 5, HOLDS / 2));
+        assert!(admits(16, 2, HOLDS), "the group has begun anew");
+        assert!(admits(17, 1, HOLDS), "the queue has moved");
+    }
+}
