@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
-use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::Launch;
 use mainstem_tests::watch::{figure, memory, open_files, start, until, until_deserted, until_open_files};
 use mainstem_tests::wire::{Frame, Wire, publication};
+use mainstem_tests::{binaries, faultfs};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -403,4 +403,22 @@ async fn nonsense_of_one_does_not_disturb_another() -> Result<()> {
     assert!(sent > 0);
     assert_eq!(read, sent);
     until_deserted(&server, figure(&server, "/subsz", "num_subscriptions")?).await
+}
+
+/// As `drain` of the clients does it.
+#[tokio::test]
+async fn who_unsubscribes_has_what_was_flushed_before_however_slow_its_worker_is() -> Result<()> {
+    let launch = Launch::serve(&binaries::broker()?, "limits: { workers: 2 }")?;
+    let server = launch.env("LD_PRELOAD", faultfs::library("preempted")?).start()?;
+    let mut subscriber = Wire::login(server.nats_address()?, "").await?;
+    let mut publisher = Wire::login(server.nats_address()?, "").await?;
+    subscriber.send("SUB a 1\r\n").await?;
+    subscriber.round_trip().await?;
+    subscriber.send("PONG\r\n").await?;
+    server.await_log("preempted")?;
+    publisher.publish("a", "x").await?;
+    publisher.round_trip().await?;
+    subscriber.send("UNSUB 1\r\n").await?;
+    assert_eq!(subscriber.round_trip().await?.len(), 1);
+    Ok(())
 }

@@ -258,6 +258,12 @@ impl<S: Session> Connection<S> {
         }
     }
 
+    /// What other workers handed over since the inbox was drained goes first: the client may have known of it when it wrote.
+    fn has_read(&self) {
+        self.last_activity.set(Instant::now());
+        self.local.worker.drain_inbox(None);
+    }
+
     fn poll_read_small(
         &self,
         input: Input,
@@ -281,7 +287,7 @@ impl<S: Session> Connection<S> {
         if count == 0 {
             return Poll::Ready(Err(Ended::Closed.into()));
         }
-        self.last_activity.set(Instant::now());
+        self.has_read();
         let data = &buffer[..kept + count];
         let progress = S::process(self, conn, data, None)?;
         self.keep(&data[progress.used..], &progress, input);
@@ -303,7 +309,7 @@ impl<S: Session> Connection<S> {
         if read.map_err(read_error::<S>)? == 0 {
             return Poll::Ready(Err(Ended::Closed.into()));
         }
-        self.last_activity.set(Instant::now());
+        self.has_read();
         if buffer.len() < needs {
             *self.input.borrow_mut() = Input::Large { buffer, needs };
             return Poll::Ready(Ok(()));
@@ -350,7 +356,7 @@ impl<S: Session> Connection<S> {
             self.flush_wire(conn);
         }
         let decoded = read.map_err(read_error::<S>)?;
-        self.last_activity.set(Instant::now());
+        self.has_read();
         if plain.len() > kept {
             let progress = S::process(self, conn, plain, None)?;
             plain.drain(..progress.used);

@@ -87,7 +87,10 @@ impl Power {
 }
 
 /// A library of `faultfs/`, compiled once a test process.
-fn library(name: &'static str) -> Result<PathBuf> {
+///
+/// # Errors
+/// It can not be compiled.
+pub fn library(name: &'static str) -> Result<PathBuf> {
     static BUILT: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(library) = built.get(name) {
