@@ -94,6 +94,11 @@ def isolation() -> None:
     expect_equal([texts(records(topic, partition)) for partition in (0, 1)], [["1:a", "4:c"], ["1:b", "4:d"]], "committed")
     expect_equal([len(records(topic, offset=offset)) for offset in range(7)], [2, 2, 1, 1, 1, 0, 0], "from each offset")
     expect_equal([offset_of(topic, spec) for spec in (OffsetSpec.earliest(), OffsetSpec.latest())], [0, 6], "ends")
+    member = Consumer(BROKERS | {"group.id": "isolation", "enable.partition.eof": True, "enable.auto.commit": False})
+    member.assign([TopicPartition(topic, 0, 0)])
+    until("it is at the end", lambda: member.poll(PATIENCE_S).error())
+    expect_equal([place.offset for place in member.commit(asynchronous=False)], [6], "committed behind the last transaction")
+    member.close()
 
 
 def fencing() -> None:

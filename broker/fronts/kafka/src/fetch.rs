@@ -147,7 +147,7 @@ impl Look {
             let mut found = found.map_err(|error: Error| code(&error))?;
             found.retain(|record| record.last_seq <= last);
             let Some(end) = found.last().map(|record| record.last_seq) else {
-                records.skip(last);
+                records.skip(last, topic.is_some_and(Topic::is_own));
                 break;
             };
             found.into_iter().for_each(|record| records.add(record));
@@ -229,10 +229,14 @@ impl Records {
         }
     }
 
-    /// Nothing is left up to there: a batch without records says so, and whoever reads goes on behind it.
-    fn skip(&mut self, last_seq: u64) {
+    /// Nothing is left up to there: a batch says so, and whoever reads goes on behind it. `may_mark`: transactions may have ended there.
+    /// librdkafka commits no offset behind a batch without records, and its groups would lag for ever.
+    fn skip(&mut self, last_seq: u64, may_mark: bool) {
         self.close();
-        let nothing = BatchBuilder::new(messages::offset_of(last_seq));
+        let nothing = match may_mark {
+            true => BatchBuilder::marker(messages::offset_of(last_seq)),
+            false => BatchBuilder::new(messages::offset_of(last_seq)),
+        };
         self.push(nothing.finish().into());
     }
 

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use flate2::write::GzEncoder;
 
-use crate::batch::{APPEND_TIME, HEADER_BYTES, MAGIC, seal};
+use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, seal};
 
 const GZIP: i16 = 1;
 
@@ -43,6 +43,21 @@ impl BatchBuilder {
             bytes: vec![0; HEADER_BYTES],
             record: Vec::new(),
         }
+    }
+
+    /// A batch with the control record that commits a transaction of nobody. Clients show nothing of it, and count it as consumed.
+    pub fn marker(offset: i64) -> Self {
+        let mut marker = Self::new(offset);
+        marker.attributes = TRANSACTIONAL | CONTROL;
+        let commit = Entry {
+            timestamp_ms: 0,
+            // A version and a type; a version and the epoch of a coordinator.
+            key: Some(&[0, 0, 0, 1]),
+            value: Some(&[0; 6]),
+            headers: &[],
+        };
+        marker.push(offset, &commit);
+        marker
     }
 
     /// Adds a record. Offsets rise.
