@@ -104,6 +104,13 @@ async fn a_name_may_have_65535_bytes() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_name_may_have_2048_levels() -> Result<()> {
+    let (deepest, filter) = (["x"; 2048].join("/"), ["+"; 2048].join("/"));
+    let wanted: &[&str] = &[&deepest];
+    matches(wanted, &[("#", wanted), (&filter, wanted), (&deepest, wanted)]).await
+}
+
+#[tokio::test]
 async fn odd_names_are_kept_for_sessions_and_as_retained() -> Result<()> {
     let broker = Broker::start()?;
     let login = Login::v5("s").keeping();

@@ -67,7 +67,7 @@ impl Default for MqttConfig {
             max_topic_aliases: 10,
             max_subscriptions: 10_000,
             // As mosquitto: 200 slashes.
-            max_topic_levels: 201,
+            max_topic_levels: mainstem_core::subject::MAX_TOKENS,
             max_topic_bytes: 65_535,
             max_keep_alive_s: 0,
             max_session_expiry_s: 7 * 86_400,
