@@ -50,7 +50,16 @@ pub fn confirmations_of(side: Side, start: u64, conn: u64) -> String {
 
 /// The connection and the number of what is confirmed.
 pub fn confirmed(run: &Run<'_>) -> Option<(u64, u64)> {
-    let mut numbers = run.subject.rsplit(|&byte| byte == b'.');
+    let mut entries = run.entries.iter();
+    entries.find_map(|entry| confirmation(run.subject, run.reply(entry), run.body(entry)))
+}
+
+/// A confirmation is empty. That nobody answers (a status) or that there is no consumer (a [`Word`]) comes to the same subject.
+fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)> {
+    if !reply.is_empty() || !body.is_empty() {
+        return None;
+    }
+    let mut numbers = subject.rsplit(|&byte| byte == b'.');
     let mut next = || std::str::from_utf8(numbers.next()?).ok()?.parse().ok();
     let (number, _, conn) = (next()?, next()?, next()?);
     Some((conn, number))
@@ -132,6 +141,15 @@ impl Inboxes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn that_nobody_answers_confirms_nothing() {
+        let subject = inbox_of(Side::Stomp, 1, 7, (2, 0)) + ".9";
+        let told = |reply: &[u8], body: &[u8]| confirmation(subject.as_bytes(), reply, body);
+        assert_eq!(told(b"", b""), Some((7, 9)));
+        assert_eq!(told(b"", b"NATS/1.0 503\r\n\r\n"), None);
+        assert_eq!(told(b"gone", b""), None);
+    }
 
     #[test]
     fn inboxes_say_how_urgent_they_are() {
