@@ -191,6 +191,10 @@ def purge():
         other.basic_ack(got[0][0].delivery_tag)
         other.basic_nack(got[1][0].delivery_tag)
         expect_equal(take(channel, queue, 1), ["1"], "what a client had")
+        for _ in range(200):
+            publish(channel, queue, [1])
+            channel.basic_cancel(channel.basic_consume(queue, lambda *_: None))
+            expect_equal(channel.queue_purge(queue).method.message_count, 1, "what was on its way to a consumer")
 
 
 CHECKS = [priorities, consumer_priorities, logs, delays, full, purge]

@@ -16,6 +16,7 @@ use crate::queue::{self, Asker, task};
 use crate::reader::{self, Kind, Manner};
 use crate::rights::{self, Right};
 use crate::session::with_streams;
+use crate::store::Store;
 
 /// When the queue is asked again: the answer may be lost between nodes.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -38,6 +39,21 @@ impl Returning {
             ended.retain(|_, at| at.elapsed() < RETURNING);
         }
         ended.insert(queue.id(), Instant::now());
+    }
+
+    /// Waits until what was on its way to readers that have ended is back in the queue, or has had its time.
+    pub(crate) async fn wait(&self, store: &Store, queue: &StreamRef) {
+        let until = Instant::now() + RETURNING;
+        while self.is_one(queue)
+            && Instant::now() < until
+            && store
+                .queues
+                .counts(queue)
+                .await
+                .is_ok_and(|counts| counts.held > 0)
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 
     fn is_one(&self, queue: &StreamRef) -> bool {

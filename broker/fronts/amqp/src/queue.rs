@@ -366,7 +366,12 @@ pub(crate) fn purge(
     let asker = Asker::of(connection, conn);
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let no_wait = purge.no_wait;
-    let work = async move { purge_now(&asker, &store, &name).await };
+    let front = Arc::clone(&connection.local.front);
+    let work = async move {
+        let stream = asker.find(&store, &name).await?;
+        front.returning.wait(&store, &stream).await;
+        purge_now(&asker, &store, &name).await
+    };
     task(
         connection,
         (number, method),
