@@ -66,7 +66,6 @@ impl Default for MqttConfig {
             max_session_bytes: 0,
             max_topic_aliases: 10,
             max_subscriptions: 10_000,
-            // As mosquitto: 200 slashes.
             max_topic_levels: mainstem_core::subject::MAX_TOKENS,
             max_topic_bytes: 65_535,
             max_keep_alive_s: 0,
