@@ -12,6 +12,7 @@ pub mod desk;
 mod local;
 pub mod ports;
 pub mod publishing;
+pub mod serving;
 mod session;
 mod timers;
 

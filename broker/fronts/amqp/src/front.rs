@@ -9,7 +9,6 @@ use mainstem_core::Node;
 use mainstem_core::auth::{Authenticator, HashPool};
 use mainstem_front::Open;
 use mainstem_front::desk::Operator;
-use mainstem_front::ports::Listening;
 
 use crate::config::AmqpConfig;
 use crate::get::Returning;
@@ -29,7 +28,6 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub(crate) returning: Returning,
     store: ArcSwapOption<Store>,
-    listening: OnceLock<Listening>,
     desk: OnceLock<Arc<Desk>>,
 }
 
@@ -68,7 +66,6 @@ impl Front {
             counts: Counts::default(),
             returning: Returning::default(),
             store: ArcSwapOption::empty(),
-            listening: OnceLock::new(),
             desk: OnceLock::new(),
         }
     }
@@ -94,15 +91,6 @@ impl Front {
         if let Some(desk) = self.desk.get() {
             desk.attend();
         }
-    }
-
-    pub fn listening(&self) -> Listening {
-        self.listening.get().cloned().unwrap_or_default()
-    }
-
-    pub(crate) fn set_listening(&self, listening: Listening) {
-        // A second call would contradict what was told already.
-        let _ = self.listening.set(listening);
     }
 }
 

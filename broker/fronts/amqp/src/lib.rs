@@ -53,8 +53,6 @@ pub use connection::Local;
 pub use error::CloseReason;
 pub use front::Front;
 pub use letters::Exchanges;
-pub use mainstem_front::ports::{Listening, StartError};
 pub use metrics::register;
 pub use outcomes::published;
-pub use serve::{Serving, bind};
 pub use store::Store;

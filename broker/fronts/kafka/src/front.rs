@@ -144,7 +144,7 @@ impl Front {
         self.store.load_full()
     }
 
-    pub fn listening(&self) -> Listening {
+    pub(crate) fn listening(&self) -> Listening {
         self.listening.get().cloned().unwrap_or_default()
     }
 

@@ -50,4 +50,3 @@ pub use front::{Front, Store};
 pub use messages::thin;
 pub use metrics::register;
 pub use questions::is_question;
-pub use serve::{Renewed, Serving, bind};

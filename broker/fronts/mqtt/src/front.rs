@@ -8,7 +8,6 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
 use mainstem_core::auth::{Authenticator, HashPool};
 use mainstem_front::Open;
-use mainstem_front::ports::Listening;
 
 use crate::config::MqttConfig;
 use crate::operate::sys::{self, Sys};
@@ -25,7 +24,6 @@ pub struct Front {
     pub hash_pool: HashPool,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
-    listening: OnceLock<Listening>,
     pub(crate) sys: Sys,
     desk: OnceLock<Arc<Desk>>,
 }
@@ -67,7 +65,6 @@ impl Front {
             hash_pool,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
-            listening: OnceLock::new(),
             sys: Sys::default(),
             desk: OnceLock::new(),
         }
@@ -106,15 +103,6 @@ impl Front {
 
     pub(crate) fn store(&self) -> Option<Arc<Store>> {
         self.store.load_full()
-    }
-
-    pub fn listening(&self) -> Listening {
-        self.listening.get().cloned().unwrap_or_default()
-    }
-
-    pub(crate) fn set_listening(&self, listening: Listening) {
-        // A second call would contradict what was told already.
-        let _ = self.listening.set(listening);
     }
 }
 

@@ -1,12 +1,12 @@
-//! Opens the front's ports, and closes the front.
+//! The front's ports, and what a reload and a stop mean for its clients.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::Authenticator;
 use mainstem_front::accept::{close_all, gone, open_pairs};
-use mainstem_front::ports::{Bound, OpenPorts, Ports, Securities, StartError};
-use tokio::sync::Semaphore;
+use mainstem_front::ports::{Bound, OpenPorts, Ports};
+use mainstem_front::serving::Served;
 use wire_mqtt::ReasonCode;
 
 use crate::config::{DEFAULT_PORT, MqttConfig};
@@ -20,76 +20,35 @@ use crate::session::Session;
 /// What browsers have to be told; the second by clients of MQTT 3.1.
 const SUBPROTOCOLS: &[&str] = &["mqtt", "mqttv3.1"];
 
-/// A running front.
-pub struct Serving {
-    pub front: Arc<Front>,
-    ports: OpenPorts,
-}
+impl Served for Front {
+    type Config = MqttConfig;
 
-/// A new configuration whose certificates are loaded.
-pub struct Renewed {
-    config: MqttConfig,
-    securities: Securities,
-}
-
-fn ports(config: &MqttConfig) -> Ports<'_> {
-    Ports {
-        protocol: "MQTT",
-        host: config.host.as_deref(),
-        port: config.port,
-        default_port: DEFAULT_PORT,
-        tls: config.tls.as_ref(),
-        websocket: config.websocket.as_ref(),
-        subprotocols: SUBPROTOCOLS,
-    }
-}
-
-/// Binds all sockets of the front, as [`Ports::bind`] does. `None`: nothing is to listen, or nothing can.
-///
-/// # Errors
-/// A configured address is taken or not ours; a certificate cannot be used.
-pub fn bind(
-    config: &MqttConfig,
-    is_public: bool,
-    places: &Arc<Semaphore>,
-) -> Result<Option<Bound>, StartError> {
-    match config.enabled {
-        true => ports(config).bind(is_public, places),
-        false => Ok(None),
-    }
-}
-
-impl Serving {
-    /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
-    pub fn start(bound: Bound, front: Arc<Front>) -> Self {
-        front.set_listening(bound.listening());
-        let ports = bound.open::<Session>(&front);
-        Self { front, ports }
+    fn ports(config: &MqttConfig) -> Option<Ports<'_>> {
+        config.enabled.then_some(Ports {
+            protocol: "MQTT",
+            host: config.host.as_deref(),
+            port: config.port,
+            default_port: DEFAULT_PORT,
+            tls: config.tls.as_ref(),
+            websocket: config.websocket.as_ref(),
+            subprotocols: SUBPROTOCOLS,
+        })
     }
 
-    /// Tells clients to go, and waits until they have, for `timeout` at most.
-    pub async fn drain(&mut self, timeout: Duration) {
-        self.ports.stop().await;
-        let reason = CloseReason::code(ReasonCode::SERVER_SHUTTING_DOWN);
-        close_all::<Session>(&self.front, &reason).await;
-        gone(&*self.front, timeout).await;
+    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+        bound.open::<Session>(self)
     }
 
-    /// Makes ready what a new configuration needs.
-    ///
-    /// # Errors
-    /// A certificate cannot be used.
-    pub fn renew(&self, config: MqttConfig) -> Result<Renewed, StartError> {
-        let securities = ports(&config).securities()?;
-        Ok(Renewed { config, securities })
-    }
-
-    /// Puts a new configuration in force. Clients whose user is gone or changed are cut; the others get their new permissions.
-    pub async fn reload(&self, renewed: Renewed, old: &Arc<Authenticator>) {
-        self.ports.renew(renewed.securities);
-        self.front.configure(renewed.config);
+    async fn reload(&self, config: MqttConfig, old: &Arc<Authenticator>) {
+        self.configure(config);
         let old = Arc::clone(old);
-        self.front.node.ask_all(move |_| reload_worker(&old)).await;
+        self.node.ask_all(move |_| reload_worker(&old)).await;
+    }
+
+    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+        let reason = CloseReason::code(ReasonCode::SERVER_SHUTTING_DOWN);
+        close_all::<Session>(self, &reason).await;
+        gone(&**self, timeout).await;
     }
 }
 

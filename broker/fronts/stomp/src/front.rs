@@ -1,14 +1,13 @@
 //! What all connections of the front share, on every worker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
 use mainstem_core::auth::{Authenticator, HashPool};
 use mainstem_front::Open;
-use mainstem_front::ports::Listening;
 use wire_stomp::Limits;
 
 use crate::config::StompConfig;
@@ -29,7 +28,6 @@ pub struct Front {
     pub hash_pool: HashPool,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
-    listening: OnceLock<Listening>,
 }
 
 /// Rare events since the start.
@@ -63,7 +61,6 @@ impl Front {
             hash_pool,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
-            listening: OnceLock::new(),
         }
     }
 
@@ -74,15 +71,6 @@ impl Front {
 
     pub(crate) fn store(&self) -> Option<Arc<Store>> {
         self.store.load_full()
-    }
-
-    pub fn listening(&self) -> Listening {
-        self.listening.get().cloned().unwrap_or_default()
-    }
-
-    pub(crate) fn set_listening(&self, listening: Listening) {
-        // A second call would contradict what was told already.
-        let _ = self.listening.set(listening);
     }
 
     /// What a client may send, before and after it was let in.

@@ -33,8 +33,6 @@ mod transactions;
 pub use connection::Local;
 pub use error::CloseReason;
 pub use front::Front;
-pub use mainstem_front::ports::{Listening, StartError};
 pub use metrics::register;
-pub use serve::{Serving, bind};
 pub use store::Store;
 pub use tickets::Tickets;

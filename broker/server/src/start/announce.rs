@@ -2,6 +2,7 @@
 
 use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, Listening, NATS_VERSION};
+use mainstem_front::ports;
 
 use crate::options::{Options, Personality};
 
@@ -57,37 +58,12 @@ pub(super) fn listening(options: &Options, listening: &Listening) {
     }
 }
 
-pub(super) fn mqtt(mqtt: Option<&front_mqtt::Serving>) {
-    let Some(mqtt) = mqtt else { return };
-    let listening = mqtt.front.listening();
+pub(super) fn clients_of(protocol: &str, listening: &ports::Listening) {
     if let Some(addr) = listening.client {
-        tracing::info!("Listening for MQTT clients on {addr}");
+        tracing::info!("Listening for {protocol} clients on {addr}");
     }
     if let Some(addr) = listening.websocket {
-        tracing::info!("Listening for MQTT clients by WebSocket on {addr}");
-    }
-}
-
-pub(super) fn stomp(stomp: Option<&front_stomp::Serving>) {
-    let Some(stomp) = stomp else { return };
-    let listening = stomp.front.listening();
-    if let Some(addr) = listening.client {
-        tracing::info!("Listening for STOMP clients on {addr}");
-    }
-    if let Some(addr) = listening.websocket {
-        tracing::info!("Listening for STOMP clients by WebSocket on {addr}");
-    }
-}
-
-pub(super) fn amqp(amqp: Option<&front_amqp::Serving>) {
-    if let Some(addr) = amqp.and_then(|amqp| amqp.front.listening().client) {
-        tracing::info!("Listening for AMQP clients on {addr}");
-    }
-}
-
-pub(super) fn kafka(kafka: Option<&front_kafka::Serving>) {
-    if let Some(addr) = kafka.and_then(|kafka| kafka.front.listening().client) {
-        tracing::info!("Listening for Kafka clients on {addr}");
+        tracing::info!("Listening for {protocol} clients by WebSocket on {addr}");
     }
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use mainstem_front::ports;
 use serde::Serialize;
 
 use super::StartError;
@@ -27,10 +28,10 @@ impl Files {
 /// Where the process listens.
 pub(super) struct Listening {
     pub(super) front: front_nats::Listening,
-    pub(super) mqtt: front_mqtt::Listening,
-    pub(super) stomp: front_stomp::Listening,
-    pub(super) amqp: front_amqp::Listening,
-    pub(super) kafka: Option<SocketAddr>,
+    pub(super) mqtt: ports::Listening,
+    pub(super) stomp: ports::Listening,
+    pub(super) amqp: ports::Listening,
+    pub(super) kafka: ports::Listening,
     pub(super) monitoring: Option<SocketAddr>,
     pub(super) cluster: Option<SocketAddr>,
 }
@@ -85,7 +86,7 @@ impl Ports {
             ),
             kafka: urls(
                 scheme(options.kafka.tls.is_some(), "kafka+ssl", "kafka"),
-                listening.kafka,
+                listening.kafka.client,
             ),
             mqtt: urls(scheme(mqtt.tls.is_some(), "mqtts", "mqtt"), listening.mqtt.client),
             mqtt_websocket: urls(scheme(mqtt_websocket_tls, "wss", "ws"), listening.mqtt.websocket),
@@ -159,10 +160,10 @@ mod tests {
                 client: "127.0.0.1:4222".parse().ok(),
                 websocket: None,
             },
-            mqtt: front_mqtt::Listening::default(),
-            stomp: front_stomp::Listening::default(),
-            amqp: front_amqp::Listening::default(),
-            kafka: None,
+            mqtt: ports::Listening::default(),
+            stomp: ports::Listening::default(),
+            amqp: ports::Listening::default(),
+            kafka: ports::Listening::default(),
             monitoring: "0.0.0.0:8222".parse().ok(),
             cluster: "[::]:6222".parse().ok(),
         }

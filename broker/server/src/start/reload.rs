@@ -5,10 +5,7 @@ use std::sync::Arc;
 use mainstem_core::auth::Authenticator;
 use tokio::time::timeout;
 
-use super::{
-    Broker, Reload, TELLING, admin_tls, amqp_listening, bridges, cluster, files, mqtt_listening,
-    stomp_listening, streams, systemd,
-};
+use super::{Broker, Reload, TELLING, bridges, cluster, files, monitoring, streams, systemd};
 use crate::logging::LogHandle;
 use crate::options::Options;
 
@@ -32,46 +29,15 @@ impl Broker {
         let kept = keep_what_is_fixed(&self.options, &mut new);
         let cluster_tls = new.cluster.tls.as_ref().map(cluster::tls).transpose();
         let cluster_tls = cluster_tls.map_err(|error| error.to_string())?;
-        let monitoring = admin_tls(&new).map_err(|error| error.to_string())?;
+        let monitoring = monitoring::tls(&new).map_err(|error| error.to_string())?;
         let nats = self.serving.renew(new.nats.clone());
         let nats = nats.map_err(|error| error.to_string())?;
-        let mqtt = self
-            .mqtt
-            .as_ref()
-            .map(|mqtt| mqtt.renew(new.mqtt.clone()))
-            .transpose();
-        let mqtt = mqtt.map_err(|error| error.to_string())?;
-        let stomp = self
-            .stomp
-            .as_ref()
-            .map(|stomp| stomp.renew(new.stomp.clone()))
-            .transpose();
-        let stomp = stomp.map_err(|error| error.to_string())?;
-        let amqp = self
-            .amqp
-            .as_ref()
-            .map(|amqp| amqp.renew(new.amqp.clone()))
-            .transpose();
-        let amqp = amqp.map_err(|error| error.to_string())?;
-        let kafka = self.kafka.as_ref();
-        let kafka = kafka.map(|kafka| kafka.renew(new.kafka.clone())).transpose();
-        let kafka = kafka.map_err(|error| error.to_string())?;
+        let others = self.others.renew(&new).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
         let auth = Authenticator::new(&new.auth, &front.node.accounts).after(&front.auth.load());
         let before = front.auth.swap(Arc::new(auth));
         self.serving.reload(nats, &before).await;
-        if let (Some(serving), Some(mqtt)) = (&self.mqtt, mqtt) {
-            serving.reload(mqtt, &before).await;
-        }
-        if let (Some(serving), Some(stomp)) = (&self.stomp, stomp) {
-            serving.reload(stomp, &before).await;
-        }
-        if let (Some(serving), Some(amqp)) = (&self.amqp, amqp) {
-            serving.reload(amqp, &before).await;
-        }
-        if let (Some(serving), Some(kafka)) = (&self.kafka, kafka) {
-            serving.reload(kafka);
-        }
+        self.others.reload(others, &before).await;
         for setting in &kept {
             tracing::warn!("{setting} changed in the configuration: that takes effect after a restart");
         }
@@ -111,7 +77,7 @@ impl Broker {
                 running.end().await;
                 tracing::info!("Streams are turned off; what they hold stays where it is");
             }
-            (None, true) => match streams::start(new, self.fronts(), None).await {
+            (None, true) => match streams::start(new, &self.serving.front, &self.others, None).await {
                 Ok(running) => {
                     self.shown.set(running.as_ref());
                     self.streams = running;
@@ -126,13 +92,13 @@ impl Broker {
         self.serving.front.broadcast_info().await;
     }
 
-    fn listening(&self) -> files::Listening {
+    pub(super) fn listening(&self) -> files::Listening {
         files::Listening {
             front: self.serving.front.listening(),
-            mqtt: mqtt_listening(self.mqtt.as_ref()),
-            stomp: stomp_listening(self.stomp.as_ref()),
-            amqp: amqp_listening(self.amqp.as_ref()),
-            kafka: self.kafka_front.listening().client,
+            mqtt: self.others.mqtt.listening(),
+            stomp: self.others.stomp.listening(),
+            amqp: self.others.amqp.listening(),
+            kafka: self.others.kafka.listening(),
             monitoring: self.admin.addr,
             cluster: self.cluster.as_ref().map(|cluster| cluster.bound),
         }

@@ -21,9 +21,9 @@ use self::settings::{
     Bounds, account_limits, announce, enabled, friendly, front_config, service_options, signed,
 };
 use super::cluster::{Clustered, of_number};
+use super::fronts::Others;
 use super::outlet::Fronts;
-use super::{AllFronts, StartError};
-use super::{damage, identity, recover};
+use super::{StartError, damage, identity, recover};
 use crate::nats_server::default_store_dir;
 use crate::options::{Options, Personality, StreamsOptions};
 
@@ -83,6 +83,7 @@ impl Shown {
         })
     }
 }
+
 /// Servers whose folder nobody named.
 const MAX_UNNAMED: usize = 64;
 
@@ -102,7 +103,8 @@ pub(super) struct Running {
 /// Opens the store and starts streams, if the options ask for it. Whoever serves clients does so after this.
 pub(super) async fn start(
     options: &Options,
-    (front, mqtt, stomp, amqp, kafka): AllFronts<'_>,
+    front: &Arc<Front>,
+    others: &Others,
     cluster: Option<&Clustered>,
 ) -> Result<Option<Running>, StartError> {
     if !options.streams.enabled {
@@ -158,6 +160,8 @@ pub(super) async fn start(
         Some(cluster) => Some(cluster.for_streams(&options.cluster, front).await),
         None => None,
     };
+    let (mqtt, stomp) = (&others.mqtt.front, &others.stomp.front);
+    let (amqp, kafka) = (&others.amqp.front, &others.kafka.front);
     let tickets = front_mqtt::Tickets::new(&front.node);
     let of_stomp = front_stomp::Tickets::new(&front.node);
     let exchanges = Arc::new(Exchanges::default());
@@ -336,9 +340,7 @@ impl Running {
             tracing::error!("streams did not stop as they should: {panic}");
         }
     }
-}
 
-impl Running {
     /// Takes over how much all streams may hold, which accounts have streams, and how much of them.
     pub(super) fn reload(&self, old: &StreamsOptions, options: &StreamsOptions) {
         let bytes = |options: &StreamsOptions| (options.max_memory_bytes, options.max_store_bytes);

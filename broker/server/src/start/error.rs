@@ -1,0 +1,57 @@
+//! Why a start ends, and with which status.
+
+use std::io;
+use std::path::PathBuf;
+
+use mainstem_front::ports;
+use mainstem_storage::StorageError;
+
+use crate::exit::Exit;
+
+/// Why the broker did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Front(#[from] front_nats::StartError),
+    #[error(transparent)]
+    Ports(#[from] ports::StartError),
+    #[error(transparent)]
+    Admin(#[from] mainstem_admin::AdminError),
+    #[error("cannot listen for other nodes on {listen}: {source}")]
+    ListenForNodes { listen: String, source: io::Error },
+    #[error("{what}: {source}")]
+    File { what: String, source: io::Error },
+    #[error("cannot start threads: {0}")]
+    Threads(#[from] io::Error),
+    #[error(transparent)]
+    Tls(#[from] mainstem_net::tls::TlsError),
+    #[error("{source}; {advice}")]
+    Store { source: StorageError, advice: String },
+    #[error("streams do not start: {0}")]
+    Streams(String),
+    /// A node of a cluster has lost something of what it held, and must not take part with the rest.
+    #[error("{folder} is damaged: {what}", folder = .folder.display())]
+    Damaged { what: String, folder: PathBuf },
+    /// The store is whole, and has to be opened again.
+    #[error("the store has to be opened again: {0}")]
+    Held(String),
+}
+
+impl StartError {
+    pub fn exit(&self) -> Exit {
+        match self {
+            Self::Front(front_nats::StartError::Listen { source, .. })
+            | Self::Ports(ports::StartError::Listen { source, .. })
+            | Self::ListenForNodes { source, .. } => Exit::of_bind(source),
+            Self::Front(_) | Self::Ports(_) | Self::Tls(_) => Exit::Config,
+            Self::Admin(_) => Exit::Unavailable,
+            Self::File { .. } => Exit::CannotCreate,
+            Self::Threads(_) => Exit::OsError,
+            Self::Store {
+                source: StorageError::Locked(_),
+                ..
+            } => Exit::Unavailable,
+            Self::Store { .. } | Self::Streams(_) | Self::Damaged { .. } | Self::Held(_) => Exit::IoError,
+        }
+    }
+}

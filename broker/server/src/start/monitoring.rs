@@ -1,0 +1,59 @@
+//! The port of monitoring: who shows what there, and with which certificate.
+
+use std::sync::Arc;
+
+use front_nats::{Collector, Front};
+use mainstem_admin::Registry;
+use mainstem_admin::process::BuildInfo;
+use mainstem_bridge::Bridges;
+use mainstem_net::tls::{ServerConfig, TlsError, server_config};
+use tokio::sync::watch;
+
+use super::fronts::Others;
+use super::readiness::{self, Readiness};
+use super::{StartError, announce, streams};
+use crate::options::{Options, Personality};
+
+/// What monitoring has to have for TLS; `None`: it does without.
+pub(super) fn tls(options: &Options) -> Result<Option<Arc<ServerConfig>>, TlsError> {
+    let Some(tls) = options.nats.tls.as_ref().filter(|_| options.admin.tls) else {
+        return Ok(None);
+    };
+    let mut tls = tls.clone();
+    if options.personality == Personality::NatsServer {
+        // As there: who asks for metrics and health has no certificate.
+        (tls.verify, tls.verify_and_map) = (false, false);
+    }
+    server_config(&tls).map(Some)
+}
+
+pub(super) async fn start(
+    options: &Options,
+    tls: Option<watch::Receiver<Arc<ServerConfig>>>,
+    (front, others, bridges): (&Arc<Front>, &Others, &Arc<Bridges>),
+    (streams, readiness): (&streams::Shown, &Arc<Readiness>),
+    mut stopping: watch::Receiver<bool>,
+) -> Result<mainstem_admin::Serving, StartError> {
+    let monitoring = announce::monitoring_address(options);
+    let digest = options.config_digest.clone().unwrap_or_default();
+    let source: Arc<dyn front_nats::monitor::MonitorSource> =
+        Arc::new(Collector::new(Arc::clone(front), monitoring, digest));
+    let mut registry = Registry::new();
+    registry.metrics(Arc::new(BuildInfo {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        revision: String::new(),
+    }));
+    front_nats::monitor::register(&mut registry, &source);
+    front_nats::jetstream::register(&mut registry, front);
+    others.register(&mut registry, front);
+    mainstem_bridge::register(&mut registry, bridges);
+    registry.metrics(Arc::new(streams.clone()));
+    registry.health("JETSTREAM", streams.health());
+    front_nats::system::serve(front, &source, &registry);
+    readiness::register(&mut registry, readiness, &front.node);
+    let stopped = async move {
+        // An error means that the broker is gone.
+        let _ = stopping.wait_for(|stop| *stop).await;
+    };
+    Ok(mainstem_admin::serve(&options.admin, tls, registry, stopped).await?)
+}

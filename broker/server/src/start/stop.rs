@@ -1,0 +1,153 @@
+//! A broker that runs answers signals, until one of them ends it: by a drain, as a lame duck, or at once.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use front_nats::CloseReason;
+
+use super::changes::Changes;
+use super::signals::{Signals, Trapped};
+use super::{Broker, Reload, TELLING, systemd};
+use crate::logging::LogHandle;
+use crate::options::Personality;
+
+impl Broker {
+    pub(super) async fn answer_signals(
+        &mut self,
+        signals: &mut Signals,
+        mut changes: Changes,
+        log: &LogHandle,
+        reload: &Reload,
+    ) -> ExitCode {
+        loop {
+            let trapped = tokio::select! {
+                trapped = signals.next() => trapped,
+                () = changes.next(&self.options, reload) => Trapped::Reload,
+            };
+            match trapped {
+                Trapped::Interrupt | Trapped::Terminate
+                    if self.options.personality == Personality::Mainstem =>
+                {
+                    tokio::select! {
+                        () = self.drain() => {}
+                        () = signals.another_stop() => tracing::info!("stopping at once"),
+                    }
+                    return ExitCode::SUCCESS;
+                }
+                Trapped::Interrupt => {
+                    tracing::info!("Trapped \"interrupt\" signal");
+                    return ExitCode::SUCCESS;
+                }
+                Trapped::Terminate => {
+                    tracing::info!("Trapped \"terminated\" signal");
+                    return ExitCode::SUCCESS;
+                }
+                Trapped::LameDuck => {
+                    tokio::select! {
+                        () = self.lame_duck() => {}
+                        () = interrupted(signals, log) => {}
+                    }
+                    return ExitCode::SUCCESS;
+                }
+                Trapped::ReopenLog => reopen(log),
+                Trapped::Reload => self.reload(log, reload).await,
+            }
+        }
+    }
+
+    /// Leaves groups and clients the time to go on elsewhere, one after the other.
+    async fn drain(&mut self) {
+        let began = Instant::now();
+        let timeout = Duration::from_millis(self.options.drain_timeout_ms);
+        systemd::stopping(timeout);
+        self.bridges.stop().await;
+        self.leave_groups(timeout / 2).await;
+        self.hide();
+        self.others.drain().await;
+        let rest = timeout.saturating_sub(began.elapsed());
+        tracing::info!("draining connections for at most {} ms", rest.as_millis());
+        self.serving.drain(rest).await;
+    }
+
+    /// The same, as nats-server does it.
+    async fn lame_duck(&mut self) {
+        let began = Instant::now();
+        let config = self.serving.front.config.load_full();
+        let whole = Duration::from_millis(config.lame_duck_duration_ms);
+        systemd::stopping(whole);
+        let grace = Duration::from_millis(config.lame_duck_grace_ms);
+        self.bridges.stop().await;
+        self.leave_groups(whole / 2).await;
+        tracing::info!("Entering lame duck mode, stop accepting new clients");
+        self.hide();
+        self.others.drain().await;
+        let rest = whole.saturating_sub(began.elapsed());
+        self.serving.lame_duck(rest, grace).await;
+    }
+
+    /// Clients of the whole cluster are not sent here any more.
+    fn hide(&self) {
+        self.readiness.leave();
+        if let Some(cluster) = &self.cluster {
+            cluster.hide_urls();
+        }
+    }
+
+    /// Waits until all groups have a quorum without this node.
+    async fn leave_groups(&self, at_most: Duration) {
+        let Some(streams) = &self.streams else { return };
+        let left = tokio::time::timeout(at_most, streams.streams.can_do_without()).await;
+        if left.is_err() {
+            tracing::warn!("groups have no quorum while this node is away");
+        }
+    }
+
+    pub(super) async fn stop(mut self) {
+        tracing::info!("Initiating Shutdown...");
+        self.bridges.stop().await;
+        self.serving.stop_accepting().await;
+        self.others.drain().await;
+        if let Some(streams) = &self.streams {
+            // Whoever waits longer than that is told nothing, and sees the connection end.
+            let _ = tokio::time::timeout(TELLING, streams.streams.end_requests()).await;
+        }
+        self.serving.close_all(&CloseReason::ServerShutdown).await;
+        self.readiness.leave();
+        self.stop_admin.send_replace(true);
+        if let Some(streams) = &self.streams {
+            streams.stop().await;
+        }
+        if let Some(cluster) = &mut self.cluster {
+            cluster.stop().await;
+        }
+        self.stop_workers.send_replace(true);
+        while self.workers.iter().any(|worker| !worker.is_finished()) {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        self.admin.stopped().await;
+        self.files.remove();
+        tracing::info!("Server Exiting..");
+    }
+}
+
+/// Answers signals of a lame duck, until one ends it. SIGTERM does not: launchers send it right behind SIGUSR2.
+async fn interrupted(signals: &mut Signals, log: &LogHandle) {
+    loop {
+        match signals.next().await {
+            Trapped::Interrupt => return tracing::info!("Trapped \"interrupt\" signal"),
+            Trapped::Terminate => {
+                tracing::info!("Trapped \"terminated\" signal, which changes nothing in lame duck mode");
+            }
+            Trapped::LameDuck => {}
+            Trapped::ReopenLog => reopen(log),
+            Trapped::Reload => tracing::warn!("the configuration is not read again in lame duck mode"),
+        }
+    }
+}
+
+fn reopen(log: &LogHandle) {
+    match log.reopen() {
+        Ok(_) => tracing::info!("File log re-opened"),
+        Err(error) => tracing::error!("cannot open the log again: {error}"),
+    }
+}
