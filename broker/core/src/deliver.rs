@@ -1,193 +1,25 @@
 //! From a publisher to its recipients: runs, queue groups, and what arrives from other workers and nodes.
 
+mod image;
+mod publisher;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
-
-use crate::conn::{Conn, Encoder, LONG_SUBJECT_BYTES, Picked, STALL, Stall};
+use self::image::Image;
+pub use self::publisher::{Forbidden, Publisher};
+use crate::conn::{Conn, LONG_SUBJECT_BYTES, Picked, STALL, Stall};
 use crate::inject::Matched;
-use crate::message::{Address, Batch, BatchRun, Entry, Origin, Run, Span};
+use crate::message::{Address, Batch, BatchRun, Origin, Run};
 use crate::node::{Node, WorkerMessage};
 use crate::route::{Pick, QueueRoute, Route};
 use crate::subscription::Subscription;
 use crate::tap::Source;
-use crate::witness::{Watched, Witness};
 use crate::worker::{LocalAccount, Worker};
 
-/// A body of at least this size stays where it is, when its buffer is reference-counted.
-const LARGE_BODY_BYTES: usize = 16 << 10;
-/// An encoded run of at least this size is shared between its recipients instead of copied to each.
-const SHARED_IMAGE_BYTES: usize = 8 << 10;
 /// A recipient with so many bytes waiting is written to at once, while they are still in the cache.
 const EAGER_FLUSH_BYTES: usize = 64 << 10;
-
-/// One connection's messages of one read batch. Consecutive messages of one subject form a run; a run is delivered
-/// when another subject comes, when the caller ends it, and at the end.
-///
-/// The caller ends the run before it handles any other command, and calls [`Worker::finish_batch`] after the last.
-pub struct Publisher<'a> {
-    worker: &'a Worker,
-    conn: &'a Rc<Conn>,
-    local: Option<Rc<LocalAccount>>,
-    buffer: &'a [u8],
-    shared: Option<&'a Bytes>,
-    subject: &'a [u8],
-    entries: Vec<Entry>,
-    bytes: u64,
-    restricted: bool,
-    is_stored_apart: bool,
-}
-
-/// A publish was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forbidden;
-
-/// Messages of a run at most: its entries stay in the first-level cache.
-const MAX_RUN: usize = 1024;
-
-impl<'a> Publisher<'a> {
-    /// Messages will be slices of `buffer`; `shared` is the same buffer, where it is reference-counted.
-    pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
-        Self {
-            worker,
-            conn,
-            local: worker.account(conn.account()),
-            buffer,
-            shared,
-            subject: b"",
-            entries: worker.entries.take(),
-            bytes: 0,
-            restricted: conn.restricts_publish(),
-            is_stored_apart: false,
-        }
-    }
-
-    /// Whoever publishes has the messages stored by itself: taps that [store](crate::Tap::stores) leave them out.
-    #[must_use]
-    pub fn stored_apart(mut self) -> Self {
-        self.is_stored_apart = true;
-        self
-    }
-
-    /// The connection's account or permissions changed.
-    pub fn identity_changed(&mut self) {
-        self.end_run();
-        self.local = self.worker.account(self.conn.account());
-        self.restricted = self.conn.restricts_publish();
-    }
-
-    /// Publishes one message. All slices are of the publisher's buffer.
-    ///
-    /// # Errors
-    /// The user may not publish to this subject.
-    #[inline]
-    pub fn publish(
-        &mut self,
-        subject: &'a [u8],
-        reply: &[u8],
-        header_len: usize,
-        body: &[u8],
-    ) -> Result<(), Forbidden> {
-        self.bytes += body.len() as u64;
-        if self.restricted && !self.conn.may_publish(subject) {
-            self.conn.count_in(1, body.len() as u64);
-            self.bytes -= body.len() as u64;
-            return Err(Forbidden);
-        }
-        if subject != self.subject || self.entries.len() >= MAX_RUN {
-            let bytes = std::mem::take(&mut self.bytes) - body.len() as u64;
-            self.deliver(bytes);
-            self.bytes = body.len() as u64;
-            self.subject = subject;
-        }
-        let reply = Span::of(self.buffer, reply);
-        let body = Span::of(self.buffer, body);
-        self.entries.push(Entry {
-            reply,
-            body,
-            header_len: header_len as u32,
-        });
-        Ok(())
-    }
-
-    /// Publishes one message behind all that came before, and tells the witness where it goes.
-    ///
-    /// # Errors
-    /// The user may not publish to this subject.
-    pub fn publish_watched(
-        &mut self,
-        subject: &[u8],
-        reply: &[u8],
-        header_len: usize,
-        body: &[u8],
-        witness: &Arc<dyn Witness>,
-    ) -> Result<(), Forbidden> {
-        self.end_run();
-        self.conn.count_in(1, body.len() as u64);
-        if self.restricted && !self.conn.may_publish(subject) {
-            return Err(Forbidden);
-        }
-        let entry = Entry {
-            reply: Span::of(self.buffer, reply),
-            body: Span::of(self.buffer, body),
-            header_len: header_len as u32,
-        };
-        let run = Run {
-            subject,
-            buffer: self.buffer,
-            names: self.buffer,
-            entries: &[entry],
-            shared: self.shared,
-        };
-        if let Some(local) = &self.local {
-            let watched = Watched {
-                worker: self.worker,
-                publisher: self.conn,
-                local,
-                run: &run,
-                witness,
-            };
-            watched.publish();
-        }
-        Ok(())
-    }
-
-    /// Delivers what was collected.
-    pub fn end_run(&mut self) {
-        let bytes = std::mem::take(&mut self.bytes);
-        self.deliver(bytes);
-        self.subject = b"";
-    }
-
-    fn deliver(&mut self, bytes: u64) {
-        if self.entries.is_empty() {
-            return;
-        }
-        self.conn.count_in(self.entries.len() as u64, bytes);
-        if let Some(local) = &self.local {
-            let run = Run {
-                subject: self.subject,
-                buffer: self.buffer,
-                names: self.buffer,
-                entries: &self.entries,
-                shared: self.shared,
-            };
-            self.worker.is_stored_apart.set(self.is_stored_apart);
-            self.worker.publish_run(self.conn, local, &run);
-            self.worker.is_stored_apart.set(false);
-        }
-        self.entries.clear();
-    }
-}
-
-impl Drop for Publisher<'_> {
-    fn drop(&mut self) {
-        self.end_run();
-        self.worker.entries.set(std::mem::take(&mut self.entries));
-    }
-}
 
 impl Worker {
     fn publish_run(&self, publisher: &Rc<Conn>, local: &LocalAccount, run: &Run<'_>) {
@@ -333,12 +165,7 @@ impl Worker {
         publisher: Option<&Rc<Conn>>,
     ) -> usize {
         let mut delivered = 0;
-        let mut image = Image {
-            worker: self,
-            recipients: targets.len(),
-            made_for: None,
-            shared: None,
-        };
+        let mut image = Image::new(self, targets.len());
         let is_long = run.subject.len() > LONG_SUBJECT_BYTES;
         for target in targets {
             let conn = target.conn();
@@ -568,72 +395,5 @@ impl Hop<'_> {
             from_peer: false,
             route: None,
         }
-    }
-}
-
-/// The encoded form of a run, made once for all recipients with the same encoder and subscription id.
-struct Image<'a> {
-    worker: &'a Worker,
-    recipients: usize,
-    /// The recipient and number of messages that the image in the worker's buffer was made for.
-    made_for: Option<(&'a Subscription, usize)>,
-    shared: Option<Bytes>,
-}
-
-impl<'a> Image<'a> {
-    fn append(&mut self, run: &Run<'_>, target: &'a Subscription) {
-        let conn = target.conn();
-        let encoder = conn.encoder();
-        let mut pool = self.worker.pool.borrow_mut();
-        let mut out = conn.out.borrow_mut();
-        if let Some(shared) = run.shared
-            && run
-                .entries
-                .iter()
-                .any(|entry| entry.body.len() >= LARGE_BODY_BYTES)
-        {
-            for (index, entry) in run.entries.iter().enumerate() {
-                if entry.body.len() < LARGE_BODY_BYTES {
-                    out.append(&mut pool, |tail| {
-                        encoder.run(tail, &run.single(index), target.id())
-                    });
-                    continue;
-                }
-                let mut skipped = 0;
-                out.append(&mut pool, |tail| {
-                    skipped = encoder.head(tail, run, entry, target.id())
-                });
-                let body = entry.body.range();
-                out.append_shared(shared.slice(body.start + skipped..body.end));
-                out.append(&mut pool, |tail| tail.extend_from_slice(encoder.tail()));
-            }
-            return;
-        }
-        if self.recipients == 1 {
-            return out.append(&mut pool, |tail| encoder.run(tail, run, target.id()));
-        }
-        self.prepare(encoder, run, target);
-        match &self.shared {
-            Some(shared) => out.append_shared(shared.clone()),
-            None => {
-                let image = self.worker.image.borrow();
-                out.append(&mut pool, |tail| tail.extend_from_slice(&image));
-            }
-        }
-    }
-
-    fn prepare(&mut self, encoder: &'static dyn Encoder, run: &Run<'_>, target: &'a Subscription) {
-        if let Some((other, count)) = self.made_for
-            && count == run.entries.len()
-            && other.id() == target.id()
-            && std::ptr::addr_eq(other.conn().encoder(), encoder)
-        {
-            return;
-        }
-        let mut image = self.worker.image.borrow_mut();
-        image.clear();
-        encoder.run(&mut image, run, target.id());
-        self.shared = (image.len() >= SHARED_IMAGE_BYTES).then(|| Bytes::from(std::mem::take(&mut *image)));
-        self.made_for = Some((target, run.entries.len()));
     }
 }

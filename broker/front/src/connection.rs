@@ -1,23 +1,26 @@
-//! One connection: the only file that does IO. What its bytes mean is the session's business.
+//! One connection, from its start to its farewell: here alone is IO done. What its bytes mean is the session's business.
+
+mod read;
+mod write;
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::BytesMut;
-use mainstem_core::{BufferPool, Conn, ConnIo, Cut, MAX_SLICES, Outbound, Picked, Run};
+use mainstem_core::Conn;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
-use mainstem_net::{Accepted, Decoded, Place, Transport, linger};
+use mainstem_net::{Accepted, Place, Transport, linger};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
-use crate::local::{Local, Pair, READ_BYTES};
-use crate::session::{Close, Ended, Front, Progress, Session};
+use self::read::Input;
+use self::write::Io;
+use crate::local::{Local, Pair};
+use crate::session::{Close, Ended, Front, Session};
 
 /// Reads of one connection before others get their turn.
 const READS_A_TURN: usize = 4;
@@ -58,17 +61,6 @@ pub struct Connection<S: Session> {
     must_reach: Cell<Option<usize>>,
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
-}
-
-/// Bytes of a command whose end has not come yet.
-#[derive(Default)]
-enum Input {
-    #[default]
-    Empty,
-    /// Fits the worker's read buffer.
-    Small(Vec<u8>),
-    /// A message that does not: read in place, and delivered without another copy once `needs` bytes are there.
-    Large { buffer: BytesMut, needs: usize },
 }
 
 impl<S: Session> Connection<S> {
@@ -164,11 +156,6 @@ impl<S: Session> Connection<S> {
         }
     }
 
-    /// A flush has been stuck for longer than the write deadline; or when it will have been.
-    pub fn write_deadline(&self) -> Option<Instant> {
-        Some(self.blocked_since.get()? + self.local.front.write_deadline())
-    }
-
     fn poll(&self, conn: &Rc<Conn>, stall: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -> Poll<()> {
         let mut waker = self.waker.borrow_mut();
         if !waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
@@ -228,235 +215,6 @@ impl<S: Session> Connection<S> {
         *stall = None;
         cx.waker().wake_by_ref();
         Poll::Pending
-    }
-
-    fn poll_writable(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) {
-        loop {
-            match self.transport.borrow().poll_writable(cx) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return self.close(Ended::Write(error.to_string()).into()),
-                Poll::Pending => return,
-            }
-            self.blocked_since.set(None);
-            self.flush_wire(conn);
-            self.local.worker.flush(conn);
-            if self.blocked_since.get().is_none() {
-                return;
-            }
-        }
-    }
-
-    /// One read and all commands it completed.
-    fn poll_read(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
-        if self.transport.borrow().is_wrapped() {
-            return self.poll_read_wrapped(conn, cx);
-        }
-        let input = self.input.take();
-        match input {
-            Input::Large { buffer, needs } => self.poll_read_large(buffer, needs, conn, cx),
-            input => self.poll_read_small(input, conn, cx),
-        }
-    }
-
-    /// What other workers handed over since the inbox was drained goes first: the client may have known of it when it wrote.
-    fn has_read(&self) {
-        self.last_activity.set(Instant::now());
-        self.local.worker.drain_inbox(None);
-    }
-
-    fn poll_read_small(
-        &self,
-        input: Input,
-        conn: &Rc<Conn>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), S::Close>> {
-        let mut buffer = self.local.read_buffer.borrow_mut();
-        let kept = match &input {
-            Input::Small(bytes) => {
-                buffer[..bytes.len()].copy_from_slice(bytes);
-                bytes.len()
-            }
-            _ => 0,
-        };
-        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..]);
-        let Poll::Ready(read) = read else {
-            *self.input.borrow_mut() = input;
-            return Poll::Pending;
-        };
-        let count = read.map_err(read_error::<S>)?;
-        if count == 0 {
-            return Poll::Ready(Err(Ended::Closed.into()));
-        }
-        self.has_read();
-        let data = &buffer[..kept + count];
-        let progress = S::process(self, conn, data, None)?;
-        self.keep(&data[progress.used..], &progress, input);
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_read_large(
-        &self,
-        mut buffer: BytesMut,
-        needs: usize,
-        conn: &Rc<Conn>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<(), S::Close>> {
-        let read = self.transport.borrow_mut().poll_read_buf(cx, &mut buffer);
-        let Poll::Ready(read) = read else {
-            *self.input.borrow_mut() = Input::Large { buffer, needs };
-            return Poll::Pending;
-        };
-        if read.map_err(read_error::<S>)? == 0 {
-            return Poll::Ready(Err(Ended::Closed.into()));
-        }
-        self.has_read();
-        if buffer.len() < needs {
-            *self.input.borrow_mut() = Input::Large { buffer, needs };
-            return Poll::Ready(Ok(()));
-        }
-        let data = buffer.freeze();
-        let progress = S::process(self, conn, &data, Some(&data))?;
-        self.keep(&data[progress.used..], &progress, Input::Empty);
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_read_wrapped(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
-        let mut plain = match self.input.take() {
-            Input::Small(kept) => kept,
-            _ => self.local.plain.take(),
-        };
-        let kept = plain.len();
-        let read = {
-            let mut scratch = self.local.read_buffer.borrow_mut();
-            self.transport
-                .borrow_mut()
-                .poll_read_wrapped(cx, &mut scratch, &mut plain)
-        };
-        let result = match read {
-            Poll::Pending => Poll::Pending,
-            Poll::Ready(read) => Poll::Ready(self.handle_unwrapped(read, &mut plain, kept, conn)),
-        };
-        if !plain.is_empty() {
-            *self.input.borrow_mut() = Input::Small(plain);
-        } else if plain.capacity() <= 4 * READ_BYTES {
-            *self.local.plain.borrow_mut() = plain;
-        }
-        result
-    }
-
-    fn handle_unwrapped(
-        &self,
-        read: io::Result<Decoded>,
-        plain: &mut Vec<u8>,
-        kept: usize,
-        conn: &Rc<Conn>,
-    ) -> Result<(), S::Close> {
-        // Answers of the layers (alerts, pongs) go out also when the bytes were bad.
-        if self.transport.borrow().has_wire_bytes() {
-            self.flush_wire(conn);
-        }
-        let decoded = read.map_err(read_error::<S>)?;
-        self.has_read();
-        if plain.len() > kept {
-            let progress = S::process(self, conn, plain, None)?;
-            plain.drain(..progress.used);
-        }
-        match decoded {
-            Decoded::Open | Decoded::More => Ok(()),
-            Decoded::Closed => Err(Ended::Closed.into()),
-        }
-    }
-
-    fn flush_wire(&self, conn: &Conn) {
-        match self.transport.borrow_mut().flush_wire() {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.block(conn.id()),
-            Err(error) => {
-                self.broken.set(true);
-                self.close(Ended::Write(error.to_string()).into());
-            }
-        }
-    }
-
-    /// Handles what was kept while the session was paused.
-    fn handle_rest(&self, conn: &Rc<Conn>) {
-        let kept = match self.input.take() {
-            Input::Empty => return,
-            Input::Small(bytes) => bytes,
-            Input::Large { buffer, .. } => buffer.into(),
-        };
-        match S::process(self, conn, &kept, None) {
-            Ok(progress) => self.keep(&kept[progress.used..], &progress, Input::Empty),
-            Err(reason) => self.close(reason),
-        }
-        self.local.worker.finish_batch();
-    }
-
-    /// Keeps the beginning of a command. `old` is what was kept before, for its buffer.
-    fn keep(&self, rest: &[u8], progress: &Progress, old: Input) {
-        if rest.is_empty() {
-            return;
-        }
-        if progress.needs > READ_BYTES && !self.transport.borrow().is_wrapped() {
-            let mut buffer = BytesMut::with_capacity(progress.needs.max(2 * rest.len()));
-            buffer.extend_from_slice(rest);
-            *self.input.borrow_mut() = Input::Large {
-                buffer,
-                needs: progress.needs,
-            };
-            return;
-        }
-        let mut small = match old {
-            Input::Small(bytes) => bytes,
-            _ => Vec::new(),
-        };
-        small.clear();
-        small.extend_from_slice(rest);
-        *self.input.borrow_mut() = Input::Small(small);
-    }
-
-    fn block(&self, id: u64) {
-        if self.blocked_since.get().is_none() {
-            self.blocked_since.set(Some(Instant::now()));
-            self.watch_write(id);
-            self.wake();
-        }
-    }
-
-    /// Looks again when the write deadline has come; one outstanding look is enough, however often the socket fills.
-    pub fn watch_write(&self, id: u64) {
-        let now = Instant::now();
-        if self.write_watch.get().is_some_and(|at| at > now) {
-            return;
-        }
-        let deadline = self.write_deadline();
-        self.write_watch.set(deadline);
-        if let Some(deadline) = deadline {
-            self.local.timers.schedule(deadline, id);
-        }
-    }
-
-    fn write(&self, out: &mut Outbound, pool: &mut BufferPool) -> io::Result<()> {
-        let mut transport = self.transport.borrow_mut();
-        transport.flush_wire()?;
-        while out.pending() > 0 {
-            let count = {
-                let mut slices = [IoSlice::new(&[]); MAX_SLICES];
-                let count = out.slices(&mut slices);
-                let written = transport.try_write(&slices[..count])?;
-                S::sent(self, &slices[..count], written);
-                if tracing::enabled!(tracing::Level::TRACE) {
-                    S::wrote(self, &slices[..count], written);
-                }
-                written
-            };
-            out.advance(count, pool);
-        }
-        // What is wrapped counts as written: nothing but this asks for the rest to be sent.
-        if transport.has_wire_bytes() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        Ok(())
     }
 
     /// Takes the connection out of the core, and tells the client why.
@@ -538,63 +296,5 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     .await;
     if let Some((stream, place)) = connection.hang_up() {
         tokio::task::spawn_local(linger(stream, place));
-    }
-}
-
-fn read_error<S: Session>(error: io::Error) -> S::Close {
-    Ended::Read(error.to_string()).into()
-}
-
-/// The core's handle to a connection; routes that remember a closed one keep no more of it than this.
-struct Io<S: Session>(Weak<Connection<S>>);
-
-impl<S: Session> ConnIo for Io<S> {
-    fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
-        let Some(connection) = self.0.upgrade() else {
-            return;
-        };
-        if connection.blocked_since.get().is_some() {
-            return;
-        }
-        match connection.write(out, pool) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                connection.block(connection.conn().map_or(0, |conn| conn.id()));
-            }
-            Err(error) => {
-                connection.broken.set(true);
-                connection.close(Ended::Write(error.to_string()).into());
-            }
-        }
-    }
-
-    fn cut(&self, reason: Cut) {
-        if let Some(connection) = self.0.upgrade() {
-            connection.close(Ended::from(reason).into());
-        }
-    }
-
-    fn unsubscribed(&self, id: &[u8]) {
-        if tracing::enabled!(tracing::Level::TRACE)
-            && let Some(connection) = self.0.upgrade()
-        {
-            S::unsubscribed(&connection, id);
-        }
-    }
-
-    fn pick(&self, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> Picked {
-        match self.0.upgrade() {
-            Some(connection) => S::pick(&connection, run, id, own, out),
-            None => Picked::Written(0),
-        }
-    }
-
-    fn no_responders(&self, subject: &[u8], reply: &[u8]) {
-        let Some(connection) = self.0.upgrade() else {
-            return;
-        };
-        if let Some(conn) = connection.conn() {
-            S::no_responders(&connection, &conn, subject, reply);
-        }
     }
 }

@@ -1,0 +1,177 @@
+//! What a connection publishes, collected into runs.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::conn::Conn;
+use crate::message::{Entry, Run, Span};
+use crate::witness::{Watched, Witness};
+use crate::worker::{LocalAccount, Worker};
+
+/// One connection's messages of one read batch. Consecutive messages of one subject form a run; a run is delivered
+/// when another subject comes, when the caller ends it, and at the end.
+///
+/// The caller ends the run before it handles any other command, and calls [`Worker::finish_batch`] after the last.
+pub struct Publisher<'a> {
+    worker: &'a Worker,
+    conn: &'a Rc<Conn>,
+    local: Option<Rc<LocalAccount>>,
+    buffer: &'a [u8],
+    shared: Option<&'a Bytes>,
+    subject: &'a [u8],
+    entries: Vec<Entry>,
+    bytes: u64,
+    restricted: bool,
+    is_stored_apart: bool,
+}
+
+/// A publish was refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forbidden;
+
+/// Messages of a run at most: its entries stay in the first-level cache.
+const MAX_RUN: usize = 1024;
+
+impl<'a> Publisher<'a> {
+    /// Messages will be slices of `buffer`; `shared` is the same buffer, where it is reference-counted.
+    pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, buffer: &'a [u8], shared: Option<&'a Bytes>) -> Self {
+        Self {
+            worker,
+            conn,
+            local: worker.account(conn.account()),
+            buffer,
+            shared,
+            subject: b"",
+            entries: worker.entries.take(),
+            bytes: 0,
+            restricted: conn.restricts_publish(),
+            is_stored_apart: false,
+        }
+    }
+
+    /// Whoever publishes has the messages stored by itself: taps that [store](crate::Tap::stores) leave them out.
+    #[must_use]
+    pub fn stored_apart(mut self) -> Self {
+        self.is_stored_apart = true;
+        self
+    }
+
+    /// The connection's account or permissions changed.
+    pub fn identity_changed(&mut self) {
+        self.end_run();
+        self.local = self.worker.account(self.conn.account());
+        self.restricted = self.conn.restricts_publish();
+    }
+
+    /// Publishes one message. All slices are of the publisher's buffer.
+    ///
+    /// # Errors
+    /// The user may not publish to this subject.
+    #[inline]
+    pub fn publish(
+        &mut self,
+        subject: &'a [u8],
+        reply: &[u8],
+        header_len: usize,
+        body: &[u8],
+    ) -> Result<(), Forbidden> {
+        self.bytes += body.len() as u64;
+        if self.restricted && !self.conn.may_publish(subject) {
+            self.conn.count_in(1, body.len() as u64);
+            self.bytes -= body.len() as u64;
+            return Err(Forbidden);
+        }
+        if subject != self.subject || self.entries.len() >= MAX_RUN {
+            let bytes = std::mem::take(&mut self.bytes) - body.len() as u64;
+            self.deliver(bytes);
+            self.bytes = body.len() as u64;
+            self.subject = subject;
+        }
+        let reply = Span::of(self.buffer, reply);
+        let body = Span::of(self.buffer, body);
+        self.entries.push(Entry {
+            reply,
+            body,
+            header_len: header_len as u32,
+        });
+        Ok(())
+    }
+
+    /// Publishes one message behind all that came before, and tells the witness where it goes.
+    ///
+    /// # Errors
+    /// The user may not publish to this subject.
+    pub fn publish_watched(
+        &mut self,
+        subject: &[u8],
+        reply: &[u8],
+        header_len: usize,
+        body: &[u8],
+        witness: &Arc<dyn Witness>,
+    ) -> Result<(), Forbidden> {
+        self.end_run();
+        self.conn.count_in(1, body.len() as u64);
+        if self.restricted && !self.conn.may_publish(subject) {
+            return Err(Forbidden);
+        }
+        let entry = Entry {
+            reply: Span::of(self.buffer, reply),
+            body: Span::of(self.buffer, body),
+            header_len: header_len as u32,
+        };
+        let run = Run {
+            subject,
+            buffer: self.buffer,
+            names: self.buffer,
+            entries: &[entry],
+            shared: self.shared,
+        };
+        if let Some(local) = &self.local {
+            let watched = Watched {
+                worker: self.worker,
+                publisher: self.conn,
+                local,
+                run: &run,
+                witness,
+            };
+            watched.publish();
+        }
+        Ok(())
+    }
+
+    /// Delivers what was collected.
+    pub fn end_run(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes);
+        self.deliver(bytes);
+        self.subject = b"";
+    }
+
+    fn deliver(&mut self, bytes: u64) {
+        if self.entries.is_empty() {
+            return;
+        }
+        self.conn.count_in(self.entries.len() as u64, bytes);
+        if let Some(local) = &self.local {
+            let run = Run {
+                subject: self.subject,
+                buffer: self.buffer,
+                names: self.buffer,
+                entries: &self.entries,
+                shared: self.shared,
+            };
+            self.worker.is_stored_apart.set(self.is_stored_apart);
+            self.worker.publish_run(self.conn, local, &run);
+            self.worker.is_stored_apart.set(false);
+        }
+        self.entries.clear();
+    }
+}
+
+impl Drop for Publisher<'_> {
+    fn drop(&mut self) {
+        self.end_run();
+        self.worker.entries.set(std::mem::take(&mut self.entries));
+    }
+}

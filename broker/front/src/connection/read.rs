@@ -1,0 +1,189 @@
+//! Reading: into the worker's buffer, into one of a large message's own, or through TLS and WebSocket.
+
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use bytes::BytesMut;
+use mainstem_core::Conn;
+use mainstem_net::Decoded;
+
+use super::Connection;
+use crate::local::READ_BYTES;
+use crate::session::{Ended, Progress, Session};
+
+/// Bytes of a command whose end has not come yet.
+#[derive(Default)]
+pub(super) enum Input {
+    #[default]
+    Empty,
+    /// Fits the worker's read buffer.
+    Small(Vec<u8>),
+    /// A message that does not: read in place, and delivered without another copy once `needs` bytes are there.
+    Large { buffer: BytesMut, needs: usize },
+}
+
+impl<S: Session> Connection<S> {
+    /// One read and all commands it completed.
+    pub(super) fn poll_read(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+        if self.transport.borrow().is_wrapped() {
+            return self.poll_read_wrapped(conn, cx);
+        }
+        let input = self.input.take();
+        match input {
+            Input::Large { buffer, needs } => self.poll_read_large(buffer, needs, conn, cx),
+            input => self.poll_read_small(input, conn, cx),
+        }
+    }
+
+    /// What other workers handed over since the inbox was drained goes first: the client may have known of it when it wrote.
+    fn has_read(&self) {
+        self.last_activity.set(Instant::now());
+        self.local.worker.drain_inbox(None);
+    }
+
+    fn poll_read_small(
+        &self,
+        input: Input,
+        conn: &Rc<Conn>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), S::Close>> {
+        let mut buffer = self.local.read_buffer.borrow_mut();
+        let kept = match &input {
+            Input::Small(bytes) => {
+                buffer[..bytes.len()].copy_from_slice(bytes);
+                bytes.len()
+            }
+            _ => 0,
+        };
+        let read = self.transport.borrow_mut().poll_read(cx, &mut buffer[kept..]);
+        let Poll::Ready(read) = read else {
+            *self.input.borrow_mut() = input;
+            return Poll::Pending;
+        };
+        let count = read.map_err(read_error::<S>)?;
+        if count == 0 {
+            return Poll::Ready(Err(Ended::Closed.into()));
+        }
+        self.has_read();
+        let data = &buffer[..kept + count];
+        let progress = S::process(self, conn, data, None)?;
+        self.keep(&data[progress.used..], &progress, input);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read_large(
+        &self,
+        mut buffer: BytesMut,
+        needs: usize,
+        conn: &Rc<Conn>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), S::Close>> {
+        let read = self.transport.borrow_mut().poll_read_buf(cx, &mut buffer);
+        let Poll::Ready(read) = read else {
+            *self.input.borrow_mut() = Input::Large { buffer, needs };
+            return Poll::Pending;
+        };
+        if read.map_err(read_error::<S>)? == 0 {
+            return Poll::Ready(Err(Ended::Closed.into()));
+        }
+        self.has_read();
+        if buffer.len() < needs {
+            *self.input.borrow_mut() = Input::Large { buffer, needs };
+            return Poll::Ready(Ok(()));
+        }
+        let data = buffer.freeze();
+        let progress = S::process(self, conn, &data, Some(&data))?;
+        self.keep(&data[progress.used..], &progress, Input::Empty);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read_wrapped(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+        let mut plain = match self.input.take() {
+            Input::Small(kept) => kept,
+            _ => self.local.plain.take(),
+        };
+        let kept = plain.len();
+        let read = {
+            let mut scratch = self.local.read_buffer.borrow_mut();
+            self.transport
+                .borrow_mut()
+                .poll_read_wrapped(cx, &mut scratch, &mut plain)
+        };
+        let result = match read {
+            Poll::Pending => Poll::Pending,
+            Poll::Ready(read) => Poll::Ready(self.handle_unwrapped(read, &mut plain, kept, conn)),
+        };
+        if !plain.is_empty() {
+            *self.input.borrow_mut() = Input::Small(plain);
+        } else if plain.capacity() <= 4 * READ_BYTES {
+            *self.local.plain.borrow_mut() = plain;
+        }
+        result
+    }
+
+    fn handle_unwrapped(
+        &self,
+        read: io::Result<Decoded>,
+        plain: &mut Vec<u8>,
+        kept: usize,
+        conn: &Rc<Conn>,
+    ) -> Result<(), S::Close> {
+        // Answers of the layers (alerts, pongs) go out also when the bytes were bad.
+        if self.transport.borrow().has_wire_bytes() {
+            self.flush_wire(conn);
+        }
+        let decoded = read.map_err(read_error::<S>)?;
+        self.has_read();
+        if plain.len() > kept {
+            let progress = S::process(self, conn, plain, None)?;
+            plain.drain(..progress.used);
+        }
+        match decoded {
+            Decoded::Open | Decoded::More => Ok(()),
+            Decoded::Closed => Err(Ended::Closed.into()),
+        }
+    }
+
+    /// Handles what was kept while the session was paused.
+    pub(super) fn handle_rest(&self, conn: &Rc<Conn>) {
+        let kept = match self.input.take() {
+            Input::Empty => return,
+            Input::Small(bytes) => bytes,
+            Input::Large { buffer, .. } => buffer.into(),
+        };
+        match S::process(self, conn, &kept, None) {
+            Ok(progress) => self.keep(&kept[progress.used..], &progress, Input::Empty),
+            Err(reason) => self.close(reason),
+        }
+        self.local.worker.finish_batch();
+    }
+
+    /// Keeps the beginning of a command. `old` is what was kept before, for its buffer.
+    fn keep(&self, rest: &[u8], progress: &Progress, old: Input) {
+        if rest.is_empty() {
+            return;
+        }
+        if progress.needs > READ_BYTES && !self.transport.borrow().is_wrapped() {
+            let mut buffer = BytesMut::with_capacity(progress.needs.max(2 * rest.len()));
+            buffer.extend_from_slice(rest);
+            *self.input.borrow_mut() = Input::Large {
+                buffer,
+                needs: progress.needs,
+            };
+            return;
+        }
+        let mut small = match old {
+            Input::Small(bytes) => bytes,
+            _ => Vec::new(),
+        };
+        small.clear();
+        small.extend_from_slice(rest);
+        *self.input.borrow_mut() = Input::Small(small);
+    }
+}
+
+fn read_error<S: Session>(error: io::Error) -> S::Close {
+    Ended::Read(error.to_string()).into()
+}

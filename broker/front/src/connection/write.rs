@@ -1,0 +1,143 @@
+//! Writing what the core has for a connection, and waiting for a socket that takes no more.
+
+use std::io::{self, IoSlice};
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use mainstem_core::{BufferPool, Conn, ConnIo, Cut, MAX_SLICES, Outbound, Picked, Run};
+
+use super::Connection;
+use crate::session::{Ended, Front, Session};
+
+impl<S: Session> Connection<S> {
+    /// A flush has been stuck for longer than the write deadline; or when it will have been.
+    pub fn write_deadline(&self) -> Option<Instant> {
+        Some(self.blocked_since.get()? + self.local.front.write_deadline())
+    }
+
+    pub(super) fn poll_writable(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) {
+        loop {
+            match self.transport.borrow().poll_writable(cx) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => return self.close(Ended::Write(error.to_string()).into()),
+                Poll::Pending => return,
+            }
+            self.blocked_since.set(None);
+            self.flush_wire(conn);
+            self.local.worker.flush(conn);
+            if self.blocked_since.get().is_none() {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn flush_wire(&self, conn: &Conn) {
+        match self.transport.borrow_mut().flush_wire() {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.block(conn.id()),
+            Err(error) => {
+                self.broken.set(true);
+                self.close(Ended::Write(error.to_string()).into());
+            }
+        }
+    }
+
+    fn block(&self, id: u64) {
+        if self.blocked_since.get().is_none() {
+            self.blocked_since.set(Some(Instant::now()));
+            self.watch_write(id);
+            self.wake();
+        }
+    }
+
+    /// Looks again when the write deadline has come; one outstanding look is enough, however often the socket fills.
+    pub fn watch_write(&self, id: u64) {
+        let now = Instant::now();
+        if self.write_watch.get().is_some_and(|at| at > now) {
+            return;
+        }
+        let deadline = self.write_deadline();
+        self.write_watch.set(deadline);
+        if let Some(deadline) = deadline {
+            self.local.timers.schedule(deadline, id);
+        }
+    }
+
+    fn write(&self, out: &mut Outbound, pool: &mut BufferPool) -> io::Result<()> {
+        let mut transport = self.transport.borrow_mut();
+        transport.flush_wire()?;
+        while out.pending() > 0 {
+            let count = {
+                let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+                let count = out.slices(&mut slices);
+                let written = transport.try_write(&slices[..count])?;
+                S::sent(self, &slices[..count], written);
+                if tracing::enabled!(tracing::Level::TRACE) {
+                    S::wrote(self, &slices[..count], written);
+                }
+                written
+            };
+            out.advance(count, pool);
+        }
+        // What is wrapped counts as written: nothing but this asks for the rest to be sent.
+        if transport.has_wire_bytes() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Ok(())
+    }
+}
+
+/// The core's handle to a connection; routes that remember a closed one keep no more of it than this.
+pub(super) struct Io<S: Session>(pub(super) Weak<Connection<S>>);
+
+impl<S: Session> ConnIo for Io<S> {
+    fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
+        let Some(connection) = self.0.upgrade() else {
+            return;
+        };
+        if connection.blocked_since.get().is_some() {
+            return;
+        }
+        match connection.write(out, pool) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                connection.block(connection.conn().map_or(0, |conn| conn.id()));
+            }
+            Err(error) => {
+                connection.broken.set(true);
+                connection.close(Ended::Write(error.to_string()).into());
+            }
+        }
+    }
+
+    fn cut(&self, reason: Cut) {
+        if let Some(connection) = self.0.upgrade() {
+            connection.close(Ended::from(reason).into());
+        }
+    }
+
+    fn unsubscribed(&self, id: &[u8]) {
+        if tracing::enabled!(tracing::Level::TRACE)
+            && let Some(connection) = self.0.upgrade()
+        {
+            S::unsubscribed(&connection, id);
+        }
+    }
+
+    fn pick(&self, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> Picked {
+        match self.0.upgrade() {
+            Some(connection) => S::pick(&connection, run, id, own, out),
+            None => Picked::Written(0),
+        }
+    }
+
+    fn no_responders(&self, subject: &[u8], reply: &[u8]) {
+        let Some(connection) = self.0.upgrade() else {
+            return;
+        };
+        if let Some(conn) = connection.conn() {
+            S::no_responders(&connection, &conn, subject, reply);
+        }
+    }
+}
