@@ -30,6 +30,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long an order is given again while the lead of its queue moves.
 const HANDOVER: Duration = Duration::from_secs(3);
+/// How long a reader without a consumer waits for the next try.
+const NO_CONSUMER: Duration = Duration::from_secs(1);
 
 /// A queue as a client wants it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -197,6 +199,20 @@ impl Queues {
         arguments.limit(&mut config);
         self.govern_new(account, &wish.name, &mut config);
         self.streams()?.provide(account, &config).await
+    }
+
+    /// A reader was told that a queue has no consumer: it is made. False: the queue is deleted.
+    pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
+        let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
+        let is_there = match found.await {
+            Ok(now) => now.id() == stream.id(),
+            Err(error) => error != Error::StreamNotFound,
+        };
+        if is_there && let Err(error) = self.order(stream, Order::MakeConsumer).await {
+            tracing::warn!("{stream:?} has no consumer: {error}");
+            tokio::time::sleep(NO_CONSUMER).await;
+        }
+        is_there
     }
 
     /// Sees to it that a queue has its consumer, or has none of it any more. Only the node that leads its stream can do that.

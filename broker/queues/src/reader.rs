@@ -89,6 +89,11 @@ impl Reader {
         &self.stream
     }
 
+    /// As far as this node has heard. A queue tells only those readers that wait for a message.
+    pub fn is_of_deleted(&self, streams: &Streams) -> bool {
+        streams.by_id(self.stream.id()).is_none()
+    }
+
     pub fn inbox(&self) -> &Bytes {
         &self.inbox
     }

@@ -74,6 +74,13 @@ impl Unconfirmed {
         self.acknowledged.contains(&(stream.id(), seq))
     }
 
+    /// The confirmations that will never come and need not: their queues are deleted, with the messages.
+    pub fn of_deleted(&self, streams: &Streams) -> Vec<u64> {
+        let said = self.said.iter();
+        let gone = said.filter(|(_, said)| streams.by_id(said.stream.id()).is_none());
+        gone.map(|(&number, _)| number).collect()
+    }
+
     /// The leader that was told may be gone, or somebody else may have a message meanwhile: the same is said again. Gives the
     /// frame that this has been no use to for too long.
     pub fn say_again(&mut self, streams: &Streams) -> Option<u64> {

@@ -197,4 +197,40 @@ def purge():
             expect_equal(channel.queue_purge(queue).method.message_count, 1, "what was on its way to a consumer")
 
 
-CHECKS = [priorities, consumer_priorities, logs, delays, full, purge]
+def deleted_under_a_consumer():
+    with connect() as connection:
+        channel, other = connection.channel(), connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        publish(channel, queue, [1])
+        got, cancelled = [], []
+        channel.add_on_cancel_callback(cancelled.append)
+        # It has all that it takes, and so asks for nothing.
+        channel.basic_qos(prefetch_count=1)
+        channel.basic_consume(queue, lambda *message: got.append(message))
+        collect(connection, got, 1)
+        other.queue_delete(queue)
+        collect(connection, cancelled, 1)
+
+
+def deleted_under_a_transaction():
+    with connect() as connection:
+        channel, other = connection.channel(), connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        other.confirm_delivery()
+        publish(other, queue, [1])
+        channel.tx_select()
+        channel.basic_ack(channel.basic_get(queue)[0].delivery_tag)
+        other.queue_delete(queue)
+        channel.tx_commit()
+
+
+CHECKS = [
+    priorities,
+    consumer_priorities,
+    logs,
+    delays,
+    full,
+    purge,
+    deleted_under_a_consumer,
+    deleted_under_a_transaction,
+]

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Result, ensure};
 use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::server::Server;
-use mainstem_tests::stomp::{start, start_cluster, start_cluster_with};
+use mainstem_tests::stomp::{self, start, start_cluster, start_cluster_with};
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
 
@@ -277,5 +277,35 @@ async fn connections_are_listed() -> Result<()> {
     let rest = watch::json(&server, &format!("/amqpz?after={}", amqpz["next"]))?;
     assert_eq!(rest["connections"].as_array().map(Vec::len), Some(1), "{rest}");
     assert_eq!(rest["connections"][0]["consumers"], 0);
+    Ok(())
+}
+
+#[test]
+fn who_reads_a_queue_by_stomp_is_told_through_any_node_that_it_is_deleted() -> Result<()> {
+    for nodes in [vec![start("")?], start_cluster()?] {
+        let mut readers = Vec::new();
+        for node in &nodes {
+            // Some have all that they take, and some wait for more.
+            for prefetch in ["1", "2"] {
+                let mut reader = stomp::Client::connect(stomp::address(node)?)?;
+                reader.subscribe("0", "/queue/q", "client", &[("prefetch-count", prefetch)])?;
+                if prefetch == "1" {
+                    reader.put("/queue/q", "one")?;
+                }
+                readers.push(reader);
+            }
+        }
+        printed(&nodes[0], "queue delete q --force", &[])?;
+        for mut reader in readers {
+            let told = loop {
+                match reader.frame()? {
+                    frame if frame.command == "MESSAGE" => {}
+                    frame => break frame,
+                }
+            };
+            assert_eq!(told.command, "ERROR");
+            assert!(told.header("message").contains("is deleted"), "{told:?}");
+        }
+    }
     Ok(())
 }

@@ -5,8 +5,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use mainstem_core::Run;
-use mainstem_queues::Order;
-use mainstem_streams::error::Error;
 use wire_amqp::ReplyCode;
 
 use crate::connection::{Connection, Local, WithClient};
@@ -17,8 +15,6 @@ use crate::{consume, get, outcomes, reader};
 /// Time between two looks at who leads, and at what clients have. A new leader waits longer than that for those who have
 /// something of the queue.
 const LOOK: Duration = Duration::from_millis(500);
-/// How long a reader without a consumer waits for the next try.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// What a delivery leaves to do, for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,14 +82,7 @@ fn look_for_queue(connection: &Connection, conn: u64, number: u32) {
     };
     let worker = connection.local.worker.index();
     store.runtime.clone().spawn(async move {
-        let is_there = match store.streams.look_up(stream.account(), stream.name()).await {
-            Ok(now) => now.id() == stream.id(),
-            Err(error) => error != Error::StreamNotFound,
-        };
-        if is_there && let Err(error) = store.queues.order(&stream, Order::MakeConsumer).await {
-            tracing::warn!("{stream:?} has no consumer: {error}");
-            tokio::time::sleep(PAUSE).await;
-        }
+        let is_there = store.queues.restore_consumer(&stream).await;
         store.node.call(worker, move |worker| {
             if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
                 if is_there {
@@ -135,8 +124,16 @@ fn tend(local: &Rc<Local>) {
     for pair in conns.into_iter().filter_map(|conn| local.pair(conn)) {
         let looked = pair.connection.with_client(|client| {
             let mut is_new = false;
-            for reader in client.readers.values_mut() {
+            for (&number, reader) in &mut client.readers {
                 is_new |= reader.of_queue.follow(&store.streams);
+                if matches!(reader.kind, reader::Kind::Consumer(_))
+                    && reader.of_queue.is_of_deleted(&store.streams)
+                {
+                    due(local, Due::Gone(pair.conn.id(), number));
+                }
+            }
+            for number in client.unconfirmed.of_deleted(&store.streams) {
+                due(local, Due::Confirmed(pair.conn.id(), number));
             }
             (is_new, client.unconfirmed.say_again(&store.streams))
         });

@@ -63,6 +63,8 @@ pub(crate) enum Refusal {
     Destination(String, &'static str),
     #[error("there is no queue {0:?}")]
     NoQueue(String),
+    #[error("the queue {0:?} is deleted: its subscription gets nothing more")]
+    Deleted(String),
     #[error("the name {0:?} is in use by a queue that is not one of a subscription to this topic")]
     OtherQueue(String),
     #[error(transparent)]

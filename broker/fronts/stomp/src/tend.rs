@@ -5,18 +5,15 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use mainstem_core::Run;
-use mainstem_queues::Order;
 
 use crate::connection::{Connection, Local, WithClient};
-use crate::error::{CloseReason, Kind};
+use crate::error::{CloseReason, Kind, Refusal};
 use crate::store::Store;
 use crate::{reader, session};
 
 /// Time between two looks at who leads, and at what clients have. A new leader waits longer than that for those who have
 /// something of the queue.
 const LOOK: Duration = Duration::from_millis(500);
-/// How long a subscription without a consumer waits for the next try.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// What a delivery leaves to do, for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +49,7 @@ fn take_due(local: &Rc<Local>) {
         let Some(pair) = local.pair(conn) else { continue };
         match what {
             Due::Pump(_) => reader::pump(&pair.connection, &pair.conn),
-            Due::Gone(_, number) => make_consumer(&pair.connection, conn, number),
+            Due::Gone(_, number) => look_for_queue(&pair.connection, conn, number),
             Due::Confirmed(_, number) => {
                 let frame = pair
                     .connection
@@ -72,8 +69,8 @@ pub(crate) fn confirmed(connection: &Connection, run: &Run<'_>) {
     }
 }
 
-/// The first to subscribe to a queue has its consumer made.
-fn make_consumer(connection: &Connection, conn: u64, number: u32) {
+/// A queue has no consumer: it is made if the queue is still there, and otherwise its readers are told.
+fn look_for_queue(connection: &Connection, conn: u64, number: u32) {
     let stream =
         connection.with_client(|client| Some(client.readers.get(&number)?.of_queue.stream().clone()));
     let (Some(stream), Some(store)) = (stream.flatten(), connection.local.front.store()) else {
@@ -81,20 +78,22 @@ fn make_consumer(connection: &Connection, conn: u64, number: u32) {
     };
     let worker = connection.local.worker.index();
     store.runtime.clone().spawn(async move {
-        if let Err(error) = store.queues.order(&stream, Order::MakeConsumer).await {
-            tracing::warn!("{stream:?} has no consumer: {error}");
-            tokio::time::sleep(PAUSE).await;
-        }
+        let is_there = store.queues.restore_consumer(&stream).await;
         store.node.call(worker, move |worker| {
             let Some(pair) = Local::current().and_then(|local| local.pair(conn)) else {
                 return;
             };
-            pair.connection.with_client(|client| {
-                if let Some(reader) = client.readers.get_mut(&number) {
-                    reader.of_queue.request_ended();
-                }
+            let reads = pair.connection.with_client(|client| {
+                client.readers.get_mut(&number)?.of_queue.request_ended();
+                Some(())
             });
-            reader::pump(&pair.connection, &pair.conn);
+            if is_there || reads.flatten().is_none() {
+                reader::pump(&pair.connection, &pair.conn);
+            } else {
+                let why = Refusal::Deleted(mainstem_queues::name_of(&stream));
+                pair.connection
+                    .close(CloseReason::told(Kind::Refused, why.to_string(), None));
+            }
             worker.finish_batch();
         });
     });
@@ -123,8 +122,14 @@ fn tend(local: &Rc<Local>) {
     for pair in conns.into_iter().filter_map(|conn| local.pair(conn)) {
         let looked = pair.connection.with_client(|client| {
             let mut is_new = false;
-            for reader in client.readers.values_mut() {
+            for (&number, reader) in &mut client.readers {
                 is_new |= reader.of_queue.follow(&store.streams);
+                if reader.of_queue.is_of_deleted(&store.streams) {
+                    due(local, Due::Gone(pair.conn.id(), number));
+                }
+            }
+            for number in client.unconfirmed.of_deleted(&store.streams) {
+                due(local, Due::Confirmed(pair.conn.id(), number));
             }
             let late = client.unconfirmed.say_again(&store.streams);
             (is_new, late.map(|frame| client.receipts.failed(frame)))
