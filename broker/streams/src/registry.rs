@@ -16,8 +16,8 @@ use crate::machine::Grown;
 use crate::service::Options;
 use crate::types::AccountLimits;
 
-/// Shards of each table: a change copies one of them.
-const SHARDS: usize = 64;
+/// Shards of each table: a change copies one of them, which has a hundred of 100,000 streams.
+const SHARDS: usize = 1024;
 
 type Names = HashMap<(Arc<str>, Arc<str>), StreamRef, FixedState>;
 type Numbers = HashMap<StreamId, StreamRef, FixedState>;
