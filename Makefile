@@ -56,7 +56,7 @@ TEST_THREADS ?= $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN))
 .PHONY: tests
 tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golden"
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) RUST_TEST_THREADS=$(TEST_THREADS) \
-	    cargo test $(CARGO_FLAGS) --no-fail-fast $(TESTS)
+	    cargo test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"' --no-fail-fast $(TESTS)
 
 LOOPS ?= 200
 SEED ?= 1
