@@ -81,7 +81,7 @@ impl Default for Options {
             segment_bytes: 64 << 20,
             frame_bytes: 64 << 10,
             batch_bytes: 4 << 20,
-            tail_bytes: 64 << 20,
+            tail_bytes: 32 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,
             state_buffer_bytes: 16 << 20,
