@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRawIterator, DBRecoveryMode,
@@ -167,6 +168,12 @@ impl LogDb {
         self.db
             .flush_cfs_opt(&families, &wait)
             .map_err(|error| self.error(&error))
+    }
+
+    /// A segment that was closed is not in its file yet.
+    pub fn is_flushing(&self) -> bool {
+        let waiting = |hot| self.db.property_int_value_cf(hot, NUM_IMMUTABLE_MEM_TABLE).ok()?;
+        self.db.cf_handle(HOT).and_then(waiting) != Some(0)
     }
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {

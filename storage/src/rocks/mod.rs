@@ -14,6 +14,7 @@ pub mod manifest;
 pub mod memory;
 pub mod meta;
 pub mod op;
+pub mod pace;
 pub mod reader;
 pub mod recover;
 pub mod salvage;

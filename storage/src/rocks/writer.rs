@@ -13,6 +13,7 @@ use super::draft::Draft;
 use super::error::Failure;
 use super::meta;
 use super::op::Op;
+use super::pace::Pacer;
 use super::shared::Shared;
 use super::wait::Wait;
 use crate::directory::Run;
@@ -43,11 +44,13 @@ pub struct Writer {
     kept: VecDeque<Kept>,
     kept_bytes: usize,
     frame: Vec<u8>,
+    pacer: Pacer,
 }
 
 impl Writer {
     pub fn new(shared: Arc<Shared>, ops: Receiver<Op>, active: u64) -> Writer {
         Writer {
+            pacer: Pacer::new(shared.options.env.clock.now_ns()),
             shared,
             ops,
             active,
@@ -341,7 +344,13 @@ impl Writer {
     fn rotate(&mut self) -> Result<(), StorageError> {
         self.persist(|writer, batch| writer.put_directory(batch))?;
         Wait::new(&self.shared.space).for_files()?;
-        if let Err(error) = self.shared.db.rotate() {
+        let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
+        if let Some(pace) = self.pacer.segment_closed(now_ns, db.is_flushing())
+            && let Err(error) = pace.set(db.raw())
+        {
+            tracing::debug!("the pace of flushes may be as it was: {error}");
+        }
+        if let Err(error) = db.rotate() {
             // The segment stays in the log's own file and in RAM until there is room.
             tracing::warn!("a segment of the log can not be flushed now: {error}");
         }

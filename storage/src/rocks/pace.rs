@@ -1,0 +1,139 @@
+//! How a closed segment goes to its file.
+//!
+//! A disk takes what it is given in turn. While a segment is flushed in large pieces, each fsync of the log waits behind megabytes of
+//! it. Small pieces, one after the other, hold up nobody, and leave much of a disk's speed unused: they are for when there is time.
+
+use std::ffi::{CStr, c_int};
+use std::ptr;
+
+use librocksdb_sys as ffi;
+use rocksdb::{AsRawPtr, DB};
+
+/// There is time when a segment took so long to fill, and the one before it is in its file.
+const CALM_NS: u64 = 1_000_000_000;
+
+/// Segments with time that follow one without, before pieces are small again: a disk may be too slow for them at any load.
+const CALM_SEGMENTS: u32 = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// Pieces of 64 KiB; each waits until the one before it is on the disk.
+    Gentle,
+    /// As a database is opened: pieces of 1 MiB, which wait for nothing.
+    Full,
+}
+
+impl Pace {
+    /// Holds for the flushes that begin from now on.
+    ///
+    /// # Errors
+    /// RocksDB's words. It keeps a copy of its options in a file, which it may not be able to write.
+    pub fn set(self, db: &DB) -> Result<(), String> {
+        let keys = [
+            c"writable_file_max_buffer_size",
+            c"bytes_per_sync",
+            c"strict_bytes_per_sync",
+        ];
+        let values = match self {
+            Pace::Gentle => [c"65536", c"32768", c"true"],
+            Pace::Full => [c"1048576", c"1048576", c"false"],
+        };
+        let (keys, values) = (keys.map(CStr::as_ptr), values.map(CStr::as_ptr));
+        let mut error = ptr::null_mut();
+        // SAFETY: the database is open while it is borrowed, and both arrays have so many strings, which live for ever. An error is a
+        // string that RocksDB has made for the caller to free.
+        unsafe {
+            let count = keys.len() as c_int;
+            ffi::rocksdb_set_db_options(db.as_raw_ptr(), count, keys.as_ptr(), values.as_ptr(), &mut error);
+            if error.is_null() {
+                return Ok(());
+            }
+            let words = CStr::from_ptr(error).to_string_lossy().into_owned();
+            ffi::rocksdb_free(error.cast());
+            Err(words)
+        }
+    }
+}
+
+/// Chooses the pace by how segments come.
+pub struct Pacer {
+    pace: Pace,
+    /// When the segment that is written to was begun.
+    begun_ns: u64,
+    /// Segments with time in a row.
+    calm: u32,
+}
+
+impl Pacer {
+    pub fn new(now_ns: u64) -> Pacer {
+        Pacer {
+            pace: Pace::Full,
+            begun_ns: now_ns,
+            calm: CALM_SEGMENTS,
+        }
+    }
+
+    /// The pace for this segment, if it is another than before. `is_behind`: an earlier one is still being flushed.
+    pub fn segment_closed(&mut self, now_ns: u64, is_behind: bool) -> Option<Pace> {
+        let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.begun_ns, now_ns));
+        self.calm = match is_behind || took_ns < CALM_NS {
+            true => 0,
+            false => self.calm.saturating_add(1),
+        };
+        let pace = match self.calm >= CALM_SEGMENTS {
+            true => Pace::Gentle,
+            false => Pace::Full,
+        };
+        (std::mem::replace(&mut self.pace, pace) != pace).then_some(pace)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_are_small_only_while_there_is_time() {
+        let (mut pacer, mut now_ns) = (Pacer::new(0), 0);
+        let mut close = |after_ns, is_behind| {
+            now_ns += after_ns;
+            pacer.segment_closed(now_ns, is_behind)
+        };
+        assert_eq!(close(CALM_NS, false), Some(Pace::Gentle));
+        for (after_ns, is_behind) in [(CALM_NS - 1, false), (60 * CALM_NS, true)] {
+            assert_eq!(close(CALM_NS, false), None);
+            assert_eq!(close(after_ns, is_behind), Some(Pace::Full));
+            for _ in 1..CALM_SEGMENTS {
+                assert_eq!(close(CALM_NS, false), None);
+            }
+            assert_eq!(close(CALM_NS, false), Some(Pace::Gentle));
+        }
+    }
+
+    #[test]
+    fn rocksdb_takes_both_paces() {
+        let folder = tempfile::tempdir().unwrap();
+        let db = DB::open_default(folder.path()).unwrap();
+        for (pace, line) in [
+            (Pace::Gentle, "strict_bytes_per_sync=true"),
+            (Pace::Full, "strict_bytes_per_sync=false"),
+        ] {
+            pace.set(&db).unwrap();
+            let files = folder.path().read_dir().unwrap().map(|file| file.unwrap().path());
+            let newest = files
+                .filter(|path| path.to_string_lossy().contains("OPTIONS-"))
+                .max();
+            assert!(std::fs::read_to_string(newest.unwrap()).unwrap().contains(line));
+        }
+    }
+
+    #[test]
+    fn options_that_can_not_be_kept_are_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let db = DB::open_default(folder.path()).unwrap();
+        folder.close().unwrap();
+        let error = Pace::Gentle.set(&db).unwrap_err();
+        assert!(error.contains("unable to persist options"), "{error}");
+    }
+}
