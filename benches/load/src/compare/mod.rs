@@ -60,6 +60,9 @@ pub struct Args {
     /// Measure Kafka's protocol
     #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp"])]
     pub kafka: bool,
+    /// With --kafka: each broker produces and consumes for so long before a run. A JVM is ten times as slow at first
+    #[arg(long, value_name = "time", default_value = "30s", value_parser = parse_duration)]
+    pub warm_up: Duration,
     /// Start so many nodes of a cluster a side and measure it; nats-server's flags of a node are appended as well
     #[arg(long, value_name = "nodes", conflicts_with = "log", value_parser = cluster_size)]
     pub cluster: Option<usize>,
@@ -126,7 +129,7 @@ pub fn run(args: &Args) -> Result<()> {
     let progress = Progress::on_terminal();
     let outcomes: Result<Vec<Outcome>> = rows
         .iter()
-        .map(|row| compare_row(row, &brokers, args.runs, &progress))
+        .map(|row| compare_row(row, &brokers, args, &progress))
         .collect();
     progress.end();
     let comparison = Comparison {
@@ -186,15 +189,19 @@ fn select(all: Vec<Row>, wanted: &[String]) -> Result<Vec<Row>> {
         .collect())
 }
 
-fn compare_row(row: &Row, brokers: &[Broker], runs: usize, progress: &Progress) -> Result<Outcome> {
+fn compare_row(row: &Row, brokers: &[Broker], args: &Args, progress: &Progress) -> Result<Outcome> {
     let mut outcome = Outcome {
         row: row.name,
         work: row.title(),
         brokers: brokers.iter().map(|_| Runs::default()).collect(),
     };
-    for number in 1..=runs {
+    for number in 1..=args.runs {
         for (broker, runs) in brokers.iter().zip(&mut outcome.brokers) {
             let running = broker.start()?;
+            if args.kafka {
+                rows::warm_kafka(&running.target(), args.warm_up, progress)
+                    .with_context(|| format!("warming {} up", broker.name))?;
+            }
             let result = row.job.run(&running.target(), progress).and_then(|report| {
                 match report.is_paced_publishing() {
                     // What is lost has its column.

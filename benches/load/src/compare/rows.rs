@@ -1,7 +1,10 @@
 //! The work that is compared.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use anyhow::Result;
+
+use crate::Target;
 use crate::amqp;
 use crate::background::Background;
 use crate::batch::MAX_BATCH_BYTES;
@@ -11,6 +14,7 @@ use crate::job::Job;
 use crate::kafka;
 use crate::latency::Steady;
 use crate::mqtt::{self, Qos};
+use crate::progress::Progress;
 use crate::protocol::Protocol;
 use crate::publish::Stop;
 use crate::request::Requests;
@@ -286,6 +290,23 @@ pub fn kafka(duration: Duration) -> Vec<Row> {
     .into_iter()
     .map(|(name, job)| Row { name, job })
     .collect()
+}
+
+/// Has a broker produce and consume until the time is over, in small topics that are deleted.
+pub fn warm_kafka(target: &Target, time: Duration, progress: &Progress) -> Result<()> {
+    let begun = Instant::now();
+    let flow = kafka::Flow {
+        topic: SUBJECT.to_owned(),
+        partitions: 2,
+        payload_bytes: 64,
+        batch: kafka::BATCH,
+        window: kafka::WINDOW,
+        work: kafka::Work::Consume(100_000),
+    };
+    while begun.elapsed() < time {
+        flow.run(target, progress)?;
+    }
+    Ok(())
 }
 
 /// All rows with a cluster.

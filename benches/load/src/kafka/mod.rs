@@ -9,7 +9,7 @@ mod take;
 mod topic;
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use wire_kafka::messages::ProduceResponse;
@@ -201,9 +201,11 @@ impl Flow {
     fn batch(&self) -> Vec<u8> {
         let mut batch = BatchBuilder::new(0);
         let payload = vec![b'x'; self.payload_bytes];
+        // Kafka removes old records by this, half a minute after its start.
+        let timestamp_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
         for offset in 0..self.batch {
             let entry = Entry {
-                timestamp_ms: 0,
+                timestamp_ms,
                 key: None,
                 value: Some(&payload),
                 headers: &[],
