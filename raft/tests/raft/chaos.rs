@@ -126,7 +126,9 @@ async fn run(mut cluster: Cluster, seed: u64, steps: u64) {
 fn seeds(count: u64) -> Vec<u64> {
     match std::env::var("SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
-        Err(_) => (1..=count).map(|n| n * 0x9e37_79b9_7f4a_7c15).collect(),
+        Err(_) => (1..=count)
+            .map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+            .collect(),
     }
 }
 

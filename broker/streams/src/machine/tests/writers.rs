@@ -55,7 +55,7 @@ impl Bench {
 
 fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) -> Write<'static> {
     Write {
-        made_ms: i64::from(first * 7 % 11),
+        made_ms: i64::from(first.wrapping_mul(7) % 11),
         numbering: Some(Numbering {
             writer,
             first,
