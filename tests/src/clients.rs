@@ -92,13 +92,15 @@ const AMQP_CHECKS: [&str; 8] = [
     "replies",
 ];
 
-const AMQP_QUEUE_CHECKS: [&str; 6] = [
+const AMQP_QUEUE_CHECKS: [&str; 8] = [
     "priorities",
     "consumer_priorities",
     "logs",
     "delays",
     "full",
     "purge",
+    "deleted_under_a_consumer",
+    "deleted_under_a_transaction",
 ];
 
 /// A client library with a program of ours.
@@ -307,7 +309,7 @@ fn judge(output: &Output, checks: &[&str]) -> Result<()> {
         .collect();
     ensure!(
         output.status.success() && passed == checks,
-        "{}: {}\n{complained}",
+        "{}: failed {}; passed {passed:?} of {checks:?}\n{complained}",
         report["client"],
         report["failed"]
     );
