@@ -35,6 +35,11 @@ impl FrameCache {
         }
     }
 
+    /// Bytes that it holds at most.
+    pub fn bound(&self) -> usize {
+        self.bound
+    }
+
     /// The frame of a segment that covers an index, as it was found in a generation of the group.
     pub fn get(&self, group: GroupId, segment: u64, generation: u64, index: u64) -> Option<Frame> {
         let mut frames = self.lock();

@@ -13,6 +13,8 @@ use super::copy::Copier;
 use super::log::RocksLog;
 use super::memory::MemoryCleaner;
 use super::op::{Moved, Op};
+use super::pace::Pace;
+use super::shrink::Held;
 use crate::directory::{COLD, Run};
 use crate::group::Group;
 use crate::log::{Cleaned, Kept, StorageError};
@@ -27,6 +29,8 @@ const MAX_REFUSED: u32 = 15;
 pub struct Cleaner {
     next_cold: u64,
     memory: MemoryCleaner,
+    /// At which copies are flushed.
+    pace: Pace,
     /// Cleanings in a row that failed for want of room.
     refused: u32,
 }
@@ -47,6 +51,7 @@ impl Cleaner {
         Cleaner {
             next_cold,
             memory: MemoryCleaner::default(),
+            pace: Pace::default(),
             refused: 0,
         }
     }
@@ -86,7 +91,13 @@ impl Cleaner {
             }
         }
         let found = self.find(log);
+        let mut held = Held::default();
         if !found.is_empty() {
+            let freed = found.keys().copied().collect();
+            let pace = shared.pace.load();
+            if std::mem::replace(&mut self.pace, pace) != pace {
+                shared.db.set_pace(true, pace);
+            }
             let mut copier = Copier::new(shared, self.next_cold);
             let moved = copy(&mut copier, found, &mut cleaned);
             // Also after a failure: what it left in a segment must not be written over.
@@ -102,8 +113,10 @@ impl Cleaner {
                 .metrics
                 .cold_bytes
                 .fetch_add(cleaned.bytes_copied, Ordering::Relaxed);
+            held = hold(log, &freed)?;
         }
         self.delete_files(log)?;
+        held.shrink();
         Ok(cleaned)
     }
 
@@ -159,6 +172,17 @@ impl Cleaner {
         }
         Ok(())
     }
+}
+
+/// The files of these segments, whose room is to be given back in pieces. None on a full disk, which waits for it.
+fn hold(log: &RocksLog, segments: &BTreeSet<u64>) -> Result<Held, StorageError> {
+    let shared = log.shared();
+    if shared.space.is_full().is_some() {
+        return Ok(Held::default());
+    }
+    let hot = shared.db.frames(false)?.paths(segments)?;
+    let cold = shared.db.frames(true)?.paths(segments)?;
+    Ok(Held::open(hot.into_iter().chain(cold)))
 }
 
 /// How many closed segments there are, and their bytes. Asks no machine.

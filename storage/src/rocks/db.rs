@@ -3,6 +3,7 @@
 //! What cleaning copies is in one of its own, because it is written without a WAL, and a database that recycles its WAL
 //! files can not do without (a gap in it could not be told from its end).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -10,15 +11,16 @@ use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
 use rocksdb::statistics::Ticker;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRawIterator, DBRecoveryMode,
-    DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, LogLevel, ReadOptions, WriteBatch, WriteOptions,
+    DEFAULT_COLUMN_FAMILY_NAME, FlushOptions, LiveFile, LogLevel, ReadOptions, WriteBatch, WriteOptions,
 };
 
 use super::error::storage_error;
 use super::manifest;
+use super::pace::Pace;
 use crate::directory::Run;
 use crate::files::open_tables;
 use crate::folder::Folder;
-use crate::frame::key;
+use crate::frame::{key, parse_key};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 
@@ -170,6 +172,13 @@ impl LogDb {
             .map_err(|error| self.error(&error))
     }
 
+    /// For the flushes of hot or of cold segments that begin from now on.
+    pub fn set_pace(&self, is_cold: bool, pace: Pace) {
+        if let Err(error) = pace.set(if is_cold { &self.cold } else { &self.db }) {
+            tracing::debug!("the pace of flushes may be as it was: {error}");
+        }
+    }
+
     /// A segment that was closed is not in its file yet.
     pub fn is_flushing(&self) -> bool {
         let waiting = |hot| self.db.property_int_value_cf(hot, NUM_IMMUTABLE_MEM_TABLE).ok()?;
@@ -215,14 +224,27 @@ impl<'a> Frames<'a> {
         deleted.map_err(|error| self.error(&error))
     }
 
+    /// The files that begin with one of these segments.
+    pub fn paths(&self, segments: &BTreeSet<u64>) -> Result<Vec<PathBuf>, StorageError> {
+        let path = |file: LiveFile| {
+            let (segment, ..) = parse_key(&file.start_key?)?;
+            let name = file.name.trim_start_matches('/');
+            segments.contains(&segment).then(|| self.folder.join(name))
+        };
+        Ok(self.live_files()?.into_iter().filter_map(path).collect())
+    }
+
     /// What its files span, by what the database says of them.
     pub fn files(&self) -> Result<Files, StorageError> {
-        let files = self.db.live_files().map_err(|error| self.error(&error))?;
-        let of_family = files
-            .into_iter()
-            .filter(|file| file.column_family_name == self.name);
-        let spans = of_family.filter_map(|file| Some((file.start_key?, file.end_key?)));
+        let files = self.live_files()?.into_iter();
+        let spans = files.filter_map(|file| Some((file.start_key?, file.end_key?)));
         Ok(Files::new(spans.collect()))
+    }
+
+    fn live_files(&self) -> Result<Vec<LiveFile>, StorageError> {
+        let mut files = self.db.live_files().map_err(|error| self.error(&error))?;
+        files.retain(|file| file.column_family_name == self.name);
+        Ok(files)
     }
 
     pub fn error(&self, error: &rocksdb::Error) -> StorageError {

@@ -19,6 +19,7 @@ pub mod reader;
 pub mod recover;
 pub mod salvage;
 pub mod shared;
+pub mod shrink;
 pub mod state;
 pub mod verify;
 pub mod wait;

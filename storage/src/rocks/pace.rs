@@ -15,11 +15,12 @@ const CALM_NS: u64 = 1_000_000_000;
 /// Segments with time that follow one without, before pieces are small again: a disk may be too slow for them at any load.
 const CALM_SEGMENTS: u32 = 8;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pace {
     /// Pieces of 64 KiB; each waits until the one before it is on the disk.
     Gentle,
     /// As a database is opened: pieces of 1 MiB, which wait for nothing.
+    #[default]
     Full,
 }
 

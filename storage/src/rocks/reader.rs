@@ -10,13 +10,17 @@ use super::db::{self, LogDb};
 use super::recover::{damaged, decode};
 use crate::cache::FrameCache;
 use crate::directory::Run;
-use crate::frame::{Frame, key, parse_key};
+use crate::frame::{Frame, KEY, key, parse_key};
 use crate::group::{Group, Place};
 use crate::log::{Entry, StorageError};
 use crate::metrics::Metrics;
 
 /// Bytes of frames that one look at the disk brings in, the one that is asked for included.
 const READ_AHEAD: usize = 16 << 10;
+
+/// The same for whoever reads in order, and the part of the cache that this is at most.
+const READ_ON: usize = 256 << 10;
+const READ_ON_OF_CACHE: usize = 64;
 
 /// How often a read looks again when cleaning moved the entry under it.
 const MAX_TRIES: u32 = 8;
@@ -173,8 +177,9 @@ impl Reader<'_> {
         }
         self.metrics.disk_reads.fetch_add(1, Ordering::Relaxed);
         let source = self.db.frames(run.is_cold())?;
-        let mut rows = source.lookup();
-        rows.seek_for_prev(key(run.segment, group.id, index));
+        let before = index.checked_sub(1);
+        let before = before.and_then(|before| self.cache.get(group.id, run.segment, generation, before));
+        let (mut rows, enough) = self.seek(&source, key(run.segment, group.id, index), before.is_some());
         if rows.status().is_err() {
             return self.beside_damage(&source, (group, run, generation), index);
         }
@@ -183,7 +188,7 @@ impl Reader<'_> {
         };
         // Small frames come together: the one that is asked for next is mostly beside it.
         let mut ahead = wanted.size();
-        while ahead < READ_AHEAD {
+        while ahead < enough {
             rows.next();
             // What is wrong behind it is said to whoever asks for that.
             let Ok(Some(frame)) = self.take(&source, &rows, (group, run, generation)) else {
@@ -194,7 +199,28 @@ impl Reader<'_> {
         Ok(wanted.covers(index).then_some(wanted))
     }
 
-    /// The same where RocksDB can not read a block: it may be the next one, which the search for the entry touches.
+    /// Where the frame of an entry is, and how many bytes are read from there on. `is_next`: the frame before it was read lately, so
+    /// the entry mostly begins its frame. Searching back would read that one again.
+    fn seek<'a>(
+        &self,
+        source: &db::Frames<'a>,
+        entry: [u8; KEY],
+        is_next: bool,
+    ) -> (DBRawIterator<'a>, usize) {
+        if is_next {
+            let mut rows = source.rows();
+            rows.seek(entry);
+            if rows.key() == Some(&entry) {
+                let room = self.cache.bound() / READ_ON_OF_CACHE;
+                return (rows, room.clamp(READ_AHEAD, READ_ON));
+            }
+        }
+        let mut rows = source.lookup();
+        rows.seek_for_prev(entry);
+        (rows, READ_AHEAD)
+    }
+
+    /// The frame where RocksDB can not read a block: it may be the next one, which the search for the entry touches.
     fn beside_damage(
         &self,
         source: &db::Frames<'_>,

@@ -7,10 +7,12 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use crossbeam::atomic::AtomicCell;
 
 use super::db::LogDb;
 use super::error::{abort, is_stale};
 use super::log::Parts;
+use super::pace::Pace;
 use crate::cache::FrameCache;
 use crate::folder::Lock;
 use crate::group::Group;
@@ -38,6 +40,8 @@ pub struct Shared {
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
     /// The segment that is written to.
     pub active: AtomicU64,
+    /// Of the segment that was closed last.
+    pub pace: AtomicCell<Pace>,
     watermark: Watermark,
     is_watermark_old: AtomicBool,
     /// The thread that writes it.
@@ -68,6 +72,7 @@ impl Shared {
             space,
             groups: ArcSwap::new(Arc::new(groups)),
             active: AtomicU64::new(recovered.active),
+            pace: AtomicCell::default(),
             watermark,
             is_watermark_old: AtomicBool::new(true),
             keeper: OnceLock::new(),

@@ -345,10 +345,9 @@ impl Writer {
         self.persist(|writer, batch| writer.put_directory(batch))?;
         Wait::new(&self.shared.space).for_files()?;
         let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
-        if let Some(pace) = self.pacer.segment_closed(now_ns, db.is_flushing())
-            && let Err(error) = pace.set(db.raw())
-        {
-            tracing::debug!("the pace of flushes may be as it was: {error}");
+        if let Some(pace) = self.pacer.segment_closed(now_ns, db.is_flushing()) {
+            self.shared.pace.store(pace);
+            db.set_pace(false, pace);
         }
         if let Err(error) = db.rotate() {
             // The segment stays in the log's own file and in RAM until there is room.

@@ -4,6 +4,7 @@
 mod conformance;
 mod damage;
 mod full;
+mod neighbours;
 mod sim_crashes;
 mod suite;
 mod truncation;

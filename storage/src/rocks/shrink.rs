@@ -1,0 +1,80 @@
+//! How the room of a deleted file is given back.
+//!
+//! A file system frees a file's blocks in one go, and each fsync beside it waits for that. A file that is open keeps its blocks when
+//! it is deleted, and can be cut off piece by piece.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+const PIECE_BYTES: u64 = 2 << 20;
+
+/// Between two pieces, for the fsyncs that have waited.
+const PAUSE: Duration = Duration::from_millis(3);
+
+/// Files that are held at once. Those beyond go in one piece.
+const MAX_FILES: usize = 8;
+
+/// Files that are about to be deleted, open.
+#[derive(Default)]
+pub struct Held(Vec<File>);
+
+impl Held {
+    /// One that can not be opened goes in one piece.
+    pub fn open(paths: impl IntoIterator<Item = PathBuf>) -> Held {
+        let open = |path| File::options().write(true).open(path).ok();
+        Held(paths.into_iter().filter_map(open).take(MAX_FILES).collect())
+    }
+
+    /// Gives back the room of those that were deleted meanwhile. Blocking.
+    pub fn shrink(self) {
+        for file in self.0 {
+            if let Err(error) = shrink(&file) {
+                tracing::debug!("a deleted file of the log goes in one piece: {error}");
+            }
+        }
+    }
+}
+
+fn shrink(file: &File) -> io::Result<()> {
+    let about = file.metadata()?;
+    // RocksDB has it still, for somebody who reads, or a backup has a link to it.
+    if about.nlink() > 0 {
+        return Ok(());
+    }
+    for pieces in (1..about.len().div_ceil(PIECE_BYTES)).rev() {
+        file.set_len(pieces * PIECE_BYTES)?;
+        #[expect(clippy::disallowed_methods, reason = "cleaning has a thread of its own")]
+        thread::sleep(PAUSE);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_a_file_without_any_name_is_cut() {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = ["deleted", "kept", "linked"].map(|name| folder.path().join(name));
+        let files = paths.each_ref().map(|path| File::create(path).unwrap());
+        let whole = 3 * PIECE_BYTES + 1;
+        files.iter().for_each(|file| file.set_len(whole).unwrap());
+        let [deleted, _, linked] = &paths;
+        fs::hard_link(linked, folder.path().join("backup")).unwrap();
+
+        let held = Held::open(paths.clone());
+        fs::remove_file(deleted).unwrap();
+        fs::remove_file(linked).unwrap();
+        held.shrink();
+
+        let lengths = files.map(|file| file.metadata().unwrap().len());
+        assert_eq!(lengths, [PIECE_BYTES, whole, whole]);
+    }
+}
