@@ -2,6 +2,7 @@
 //! threads, and publishes are among it.
 
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::machine::{GroupMachine, Misses, View};
 
 /// A disk answers several reads at once sooner than one after the other.
-const THREADS: usize = 4;
+pub(crate) const THREADS: usize = 4;
 
 /// Reads that may wait; those beyond are refused, or tried again.
 const MAX_WAITING: usize = 1024;
@@ -27,6 +28,8 @@ pub(crate) struct Readers(Arc<Pool>);
 struct Pool {
     /// `None`: closed.
     reads: ArcSwapOption<Sender<Read>>,
+    /// Threads that are reading.
+    busy: Arc<AtomicUsize>,
     /// Told when a thread has ended.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
 }
@@ -36,12 +39,16 @@ impl Readers {
     /// The system has no thread left.
     pub(crate) fn start() -> io::Result<Self> {
         let (sender, receiver) = bounded::<Read>(MAX_WAITING);
-        let mut all_ended = Vec::new();
+        let (mut all_ended, busy) = (Vec::new(), Arc::new(AtomicUsize::new(0)));
         for _ in 0..THREADS {
             let (end, ended) = oneshot::channel();
-            let receiver = receiver.clone();
+            let (receiver, busy) = (receiver.clone(), Arc::clone(&busy));
             thread::Builder::new().name("reader".into()).spawn(move || {
-                receiver.into_iter().for_each(|read| read());
+                for read in receiver {
+                    busy.fetch_add(1, Ordering::Relaxed);
+                    read();
+                    busy.fetch_sub(1, Ordering::Relaxed);
+                }
                 // Nobody waits where the service was dropped.
                 let _ = end.send(());
             })?;
@@ -49,6 +56,7 @@ impl Readers {
         }
         Ok(Self(Arc::new(Pool {
             reads: ArcSwapOption::from_pointee(sender),
+            busy,
             ended: Mutex::new(all_ended),
         })))
     }
@@ -60,6 +68,12 @@ impl Readers {
         for ended in ended {
             let _ = ended.await;
         }
+    }
+
+    /// Nothing is being read, and nothing waits.
+    pub(crate) fn are_idle(&self) -> bool {
+        let reads = self.0.reads.load();
+        self.0.busy.load(Ordering::Relaxed) == 0 && reads.as_ref().is_some_and(|reads| reads.is_empty())
     }
 
     /// Has a thread read something. False: too many wait.

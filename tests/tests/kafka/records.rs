@@ -41,6 +41,27 @@ fn what_was_acknowledged_outlives_a_crash() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn what_several_readers_take_of_the_disk_comes_whole_and_in_order() -> Result<()> {
+    let server = start("streams: { tail: 1MiB, log_cache: 1MiB }")?;
+    let mut sent = String::new();
+    // Entries are far larger and far smaller than those around them, and others stand between them.
+    for (round, batch) in [3, 900, 40, 600, 1, 250].into_iter().enumerate() {
+        let line = |number| format!("{round} {number:01000}\n");
+        let some: String = (0..1800).map(line).collect();
+        let batch = format!("batch.num.messages={batch}");
+        kcat(&server, &["-t", "t", "-P", "-X", &batch], &some)?;
+        kcat(&server, &["-t", "other", "-P"], &lines("other"))?;
+        sent += &some;
+    }
+    for most in ["20000", "1048576", "8000000"] {
+        let most = format!("max.partition.fetch.bytes={most}");
+        let all = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-X", &most], "")?;
+        assert!(all == sent, "{most}: {} bytes of {}", all.len(), sent.len());
+    }
+    Ok(())
+}
+
 #[tokio::test]
 async fn clients_of_nats_read_a_topic_one_record_at_a_time() -> Result<()> {
     let server = start("")?;

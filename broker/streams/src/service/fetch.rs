@@ -80,7 +80,7 @@ impl Streams {
                 return Ok(Vec::new());
             }
             let indexes = spans.iter().map(|span| span.position.index).collect();
-            let entries = lane.entries(indexes).await?;
+            let entries = lane.many_entries(indexes).await?;
             let found = fetched(spans, &entries)?;
             // What was removed between looking and reading is not there when it is looked again.
             if !found.is_empty() {

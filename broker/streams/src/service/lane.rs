@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use mainstem_raft::Group;
 use mainstem_record::Native;
 use mainstem_storage::{Kept, StorageError};
@@ -14,12 +15,15 @@ use crate::error::Error;
 use crate::machine::{GroupMachine, Position, View};
 use crate::outlet::Outlet;
 use crate::proposer::{Door, Leader, Way};
-use crate::readers::Readers;
+use crate::readers::{self, Readers};
 use crate::types::StoredMessage;
 use crate::unpack::{Found, Unpacked, find};
 
 /// Entries of so many bytes are read together: messages keep the entries that they stand in.
 const READ_BYTES: usize = 512 << 10;
+
+/// What one of several readers takes, about.
+const SHARE_BYTES: u64 = 256 << 10;
 
 /// The group of names.
 pub(super) const META: u32 = 0;
@@ -106,14 +110,53 @@ impl Lane {
     /// Reads the first of these entries, at least one, as [`load`](Lane::load) does.
     pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
         indexes.dedup();
-        let (group, log) = (self.group.id(), &self.log);
-        let mut entries = read_entries(&indexes, |index| log.get_held(group, index))?;
-        if entries.is_empty() && !indexes.is_empty() {
-            let log = Arc::clone(log);
-            let read = move || read_entries(&indexes, |index| log.get(group, index));
-            entries = self.readers.ask(read).await??;
+        match self.held_entries(&indexes)? {
+            held if held.is_empty() && !indexes.is_empty() => self.stored_entries(indexes).await,
+            held => Ok(held),
+        }
+    }
+
+    /// The same for who takes much at once: readers that have nothing else to do share the work, most of which is copying and checking.
+    pub(super) async fn many_entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
+        // Those who read beside each other mostly want the same entries, and would push them out of the cache for each other.
+        if !self.readers.are_idle() {
+            return self.entries(indexes).await;
+        }
+        indexes.dedup();
+        let mut entries = self.held_entries(&indexes)?;
+        let rest = &indexes[entries.len()..];
+        let Some(&first) = rest.first().filter(|_| bytes_of(&entries) < READ_BYTES) else {
+            return Ok(entries);
+        };
+        let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
+        let shares = rest.chunks(SHARE_BYTES.div_ceil(entry_bytes.max(1)) as usize);
+        let shares = shares.take(readers::THREADS).map(<[u64]>::to_vec);
+        let read = shares.map(async |share| (share.len(), self.stored_entries(share).await));
+        for (wanted, read) in join_all(read).await {
+            match read {
+                Ok(read) => {
+                    let is_all = read.len() == wanted;
+                    entries.extend(read);
+                    if !is_all {
+                        break;
+                    }
+                }
+                Err(error) if entries.is_empty() => return Err(error),
+                // Whoever goes on there is told.
+                Err(_) => break,
+            }
         }
         Ok(entries)
+    }
+
+    fn held_entries(&self, indexes: &[u64]) -> Result<Vec<Read>, StorageError> {
+        read_entries(indexes, |index| self.log.get_held(self.group.id(), index))
+    }
+
+    async fn stored_entries(&self, indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
+        let (group, log) = (self.group.id(), Arc::clone(&self.log));
+        let read = move || read_entries(&indexes, |index| log.get(group, index));
+        Ok(self.readers.ask(read).await??)
     }
 }
 
@@ -137,6 +180,10 @@ impl Loaded {
 
 /// An entry's index, and its data; `None`: it is not there any more.
 pub(super) type Read = (u64, Option<Bytes>);
+
+fn bytes_of(entries: &[Read]) -> usize {
+    entries.iter().flat_map(|(_, entry)| entry).map(Bytes::len).sum()
+}
 
 /// Reads entries up to [`READ_BYTES`], or to the first that `get` does not have in RAM.
 fn read_entries(
