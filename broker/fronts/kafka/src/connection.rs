@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_core::auth::{Authenticator, Identity};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, linger};
@@ -116,8 +116,12 @@ impl Client {
                     Ok(()) => continue,
                     Err(why) => return why,
                 },
-                Some(answer) = waiting.next(), if !waiting.is_empty() => {
-                    match socket.write(answer, self.patience()).await {
+                Some(mut answers) = waiting.next(), if !waiting.is_empty() => {
+                    // What one fsync has made durable is told in one write.
+                    while let Some(Some(answer)) = waiting.next().now_or_never() {
+                        answers.extend(answer);
+                    }
+                    match socket.write(answers, self.patience()).await {
                         Ok(()) => continue,
                         Err(why) => return why,
                     }
