@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use mainstem_tests::kafka::{Client, kcat, start};
-use mainstem_tests::server::Server;
+use mainstem_tests::server::{Server, Signal};
 
 const USERS: &str = "
 auth:
@@ -127,5 +127,23 @@ fn a_user_sees_its_permissions_as_acls() -> Result<()> {
         let told = String::from_utf8_lossy(&client.answer()?).into_owned();
         assert_eq!(topics.map(|topic| told.contains(topic)), wanted, "{operation}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
+    let server = start(USERS)?;
+    let login = |name| login(&server, "PLAIN", name);
+    let mut root = login("\0root\0secret")?.unwrap();
+    let mut alice = login("\0alice\0s3cret")?.unwrap();
+    let renamed = USERS.replace("alice", "carol");
+    std::fs::write(server.folder().join("mainstem.yaml"), renamed)?;
+    server.signal(Signal::HUP)?;
+    alice.end()?;
+    assert!(login("\0alice\0s3cret")?.is_none());
+    assert!(login("\0carol\0s3cret")?.is_some());
+    // ApiVersions.
+    root.send(18, 0, &[])?;
+    assert!(root.answer()?.starts_with(&[0, 0]));
     Ok(())
 }

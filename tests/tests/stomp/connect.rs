@@ -1,6 +1,7 @@
 //! Who is let in, and what ends a connection.
 
 use anyhow::Result;
+use mainstem_tests::server::Signal;
 use mainstem_tests::stomp::{Client, address, start};
 
 #[test]
@@ -107,6 +108,28 @@ fn users_have_their_accounts_and_rights() -> Result<()> {
     other.put("/queue/mine", "b's")?;
     assert_eq!(other.message()?.body, "b's");
     Ok(())
+}
+
+#[test]
+fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
+    let users = "auth: { users: [{ name: alice, password: p }, { name: bob, password: p }] }";
+    let server = start(users)?;
+    let login = |user| -> Result<Option<Client>> {
+        let mut client = Client::open(address(&server)?)?;
+        let headers = [("accept-version", "1.2"), ("login", user), ("passcode", "p")];
+        client.send("CONNECT", &headers, "")?;
+        Ok((client.frame()?.command == "CONNECTED").then_some(client))
+    };
+    let (mut alice, mut bob) = (login("alice")?.unwrap(), login("bob")?.unwrap());
+    std::fs::write(
+        server.folder().join("mainstem.yaml"),
+        users.replace("bob", "carol"),
+    )?;
+    server.signal(Signal::HUP)?;
+    bob.error()?;
+    assert!(login("bob")?.is_none());
+    assert!(login("carol")?.is_some());
+    alice.put("/queue/q", "still here")
 }
 
 #[test]
