@@ -92,7 +92,7 @@ const AMQP_CHECKS: [&str; 8] = [
     "replies",
 ];
 
-const AMQP_QUEUE_CHECKS: [&str; 8] = [
+const AMQP_QUEUE_CHECKS: [&str; 13] = [
     "priorities",
     "consumer_priorities",
     "logs",
@@ -101,6 +101,11 @@ const AMQP_QUEUE_CHECKS: [&str; 8] = [
     "purge",
     "deleted_under_a_consumer",
     "deleted_under_a_transaction",
+    "declared_again_at_once",
+    "name_of_a_deleted_exclusive_queue",
+    "cancelled_with_a_message",
+    "prefetch_of_a_channel",
+    "delivery_counts",
 ];
 
 /// A client library with a program of ours.

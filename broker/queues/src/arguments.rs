@@ -138,7 +138,7 @@ const KNOWN: [(&str, Kind); 24] = [
     ),
     (
         QUEUE_TYPE,
-        Kind::OneOf(&[CLASSIC, "quorum", STREAM], "classic, quorum or stream"),
+        Kind::OneOf(&[CLASSIC, QUORUM, STREAM], "classic, quorum or stream"),
     ),
     ("x-queue-version", Kind::Integer(1, 2, "1 or 2")),
     ("x-quorum-initial-group-size", SIZE),
@@ -157,6 +157,7 @@ pub(crate) const DEAD_LETTER_ROUTING_KEY: &str = "x-dead-letter-routing-key";
 pub(crate) const REFUSED_TO_DLX: &str = "reject-publish-dlx";
 pub(crate) const MAX_AGE: &str = "x-max-age";
 pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
+pub(crate) const QUORUM: &str = "quorum";
 const CLASSIC: &str = "classic";
 const STREAM: &str = "stream";
 /// What a queue of the type `stream` can not be told, as nobody takes anything out of it.

@@ -5,15 +5,12 @@
 use mainstem_record::headers::{Builder, lines, value};
 use serde::{Deserialize, Serialize};
 
-use crate::headers;
+use crate::headers::{self, EXCHANGE, ROUTING_KEY};
 
 pub const DEATHS: &str = "x-death";
 const FIRST: &str = "x-first-death-";
 const LAST: &str = "x-last-death-";
 const EXPIRATION: &str = "expiration";
-/// Where a message was published, if not by the default exchange.
-const EXCHANGE: &str = "AMQP-Exchange";
-const ROUTING_KEY: &str = "AMQP-Routing-Key";
 
 /// Deaths of the same cause in one queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,6 +16,10 @@ const OF_MQTT: [(&str, &str); 2] = [
 /// What an AMQP client said of a message, type for type.
 pub const AMQP_PROPERTIES: &str = "AMQP-Properties";
 
+/// Where a message was published, if that was not its queue itself.
+pub const EXCHANGE: &str = "AMQP-Exchange";
+pub const ROUTING_KEY: &str = "AMQP-Routing-Key";
+
 /// A header with its value.
 pub type Header<'a> = (Cow<'a, str>, Cow<'a, str>);
 

@@ -32,7 +32,7 @@ pub use deaths::{DEATHS, Death, Deaths};
 pub use delays::{DELAY, delayed};
 pub use delivery::{Held, Word};
 pub use inboxes::{Inboxes, Side, confirmations_of, confirmed, inbox_of, is_inbox, urgency};
-pub use life::Life;
+pub use life::{Life, owner_subject};
 pub use logs::{OFFSET, Offset};
 pub use names::{
     TOPICS, is_queue, name_of, stream_of, subject_of, subject_of_exchange, subject_of_stream, topics_of,

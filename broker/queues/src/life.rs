@@ -16,6 +16,11 @@ pub struct Life {
     pub owner: Option<Box<str>>,
 }
 
+/// The owner of a queue listens here while it is there, for all nodes to see. Nobody publishes to it.
+pub fn owner_subject(owner: &str) -> String {
+    format!("$AMQP.owner.{owner}")
+}
+
 impl Life {
     pub(crate) fn add_to(&self, metadata: &mut Metadata) {
         let flags = [(TRANSIENT, self.is_transient), (AUTO_DELETE, self.is_auto_delete)];

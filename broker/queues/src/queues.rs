@@ -9,7 +9,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{Action, Asked, OWNED_KEY, Place, StreamRef, Streams};
 use tokio::time::Instant;
 
-use crate::arguments::{Arguments, Inequivalent};
+use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
 use crate::dead_letters::{Toll, UnderWay};
 use crate::life::Life;
 use crate::logs;
@@ -161,6 +161,13 @@ impl Queues {
     /// The queue keeps what is read, as far as this node has heard.
     pub fn is_log(&self, stream: &StreamRef) -> bool {
         self.is_log_here(stream.account(), stream.name())
+    }
+
+    /// It was declared as a quorum queue, as far as this node has heard.
+    pub fn is_quorum(&self, stream: &StreamRef) -> bool {
+        let streams = self.streams().ok();
+        let metadata = streams.and_then(|streams| streams.metadata(stream.account(), stream.name()));
+        metadata.is_some_and(|metadata| metadata.get(QUEUE_TYPE).is_some_and(|kind| **kind == *QUORUM))
     }
 
     pub(crate) fn is_log_here(&self, account: &str, stream: &str) -> bool {

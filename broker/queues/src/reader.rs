@@ -201,11 +201,17 @@ impl Reader {
 
     /// Asks for more if the client takes more than was asked for.
     pub fn ask(&mut self, streams: &Streams) {
+        self.ask_up_to(streams, usize::MAX);
+    }
+
+    /// The same where the client takes only so many more, of all that it reads.
+    pub fn ask_up_to(&mut self, streams: &Streams, most: usize) {
         if self.is_stale() && !self.is_of_log() {
             self.asked = 0;
         }
         let room = (self.prefetch as usize)
             .saturating_sub(self.open.len())
+            .min(most)
             .min(MAX_ASKED as usize) as u32;
         if room == 0 || self.asked > room / 2 {
             return;

@@ -252,6 +252,8 @@ def verify():
             number = int(body)
             numbers.append(number)
             if number < 100:
+                # Somebody may have had it.
+                about.headers.pop("x-delivery-count", None)
                 expect_equal((about.headers, about.delivery_mode), ({"number": number}, 2), "properties")
                 expect_equal((method.exchange, method.routing_key), ("py.stored", "key"), "its way")
             channel.basic_ack(method.delivery_tag)

@@ -224,6 +224,99 @@ def deleted_under_a_transaction():
         channel.tx_commit()
 
 
+def declared_again_at_once():
+    """What went with a consumer or a connection a moment ago is made anew, and does not go under its next client."""
+    for _ in range(2):
+        with connect() as connection:
+            for ends_with in ["consumer", "channel", "connection"]:
+                channel = connection.channel()
+                channel.confirm_delivery()
+                declared = channel.queue_declare("py.again", auto_delete=True).method
+                expect_equal(declared.message_count, 0, f"messages of a new queue, which ends with its {ends_with}")
+                publish(channel, "py.again", [1, 2])
+                got = []
+                tag = channel.basic_consume("py.again", lambda *message, got=got: got.append(message))
+                collect(connection, got, 2)
+                if ends_with == "consumer":
+                    channel.basic_cancel(tag)
+                    channel.close()
+                elif ends_with == "channel":
+                    # pika would cancel the consumer before it closes the channel itself.
+                    refused(404, channel.queue_declare, "py.nowhere", passive=True)
+                    # It says so again, for the consumer.
+                    refused(404, connection.process_data_events, 0)
+    for _ in range(30):
+        with connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.exchange_declare("py.again", "fanout", auto_delete=True)
+            queue = channel.queue_declare("", exclusive=True).method.queue
+            channel.queue_bind(queue, "py.again")
+            channel.basic_publish("py.again", "", "1", mandatory=True)
+
+
+def name_of_a_deleted_exclusive_queue():
+    with connect() as connection:
+        channel = connection.channel()
+        with connect() as owner:
+            own = owner.channel()
+            for name in ["py.taken", "py.left"]:
+                own.queue_declare(name, exclusive=True)
+            own.queue_delete("py.taken")
+            channel.queue_declare("py.taken", durable=True)
+            publish(channel, "py.taken", [1])
+        # It is answered when what the owner left is gone.
+        channel.queue_declare("py.left", exclusive=True)
+        expect_equal(channel.queue_delete("py.taken").method.message_count, 1, "messages of another client")
+
+
+def cancelled_with_a_message():
+    with connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare("py.paused", auto_delete=True)
+        publish(channel, "py.paused", [1])
+        got = []
+        first = channel.basic_consume("py.paused", lambda *message: got.append(message), exclusive=True)
+        collect(connection, got, 1)
+        channel.basic_cancel(first)
+        channel.basic_cancel(channel.basic_consume("py.paused", print, exclusive=True))
+        expect_equal(channel.queue_declare("py.paused", passive=True).method.message_count, 0, "messages")
+        channel.basic_nack(got[0][1].delivery_tag)
+        refused(404, channel.queue_declare, "py.paused", passive=True)
+
+
+def prefetch_of_a_channel():
+    with connect() as connection:
+        channel = connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        publish(channel, queue, range(6))
+        got = []
+
+        def settle(_, method, __, body):
+            got.append((int(body), method.redelivered))
+            channel.basic_ack(method.delivery_tag)
+
+        channel.basic_qos(prefetch_count=1, global_qos=True)
+        channel.basic_consume(queue, settle)
+        collect(connection, got, 6)
+        expect_equal(got, [(number, False) for number in range(6)], "messages, and whether they came before")
+
+
+def delivery_counts():
+    with connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for kind, counts in [("quorum", [None, 1, 2]), ("classic", [None] * 3)]:
+            channel.queue_declare("py.counted", durable=True, arguments={"x-queue-type": kind})
+            publish(channel, "py.counted", [1], headers={"own": 7})
+            for count in counts:
+                method, about, _ = channel.basic_get("py.counted")
+                expect_equal((about.headers.get("x-delivery-count"), about.headers["own"]), (count, 7), kind)
+                channel.basic_reject(method.delivery_tag)
+            channel.queue_delete("py.counted")
+        refused(406, publish, channel, "py.counted", [1], expiration="soon")
+
+
 CHECKS = [
     priorities,
     consumer_priorities,
@@ -233,4 +326,9 @@ CHECKS = [
     purge,
     deleted_under_a_consumer,
     deleted_under_a_transaction,
+    declared_again_at_once,
+    name_of_a_deleted_exclusive_queue,
+    cancelled_with_a_message,
+    prefetch_of_a_channel,
+    delivery_counts,
 ]

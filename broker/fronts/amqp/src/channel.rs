@@ -54,7 +54,15 @@ pub(crate) enum Mode {
 impl Channel {
     /// The client may have another message that it does not acknowledge at once.
     pub(crate) fn has_room(&self) -> bool {
-        self.whole_prefetch == 0 || self.unacked.len() < self.whole_prefetch as usize
+        self.room() > 0
+    }
+
+    /// Messages that its consumers may still get, all together.
+    pub(crate) fn room(&self) -> usize {
+        match self.whole_prefetch {
+            0 => usize::MAX,
+            most => (most as usize).saturating_sub(self.unacked.len()),
+        }
     }
 
     /// Bytes of messages that wait here: for their frames, or for a commit.

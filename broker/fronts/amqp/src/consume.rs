@@ -12,11 +12,12 @@ use wire_amqp::{
 };
 
 use crate::connection::{Connection, WithClient, say};
+use crate::encoder::Id;
 use crate::error::Refusal;
 use crate::queue::{self, Asker, task};
 use crate::reader::{self, Kind, Manner};
 use crate::rights::{self, Right};
-use crate::{leave, presence, replies};
+use crate::{presence, replies};
 
 pub(crate) fn qos(
     connection: &Connection,
@@ -80,6 +81,13 @@ pub(crate) fn consume(
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let of_work = name.clone();
     let is_alone = consume.exclusive;
+    // To the queue they are readers while they have messages.
+    let cancelled = connection.with_client(|client| {
+        let readers = client.readers.values().filter(|_| is_alone);
+        readers
+            .filter(|reader| reader.kind == Kind::Cancelled && reader.queue == name)
+            .count() as u64
+    });
     let work = async move {
         let stream = asker.find(&store, &of_work).await?;
         let account = store.node.accounts.get_or_create(stream.account());
@@ -89,7 +97,7 @@ pub(crate) fn consume(
                     .queues
                     .counts(&stream)
                     .await
-                    .is_ok_and(|counts| counts.readers > 0);
+                    .is_ok_and(|counts| counts.readers > cancelled.unwrap_or_default());
         let is_log = store.queues.is_log(&stream);
         if is_log && !store.queues.is_readable_here(&stream).await {
             return Err(Refusal::precondition(format!(
@@ -203,7 +211,7 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
     }
     match number_of_reader.flatten() {
         Some(reader) => {
-            leave::may_be_last(connection, reader);
+            reader::stop_listening(connection, conn, Id::Sole(reader));
             // One that has nothing ends here.
             reader::pump(connection, conn);
         }

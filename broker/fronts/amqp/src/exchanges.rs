@@ -85,7 +85,11 @@ pub(crate) fn declare(
         internal: declare.internal,
         ..Exchange::new(declare.kind, &declare.arguments)
     };
-    let work = async move |_: Arc<Store>, topology: Arc<Topology>, asker: Asker| {
+    let work = async move |store: Arc<Store>, topology: Arc<Topology>, asker: Asker| {
+        if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
+            // Its last binding may be going with a queue.
+            store.departures.wait(&asker.account, None).await;
+        }
         let done = match is_passive {
             true => topology.exchange(&name).map(drop),
             false => topology.declare(&name, &exchange).await,

@@ -1,15 +1,17 @@
 //! What goes with consumers and connections: exclusive queues, and those that are deleted when nobody reads them any more.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_streams::StreamRef;
 
 use crate::client::Client;
-use crate::connection::{Connection, WithClient};
-use crate::queue;
+use crate::connection::Connection;
 use crate::reader::{Kind, Reader};
+use crate::store::Store;
+use crate::{presence, queue};
 
 /// How often it is looked whether a queue still has readers: another node hears a moment later that one is gone.
 const LOOKS: usize = 10;
@@ -27,59 +29,44 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
     for reader in client.readers.values_mut() {
         reader.let_go(conn, &store.streams);
         connection.local.front.returning.note(reader.of_queue.stream());
-        if reader.kind != Kind::Getter {
-            look_later(connection, reader);
-        }
+        may_be_last(&store, reader);
     }
     let account = client.identity.account.name.clone();
     for name in client.exclusive.clone() {
-        let (store, account) = (store.clone(), account.clone());
+        let (store, account, owner) = (store.clone(), account.clone(), presence::owner(connection, conn));
+        let departure = store.departures.begin(&account, &name);
         store.runtime.clone().spawn(async move {
             let stream = mainstem_queues::stream_of(&name);
+            // Its own may have been deleted, and the name be another one's.
             if let Ok(stream) = store.streams.look_up(&account, &stream).await
+                && store.queues.life_of(&stream).owner == Some(owner)
                 && let Err(error) = queue::remove(&store, &name, &stream).await
             {
                 tracing::warn!("{stream:?} outlives its connection: {error}");
             }
+            drop(departure);
         });
     }
 }
 
-/// A consumer was cancelled, which may have been the last one of a queue that goes with it.
-pub(crate) fn may_be_last(connection: &Connection, number: u32) {
-    let store = connection.local.front.store();
-    let of_queue = connection.with_client(|client| {
-        let reader = client.readers.get(&number)?;
-        let stream = reader.of_queue.stream();
-        let life = store.as_ref()?.queues.life_of(stream);
-        life.is_auto_delete
-            .then(|| (reader.queue.clone(), stream.clone()))
-    });
-    if let Some((queue, stream)) = of_queue.flatten() {
-        delete_unread(connection, queue, stream);
-    }
-}
-
-fn look_later(connection: &Connection, reader: &Reader) {
-    let Some(store) = connection.local.front.store() else {
-        return;
-    };
+/// A reader ends, which may have been the last consumer of a queue that goes with it.
+pub(crate) fn may_be_last(store: &Arc<Store>, reader: &Reader) {
     let stream = reader.of_queue.stream();
-    if store.queues.life_of(stream).is_auto_delete {
-        delete_unread(connection, reader.queue.clone(), stream.clone());
+    if reader.kind != Kind::Getter && store.queues.life_of(stream).is_auto_delete {
+        delete_unread(Arc::clone(store), reader.queue.clone(), stream.clone());
     }
 }
 
-fn delete_unread(connection: &Connection, name: Box<str>, stream: StreamRef) {
-    let Some(store) = connection.local.front.store() else {
-        return;
-    };
+fn delete_unread(store: Arc<Store>, name: Box<str>, stream: StreamRef) {
     let sure = if store.streams.is_clustered() { SURE } else { 1 };
+    let mut departure = Some(store.departures.begin(stream.account(), &name));
     store.runtime.clone().spawn(async move {
         let mut unread = 0;
         for _ in 0..LOOKS + sure {
             tokio::time::sleep(PAUSE).await;
             match store.queues.counts(&stream).await {
+                // One that is made under the same name is not meant.
+                _ if store.streams.by_id(stream.id()).is_none() => return,
                 Ok(counts) if counts.readers == 0 => {
                     unread += 1;
                     if unread < sure {
@@ -90,7 +77,11 @@ fn delete_unread(connection: &Connection, name: Box<str>, stream: StreamRef) {
                     }
                     return;
                 }
-                Ok(_) => unread = 0,
+                Ok(_) => {
+                    // Mostly it stays, and nobody is to wait for the other looks.
+                    drop(departure.take());
+                    unread = 0;
+                }
                 Err(_) => return,
             }
         }

@@ -19,6 +19,7 @@ mod consume;
 mod copies;
 mod deaths;
 mod delayed;
+mod departures;
 mod encoder;
 mod error;
 mod exchanges;

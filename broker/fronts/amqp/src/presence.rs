@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_core::account::Account;
-use mainstem_queues::{name_of, stream_of, subject_of};
+use mainstem_queues::{name_of, owner_subject, stream_of, subject_of};
 use mainstem_streams::Place;
 use wire_amqp::ReplyCode;
 
@@ -24,8 +24,9 @@ const LOOK: Duration = Duration::from_secs(60);
 /// Streams that are looked at together.
 const PAGE: usize = 1_024;
 
-fn of_owner(owner: &str) -> String {
-    format!("$AMQP.owner.{owner}")
+/// What the exclusive queues of a connection are marked with.
+pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
+    format!("{:016x}.{}", connection.local.front.start, conn.id()).into()
 }
 
 fn of_sole_reader(queue: &str) -> String {
@@ -34,7 +35,7 @@ fn of_sole_reader(queue: &str) -> String {
 
 /// The connection that a queue belongs to is there.
 pub(crate) fn is_owner_there(account: &Account, owner: &str) -> bool {
-    account.has_named_interest(of_owner(owner).as_bytes())
+    account.has_named_interest(owner_subject(owner).as_bytes())
 }
 
 /// Somebody reads the queue, and nobody else may.
@@ -44,7 +45,7 @@ pub(crate) fn has_sole_reader(account: &Account, queue: &str) -> bool {
 
 /// The client has exclusive queues from now on.
 pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>, owner: &str) -> Result<(), Refusal> {
-    listen(connection, conn, &of_owner(owner), Id::Owner)
+    listen(connection, conn, &owner_subject(owner), Id::Owner)
 }
 
 /// The consumer is the only one of its queue.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use mainstem_queues::headers::{self, AMQP_PROPERTIES, Header};
+use mainstem_queues::headers::{self, AMQP_PROPERTIES, EXCHANGE, Header, ROUTING_KEY};
 use mainstem_queues::{DEATHS, DELAY, OFFSET};
 use mainstem_record::headers::value;
 use wire_amqp::{Properties, ShortBytes, Table, Value, encode};
@@ -14,8 +14,8 @@ use crate::deaths;
 
 /// Begins the names of headers that say something else.
 const OWN: &str = "AMQP-";
-const EXCHANGE: &str = "AMQP-Exchange";
-const ROUTING_KEY: &str = "AMQP-Routing-Key";
+
+const DELIVERY_COUNT: &str = "x-delivery-count";
 
 /// As they are encoded.
 const NO_PROPERTIES: [u8; 2] = [0, 0];
@@ -87,6 +87,29 @@ impl Stored {
         });
         stored.properties = exact(block, &headers).unwrap_or_else(|| from_headers(&headers));
         stored
+    }
+
+    /// The properties, saying that the message was delivered so often before.
+    pub(crate) fn counted(&self, before: u64) -> Vec<u8> {
+        let mut properties = Properties::parse(&self.properties).unwrap_or_default();
+        let table = properties.headers.unwrap_or_default();
+        let others = table
+            .iter()
+            .filter(|(name, _)| name.0 != DELIVERY_COUNT.as_bytes());
+        let others: Vec<_> = others
+            .map(|(name, value)| (String::from_utf8_lossy(name.0), value))
+            .collect();
+        let count = (
+            DELIVERY_COUNT,
+            Value::I64(i64::try_from(before).unwrap_or(i64::MAX)),
+        );
+        let all = others
+            .iter()
+            .map(|(name, value)| (&**name, *value))
+            .chain([count]);
+        let mut buffer = Vec::new();
+        properties.headers = Some(Table::build(&mut buffer, all));
+        encoded(&properties)
     }
 }
 

@@ -100,6 +100,15 @@ pub(crate) fn header(
             header.body_bytes
         )));
     }
+    if let Some(expiration) = header
+        .properties
+        .expiration
+        .map(|text| String::from_utf8_lossy(text.0))
+        && expiration.parse::<u64>().is_err()
+    {
+        let text = format!("invalid expiration '{expiration}': it is not a number of milliseconds");
+        return Err(Refusal::precondition(text));
+    }
     let len = header.body_bytes as usize;
     check_held(connection, number, len)?;
     take_in(connection, conn, number, |content| {

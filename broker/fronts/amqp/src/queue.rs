@@ -47,12 +47,11 @@ pub(crate) struct Asker {
 
 impl Asker {
     pub(crate) fn of(connection: &Connection, conn: &Rc<Conn>) -> Self {
-        let start = connection.local.front.start;
         let vhost = connection.with_client(|client| client.vhost.clone());
         Self {
             account: account(connection),
             vhost: vhost.unwrap_or_default(),
-            owner: format!("{start:016x}.{}", conn.id()).into(),
+            owner: presence::owner(connection, conn),
         }
     }
 
@@ -227,6 +226,7 @@ pub(crate) fn declare(
 
 /// The queue that is wished for: made just now, or there already and the same.
 pub(crate) async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
+    store.departures.wait(&asker.account, Some(&wish.name)).await;
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
         let has = store.queues.life_of(&stream);
@@ -292,12 +292,14 @@ pub(crate) fn delete(
     let asker = Asker::of(connection, conn);
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (only, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
-    let work = async move { delete_now(&asker, &store, &name, only).await };
+    let of_work = name.clone();
+    let work = async move { delete_now(&asker, &store, &of_work, only).await };
     task(
         connection,
         (number, method),
         work,
         move |connection, conn, ready| {
+            connection.with_client(|client| client.exclusive.retain(|own| *own != name));
             let deleted = QueueDeleteOk {
                 message_count: narrow(ready),
             };

@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::connection::{Connection, WithClient};
 use crate::encoder::Id;
 use crate::error::{CloseReason, Refusal};
+use crate::leave;
 use crate::memo::Read;
 use crate::tend::{self, Due};
 
@@ -27,6 +28,8 @@ pub(crate) struct Reader {
     pub(crate) kind: Kind,
     /// What it sends counts as acknowledged when the client's socket has taken it.
     pub(crate) no_ack: bool,
+    /// A message that comes again says how often it came before, as from RabbitMQ's quorum queues.
+    counts_deliveries: bool,
     /// The queue's name.
     pub(crate) queue: Box<str>,
     pub(crate) of_queue: mainstem_queues::Reader,
@@ -84,6 +87,7 @@ pub(crate) fn begin(
     })?;
     local.own.readers.borrow_mut().insert(conn.id());
     let (inbox, prefetch) = (inbox.into(), manner.prefetch);
+    let counts_deliveries = store.queues.is_quorum(&stream);
     let of_queue = match manner.offset {
         None => mainstem_queues::Reader::new(&store.streams, stream, inbox, prefetch),
         Some(offset) => {
@@ -95,6 +99,7 @@ pub(crate) fn begin(
         channel,
         kind,
         no_ack: manner.no_ack,
+        counts_deliveries,
         queue: queue.into(),
         of_queue,
     };
@@ -181,9 +186,9 @@ impl Client {
             channel.unacked.insert(channel.last_tag, (number, of_reader));
         }
         let tag = channel.last_tag;
-        let redelivered = held.delivered > 1;
+        let before = held.delivered.saturating_sub(1);
         let is_get = reader.kind == Kind::Getter;
-        reader.write(out, (tag, redelivered, left), message, self.max_frame_bytes);
+        reader.write(out, (tag, before, left), message, self.max_frame_bytes);
         if is_get {
             self.getting = None;
         }
@@ -192,14 +197,17 @@ impl Client {
 }
 
 impl Reader {
+    /// `before`: how often somebody may have got the message.
     fn write(
         &self,
         out: &mut Vec<u8>,
-        (delivery_tag, redelivered, left): (u64, bool, u64),
+        (delivery_tag, before, left): (u64, u64, u64),
         (read, block, payload): (&RefCell<Read>, &[u8], &[u8]),
         max_frame_bytes: usize,
     ) {
         let stored = read.borrow_mut().stored(block, &self.queue);
+        let redelivered = before > 0;
+        let counted = (redelivered && self.counts_deliveries).then(|| stored.counted(before));
         let exchange = ShortBytes(&stored.exchange);
         let routing_key = ShortBytes(&stored.routing_key);
         let carrier: Method<'_> = match &self.kind {
@@ -223,7 +231,7 @@ impl Reader {
         write_message(
             out,
             (self.channel, carrier),
-            (&stored.properties, payload),
+            (counted.as_ref().unwrap_or(&stored.properties), payload),
             max_frame_bytes,
         );
     }
@@ -260,16 +268,12 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             if reader.no_ack && on_its_way == 0 {
                 of_queue.acknowledge_all(&store.streams);
             }
-            let has_room = || {
-                client
-                    .channels
-                    .get(&reader.channel)
-                    .is_some_and(Channel::has_room)
+            let room = match reader.no_ack {
+                true => usize::MAX,
+                false => client.channels.get(&reader.channel).map_or(0, Channel::room),
             };
             match &reader.kind {
-                Kind::Consumer(_) if on_its_way <= AHEAD_BYTES && (reader.no_ack || has_room()) => {
-                    of_queue.ask(&store.streams);
-                }
+                Kind::Consumer(_) if on_its_way <= AHEAD_BYTES => of_queue.ask_up_to(&store.streams, room),
                 Kind::Cancelled if of_queue.open_count() == 0 => over.push(number),
                 _ => {}
             }
@@ -290,15 +294,20 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
 
 /// Ends a reader. What the client has and did not acknowledge is another one's.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
-    for id in [Id::Queue(number), Id::Sole(number)] {
-        if let Some(subscription) = conn.subscription(&id.write()) {
-            connection.local.worker.unsubscribe(&subscription);
-        }
-    }
+    stop_listening(connection, conn, Id::Queue(number));
+    stop_listening(connection, conn, Id::Sole(number));
     let reader = connection.with_client(|client| client.readers.remove(&number));
     if let (Some(mut reader), Some(store)) = (reader.flatten(), connection.local.front.store()) {
         reader.let_go(conn, &store.streams);
         connection.local.front.returning.note(reader.of_queue.stream());
+        leave::may_be_last(&store, &reader);
+    }
+}
+
+/// It hears nothing more at this subscription, if it has it.
+pub(crate) fn stop_listening(connection: &Connection, conn: &Conn, id: Id) {
+    if let Some(subscription) = conn.subscription(&id.write()) {
+        connection.local.worker.unsubscribe(&subscription);
     }
 }
 

@@ -11,6 +11,7 @@ use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
 use crate::captures::Captures;
+use crate::departures::Departures;
 use crate::letters::Exchanges;
 use crate::{copies, presence, tend};
 
@@ -20,6 +21,7 @@ pub struct Store {
     pub(crate) queues: Arc<Queues>,
     pub(crate) topologies: Arc<Topologies>,
     pub(crate) captures: Arc<Captures>,
+    pub(crate) departures: Arc<Departures>,
     pub(crate) runtime: Handle,
 }
 
@@ -37,6 +39,7 @@ impl Store {
             queues,
             topologies,
             captures: Arc::clone(&exchanges.captures),
+            departures: Arc::default(),
             runtime,
         });
         store.runtime.spawn(tend::run(Arc::downgrade(&store)));
