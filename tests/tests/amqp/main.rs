@@ -14,6 +14,7 @@ mod frames;
 mod logins;
 mod operate;
 mod protocols;
+mod stomp_exchanges;
 
 fn url(server: &Server) -> Result<String> {
     Ok(format!("amqp://guest:guest@{}/%2F", server.address("amqp")?))

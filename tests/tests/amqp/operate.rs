@@ -22,7 +22,7 @@ fn run(server: &Server, line: &str, more: &[&str]) -> Result<Output> {
 }
 
 /// What a command prints that succeeds.
-fn printed(server: &Server, line: &str, more: &[&str]) -> Result<String> {
+pub(super) fn printed(server: &Server, line: &str, more: &[&str]) -> Result<String> {
     let output = run(server, line, more)?;
     let complained = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{line}: {complained}");
@@ -30,7 +30,7 @@ fn printed(server: &Server, line: &str, more: &[&str]) -> Result<String> {
 }
 
 /// The same for scripts.
-fn listed(server: &Server, line: &str) -> Result<Value> {
+pub(super) fn listed(server: &Server, line: &str) -> Result<Value> {
     Ok(serde_json::from_str(&printed(server, line, &["--json"])?)?)
 }
 

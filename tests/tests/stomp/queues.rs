@@ -136,6 +136,15 @@ fn messages_expire() -> Result<()> {
 }
 
 #[test]
+fn an_expiration_is_a_number() -> Result<()> {
+    let server = start("")?;
+    let mut client = connect(&server)?;
+    client.send("SEND", &[("destination", "/queue/q"), ("expiration", "soon")], "")?;
+    assert!(client.error()?.header("message").contains("milliseconds"));
+    Ok(())
+}
+
+#[test]
 fn whoever_does_not_read_holds_up_nobody() -> Result<()> {
     let server = start("")?;
     let mut deaf = connect(&server)?;

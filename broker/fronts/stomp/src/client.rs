@@ -9,6 +9,7 @@ use mainstem_streams::StreamRef;
 use wire_stomp::Version;
 use wire_stomp::selector::Selector;
 
+use crate::exchanges;
 use crate::reader::Reader;
 use crate::receipts::Receipts;
 use crate::transactions::Transactions;
@@ -27,6 +28,7 @@ pub(crate) struct Client {
     pub(crate) last_reader: u32,
     /// Streams of queues that it has used.
     pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
+    pub(crate) exchanges: exchanges::Known,
     pub(crate) receipts: Receipts,
     pub(crate) unconfirmed: Unconfirmed,
     pub(crate) transactions: Transactions,
@@ -44,6 +46,8 @@ pub(crate) enum Subscribed {
     Queue(u32),
     /// The same for a topic: the queue is the subscription's own.
     Durable(u32),
+    /// The same for an exchange.
+    Bound { reader: u32, is_durable: bool },
 }
 
 impl Client {
@@ -57,11 +61,25 @@ impl Client {
             readers: BTreeMap::new(),
             last_reader: 0,
             queues: HashMap::default(),
+            exchanges: exchanges::Known::default(),
             receipts: Receipts::default(),
             unconfirmed: Unconfirmed::default(),
             transactions: Transactions::default(),
             leaves: None,
         }
+    }
+
+    /// The queues that go with it.
+    pub(crate) fn temporary_queues(&self) -> impl Iterator<Item = StreamRef> {
+        self.subscriptions
+            .values()
+            .filter_map(|subscribed| match subscribed {
+                Subscribed::Bound {
+                    reader,
+                    is_durable: false,
+                } => Some(self.readers.get(reader)?.of_queue.stream().clone()),
+                _ => None,
+            })
     }
 
     /// Its next frames have to wait.

@@ -17,7 +17,7 @@ use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::{self, Session};
 use crate::tend::Due;
-use crate::{encoder, reader, timers};
+use crate::{encoder, exchanges, reader, timers};
 
 pub(crate) type Connection = mainstem_front::Connection<Session>;
 /// The front on one worker.
@@ -144,6 +144,7 @@ impl mainstem_front::Session for Session {
         let client = connection.session.borrow_mut().client.take();
         if let Some(client) = client {
             reader::give_all_back(connection, conn, &client);
+            exchanges::leave(connection, &client);
             client.identity.account.disconnect();
         }
     }

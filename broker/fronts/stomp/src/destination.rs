@@ -1,5 +1,7 @@
 //! Destinations: what a SEND goes to, and what a SUBSCRIBE gets.
 
+use std::fmt;
+
 use mainstem_front::address;
 use mainstem_queues::Wish;
 
@@ -17,8 +19,26 @@ pub(crate) enum Destination {
     /// A live subject; the name may have wildcards where it is subscribed to.
     Topic(Box<str>),
     Queue(Wish),
+    Exchange(Route),
     /// A live subject that was given as the place for an answer.
     Reply(Box<str>),
+}
+
+/// An exchange, and a routing key or that of a binding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub(crate) exchange: Box<str>,
+    pub(crate) key: Box<str>,
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "/exchange/{}", self.exchange.replace('/', "%2F"))?;
+        match self.key.is_empty() {
+            true => Ok(()),
+            false => write!(f, "/{}", self.key.replace('/', "%2F")),
+        }
+    }
 }
 
 impl Destination {
@@ -52,9 +72,15 @@ impl Destination {
                     ..Wish::default()
                 }))
             }
-            "/exchange/" => match name.split_once('/') {
-                Some(("amq.topic", key)) if !key.is_empty() => Ok(Self::Topic(key.into())),
-                _ => bad("is of an exchange; amq.topic, with a key, is the only one that is there"),
+            "/exchange/" => match name.split_once('/').unwrap_or((name, "")) {
+                ("", _) => bad("has no name"),
+                ("amq.topic", "") => bad("has no key"),
+                ("amq.topic", key) => Ok(Self::Topic(key.into())),
+                (_, key) if key.len() > wire_amqp::MAX_SHORT_BYTES => bad("has a key of more than 255 bytes"),
+                (exchange, key) => Ok(Self::Exchange(Route {
+                    exchange: exchange.replace("%2F", "/").into(),
+                    key: key.replace("%2F", "/").into(),
+                })),
             },
             REPLY => Ok(Self::Reply(name.into())),
             TEMPORARY => bad("can stand in reply-to only"),
@@ -140,13 +166,27 @@ mod tests {
             "/topic",
             "/topic/",
             "/queue/",
-            "/exchange/x/y",
+            "/exchange//y",
             "/exchange/amq.topic",
             "/temp-queue/a",
         ] {
             assert!(Destination::parse(text).is_err(), "{text:?}");
         }
         assert!(Destination::parse(&format!("/queue/{}", "q".repeat(201))).is_err());
+    }
+
+    #[test]
+    fn routes_come_back() {
+        for (text, exchange, key) in [
+            ("/exchange/x", "x", ""),
+            ("/exchange/x%2Fy/a.b%2Fc", "x/y", "a.b/c"),
+        ] {
+            let (exchange, key) = (exchange.into(), key.into());
+            let route = Route { exchange, key };
+            assert_eq!(route.to_string(), text);
+            assert_eq!(Destination::parse(text), Ok(Destination::Exchange(route)));
+        }
+        assert!(Destination::parse(&format!("/exchange/x/{}", "k".repeat(256))).is_err());
     }
 
     #[test]

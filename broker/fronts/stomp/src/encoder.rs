@@ -39,6 +39,8 @@ pub(crate) enum Id<'a> {
     Queue(u32),
     /// Where acknowledgements are confirmed.
     Confirmations,
+    /// Shows that the owner of temporary queues is there.
+    Owner,
 }
 
 /// A subscription to live subjects.
@@ -58,12 +60,14 @@ pub(crate) struct Live<'a> {
 
 const QUEUE: u8 = 0x80;
 const CONFIRMATIONS: u8 = 0x81;
+const OWNER: u8 = 0x82;
 
 impl<'a> Id<'a> {
     pub(crate) fn write(self) -> Vec<u8> {
         match self {
             Self::Queue(number) => [&[QUEUE][..], &number.to_le_bytes()].concat(),
             Self::Confirmations => vec![CONFIRMATIONS],
+            Self::Owner => vec![OWNER],
             Self::Live(live) => {
                 let flags = [live.has_id, live.acks, live.selects, live.is_wild, live.is_second];
                 let bits = (0..).zip(flags).map(|(at, is_set)| u8::from(is_set) << at).sum();
@@ -77,6 +81,7 @@ impl<'a> Id<'a> {
         match *bits {
             QUEUE => Self::Queue(rest.try_into().map_or(0, u32::from_le_bytes)),
             CONFIRMATIONS => Self::Confirmations,
+            OWNER => Self::Owner,
             bits => {
                 let is_set = |at: u8| bits & (1 << at) != 0;
                 Self::Live(Live {
@@ -165,6 +170,7 @@ mod tests {
             Id::Live(Live::default()),
             Id::Queue(7),
             Id::Confirmations,
+            Id::Owner,
         ] {
             assert_eq!(Id::read(&id.write()), id);
         }

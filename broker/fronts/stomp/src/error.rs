@@ -54,7 +54,7 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     Selector(#[from] SelectorError),
     #[error(
-        "unknown destination {0:?}: it begins with /topic/, /queue/, /amq/queue/, /exchange/amq.topic/, /reply-queue/"
+        "unknown destination {0:?}: it begins with /topic/, /queue/, /amq/queue/, /exchange/, /reply-queue/"
     )]
     UnknownDestination(String),
     #[error("no permission for {0:?}")]
@@ -71,6 +71,8 @@ pub(crate) enum Refusal {
     Argument(#[from] ArgumentError),
     #[error(transparent)]
     Inequivalent(Box<Inequivalent>),
+    #[error(transparent)]
+    Exchange(#[from] mainstem_topology::Refusal),
     #[error("{0}")]
     Session(Cow<'static, str>),
     #[error("the queue can not be used now: {0}")]

@@ -15,6 +15,7 @@ mod connection;
 mod destination;
 mod encoder;
 mod error;
+mod exchanges;
 mod front;
 mod metrics;
 mod queue;

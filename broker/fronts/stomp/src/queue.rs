@@ -10,6 +10,7 @@ use wire_stomp::Frame;
 
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
+use crate::exchanges;
 use crate::session::{Step, Then};
 
 /// Queues that a connection remembers; those beyond are looked up again.
@@ -28,6 +29,26 @@ pub(crate) fn arguments(conn: &Conn, frame: &Frame<'_>, queue: &str) -> Result<O
         }
     }
     Ok(arguments)
+}
+
+/// The stream of a queue that a SUBSCRIBE reads. `None`: as with [`find`].
+pub(crate) fn readable(
+    connection: &Connection,
+    conn: &Conn,
+    frame: &Frame<'_>,
+    mut wish: Wish,
+) -> Result<Option<StreamRef>, Refusal> {
+    wish.arguments = arguments(conn, frame, &wish.name)?;
+    let Some(stream) = find(connection, wish)? else {
+        return Ok(None);
+    };
+    let store = connection.local.front.store();
+    let owner = store.and_then(|store| store.queues.life_of(&stream).owner);
+    if owner.is_some_and(|owner| owner != exchanges::owner(connection, conn)) {
+        let why = "belongs to another connection alone";
+        return Err(Refusal::Destination(frame.require("destination")?.into(), why));
+    }
+    Ok(Some(stream))
 }
 
 /// The stream of a queue. `None`: it is being looked up, and the frame has to wait.

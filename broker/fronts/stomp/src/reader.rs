@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::{Conn, Picked, Run};
-use mainstem_queues::{MAX_ASKED, Offset, Side, Word, headers, inbox_of};
+use mainstem_queues::headers::{self, Header};
+use mainstem_queues::{MAX_ASKED, Offset, Side, Word, inbox_of, subject_of_exchange};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
 use crate::client::Client;
 use crate::connection::{Connection, WithClient};
-use crate::destination::{self, Destination};
+use crate::destination::{self, Destination, Route};
 use crate::encoder::Id;
 use crate::error::{CloseReason, Refusal};
 use crate::tend::{self, Due};
@@ -145,8 +146,22 @@ impl Reader {
     pub(crate) fn filters(&self) -> Vec<Vec<u8>> {
         match Destination::parse(&self.wanted.destination) {
             Ok(Destination::Topic(name)) => destination::filters_of(&name).unwrap_or_default(),
+            Ok(Destination::Exchange(route)) => vec![subject_of_exchange(&route.exchange).into_bytes()],
             _ => vec![mainstem_queues::subject_of_stream(self.of_queue.stream()).into_bytes()],
         }
+    }
+
+    /// Where a message was sent, for who subscribes to an exchange.
+    fn route_of(&self, headers: &[Header<'_>]) -> Option<String> {
+        if !self.wanted.destination.starts_with("/exchange/") {
+            return None;
+        }
+        let text = |wanted| Some((&*headers.iter().rfind(|(name, _)| name == wanted)?.1).into());
+        let route = Route {
+            exchange: text(headers::EXCHANGE)?,
+            key: text(headers::ROUTING_KEY).unwrap_or_default(),
+        };
+        Some(route.to_string())
     }
 
     /// Writes a message to the client.
@@ -171,8 +186,10 @@ impl Reader {
         let own = own.filter(|(name, _)| again.iter().all(|(of, _)| of != name));
         let all = own.chain(again.into_iter().filter(|_| delivered > 1));
         let topic = subject.strip_prefix(self.topics.as_bytes());
-        let topic = topic.map(destination::of_subject);
-        let destination = topic.as_deref().unwrap_or(&self.wanted.destination);
+        let came_by = topic
+            .map(destination::of_subject)
+            .or_else(|| self.route_of(&headers));
+        let destination = came_by.as_deref().unwrap_or(&self.wanted.destination);
         encode::message(out, version, destination, all, payload.len());
         out.extend_from_slice(payload);
         out.extend_from_slice(encode::END);

@@ -1,4 +1,4 @@
-//! SEND: to whoever subscribes now, or to a queue.
+//! SEND: to whoever subscribes now, or to queues.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mainstem_core::{Conn, Publisher};
 use mainstem_front::address;
-use mainstem_queues::{Ticket, headers, priority_of, subject_by_priority};
+use mainstem_queues::{Ticket, headers, priority_of, subject_by_priority, subject_of_exchange};
 use mainstem_streams::{Published, StreamRef};
 use wire_stomp::Frame;
 
@@ -15,7 +15,7 @@ use crate::destination::{self, Destination, TEMPORARY};
 use crate::encoder::{Id, Live};
 use crate::error::Refusal;
 use crate::session::{Buffer, Step, Then, Turn, done};
-use crate::{queue, store, transactions};
+use crate::{exchanges, queue, store, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
@@ -31,7 +31,7 @@ pub(crate) struct Message {
 
 pub(crate) enum To {
     Live(Vec<u8>),
-    Queue(StreamRef),
+    Queues(Vec<StreamRef>),
 }
 
 impl Message {
@@ -61,8 +61,11 @@ pub(crate) fn send(
         return Ok(done(connection, conn, frame));
     }
     let receipt = frame.receipt();
-    let ways = match &message.to {
-        To::Queue(stream) => vec![(stream.clone(), message.subject_in(connection, stream))],
+    let ways: Vec<_> = match &message.to {
+        To::Queues(streams) => {
+            let way = |stream: &StreamRef| (stream.clone(), message.subject_in(connection, stream));
+            streams.iter().map(way).collect()
+        }
         To::Live(subject) => {
             // Who wants to know is told when the streams have it that capture it.
             let streams = match &receipt {
@@ -108,6 +111,7 @@ fn captured(connection: &Connection, subject: &[u8]) -> Vec<StreamRef> {
 /// What a frame says besides the payload. `None`: its queue is being looked up.
 fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
+    let mut place = Vec::new();
     let to = match Destination::parse(&text)? {
         Destination::Topic(name) | Destination::Reply(name) => {
             let subject = destination::subject_of(&name);
@@ -122,11 +126,32 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
                 return Err(Refusal::Forbidden(text.into()));
             }
             match queue::find(connection, wish)? {
-                Some(stream) => To::Queue(stream),
+                Some(stream) => To::Queues(vec![stream]),
                 None => return Ok(None),
             }
         }
+        Destination::Exchange(route) => {
+            if !conn.may_publish(subject_of_exchange(&route.exchange).as_bytes()) {
+                return Err(Refusal::Forbidden(text.into()));
+            }
+            let own: Vec<_> = frame.message_headers().collect();
+            let Some(streams) = exchanges::route(connection, frame, &route, &own)? else {
+                return Ok(None);
+            };
+            place = vec![
+                (headers::EXCHANGE, route.exchange),
+                (headers::ROUTING_KEY, route.key),
+            ];
+            To::Queues(streams)
+        }
     };
+    if let (To::Queues(_), Some(text)) = (&to, frame.headers.get("expiration"))
+        && text.trim().parse::<u64>().is_err()
+    {
+        return Err(Refusal::session(format!(
+            "expiration can't be {text:?}: a number of milliseconds"
+        )));
+    }
     let reply_to = frame.headers.get("reply-to");
     let reply = match reply_to.as_deref() {
         Some(text) => reply_subject(connection, conn, text)?,
@@ -139,7 +164,11 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
             true => (name, destination::of_reply(&reply).into()),
             false => (name, value),
         });
-    let headers = headers::to_block(headers);
+    let headers = headers.filter(|(name, _)| place.iter().all(|(of, _)| of != name));
+    let place = place
+        .iter()
+        .map(|(name, value)| ((*name).into(), (&**value).into()));
+    let headers = headers::to_block(headers.chain(place));
     Ok(Some(Message { to, reply, headers }))
 }
 

@@ -212,6 +212,7 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
     let id = match Id::read(id) {
         Id::Live(live) => live,
         Id::Queue(number) => return reader::arrive(connection, run, number, out),
+        Id::Owner => return Picked::Written(0),
         Id::Confirmations => {
             tend::confirmed(connection, run);
             return Picked::Written(0);
@@ -229,7 +230,7 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
         .as_ref()
         .and_then(|client| match client.subscriptions.get(id.key)? {
             Subscribed::Live { selector, .. } => selector.as_ref(),
-            Subscribed::Queue(_) | Subscribed::Durable(_) => None,
+            Subscribed::Queue(_) | Subscribed::Durable(_) | Subscribed::Bound { .. } => None,
         });
     let (Some(selector), Some(version)) = (selector, session.version) else {
         return Picked::All;

@@ -7,6 +7,7 @@ use mainstem_queues::Queues;
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::Streams;
 use mainstem_streams::command::{Conditions, Publish};
+use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
 use crate::tend;
@@ -16,6 +17,7 @@ pub struct Store {
     pub(crate) node: Arc<Node>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) topologies: Arc<Topologies>,
     pub(crate) runtime: Handle,
     pub(crate) tickets: Arc<Tickets>,
 }
@@ -24,7 +26,7 @@ impl Store {
     /// Tasks are run by `runtime`.
     pub fn new(
         node: &Arc<Node>,
-        (streams, queues): (Arc<Streams>, Arc<Queues>),
+        (streams, queues, topologies): (Arc<Streams>, Arc<Queues>, Arc<Topologies>),
         tickets: Arc<Tickets>,
         runtime: Handle,
     ) -> Arc<Self> {
@@ -32,6 +34,7 @@ impl Store {
             node: Arc::clone(node),
             streams,
             queues,
+            topologies,
             runtime,
             tickets,
         });

@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{OFFSET, Offset, Order, Wish};
-use mainstem_streams::StreamRef;
+use mainstem_queues::{OFFSET, Offset, Order, Wish, subject_of, subject_of_exchange};
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
@@ -17,7 +17,8 @@ use crate::destination::{self, Destination, MAX_QUEUE_BYTES, TEMPORARY};
 use crate::encoder::{Id, Live};
 use crate::error::{CloseReason, Kind, Refusal};
 use crate::session::{self, Step, Then, Turn, done};
-use crate::{queue, reader};
+use crate::store::Store;
+use crate::{exchanges, queue, reader};
 
 pub(crate) fn subscribe(
     connection: &Connection,
@@ -80,8 +81,33 @@ pub(crate) fn subscribe(
                 Subscribed::Live { ids, selector }
             }
         }
+        Destination::Exchange(route) => {
+            let is_durable = is_durable(frame);
+            let wish = match is_durable {
+                true => durable(
+                    frame,
+                    &key,
+                    &format!("{}/{}", route.exchange, route.key),
+                    Vec::new(),
+                )?,
+                false => exchanges::temporary(connection, conn)?,
+            };
+            // It may name any queue, and have more go there.
+            let of_queue = subject_of(&wish.name).into_bytes();
+            let may_queue = !is_durable || (may(&of_queue) && conn.may_publish(&of_queue));
+            if !may(subject_of_exchange(&route.exchange).as_bytes()) || !may_queue {
+                return Err(Refusal::Forbidden(text.into()));
+            }
+            if !exchanges::bind(connection, conn, frame, (&wish, &route))? {
+                return Ok(Turn::Again);
+            }
+            match read(connection, conn, frame, wish, (&key, has_id))? {
+                Some(reader) => Subscribed::Bound { reader, is_durable },
+                None => return Ok(Turn::Again),
+            }
+        }
         Destination::Queue(wish) => {
-            if !may(mainstem_queues::subject_of(&wish.name).as_bytes()) {
+            if !may(subject_of(&wish.name).as_bytes()) {
                 return Err(Refusal::Forbidden(text.into()));
             }
             match read(connection, conn, frame, wish, (&key, has_id))? {
@@ -101,7 +127,7 @@ fn read(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-    mut wish: Wish,
+    wish: Wish,
     (key, has_id): (&str, bool),
 ) -> Result<Option<u32>, Refusal> {
     let destination = frame.require("destination")?;
@@ -121,15 +147,9 @@ fn read(
         priority: number_of(frame, "x-priority", "a number")?,
         offset: offset(frame)?,
     };
-    wish.arguments = queue::arguments(conn, frame, &wish.name)?;
-    let Some(stream) = queue::find(connection, wish)? else {
+    let Some(stream) = queue::readable(connection, conn, frame, wish)? else {
         return Ok(None);
     };
-    let store = connection.local.front.store();
-    if store.is_some_and(|store| store.queues.life_of(&stream).owner.is_some()) {
-        let why = "belongs to another connection alone";
-        return Err(Refusal::Destination(destination.into(), why));
-    }
     reader::begin(connection, conn, stream, wanted).map(Some)
 }
 
@@ -246,25 +266,42 @@ pub(crate) fn unsubscribe(
             let stream = reader::end(connection, conn, number);
             // As with RabbitMQ, its queue goes with it if the client says so again.
             if let Some(stream) = stream.filter(|_| is_durable(frame)) {
-                return Ok(delete(connection, frame, stream));
+                let work =
+                    async move |store: Arc<Store>| match store.queues.order(&stream, Order::Delete).await {
+                        Ok(()) | Err(Error::StreamNotFound) => Ok(()),
+                        Err(error) => Err(error.into()),
+                    };
+                return Ok(delete(connection, frame, work));
+            }
+        }
+        Some(Subscribed::Bound {
+            reader,
+            is_durable: stays,
+        }) => {
+            let stream = reader::end(connection, conn, reader);
+            if let Some(stream) = stream.filter(|_| !stays || is_durable(frame)) {
+                let work = async move |store: Arc<Store>| exchanges::remove(&store, &stream).await;
+                return Ok(delete(connection, frame, work));
             }
         }
     }
     Ok(done(connection, conn, frame))
 }
 
-/// Removes a queue with all that it holds.
-fn delete(connection: &Connection, frame: &Frame<'_>, stream: StreamRef) -> Turn {
+/// Has the queue of a subscription removed with all that it holds, and answers then.
+fn delete<W>(connection: &Connection, frame: &Frame<'_>, work: impl FnOnce(Arc<Store>) -> W) -> Turn
+where
+    W: Future<Output = Result<(), mainstem_topology::Refusal>> + Send + 'static,
+{
     let receipt = frame.receipt().map(Cow::into_owned);
     let Some(store) = connection.local.front.store() else {
         return Turn::Done;
     };
+    let deleting = store.runtime.spawn(work(Arc::clone(&store)));
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let runtime = store.runtime.clone();
-        let deleting = runtime.spawn(async move { store.queues.order(&stream, Order::Delete).await });
-        let deleted = deleting.await.unwrap_or(Err(Error::NotAvailable));
+        let deleted = deleting.await.unwrap_or(Err(Error::NotAvailable.into()));
         let then: Then = Box::new(move |connection, conn| match deleted {
-            Ok(()) | Err(Error::StreamNotFound) => {
+            Ok(()) => {
                 connection.with_client(|client| client.queues.clear());
                 session::receipt(connection, conn, receipt.as_deref());
                 Ok(())

@@ -32,8 +32,25 @@ enum Act {
 impl Act {
     fn bytes(&self) -> usize {
         match self {
-            Self::Send(message, payload) => ACT_BYTES + message.header_bytes() + payload.len(),
+            Self::Send(message, payload) => {
+                ACT_BYTES * self.parts().max(1) + message.header_bytes() + payload.len()
+            }
             Self::Answer(_) => ACT_BYTES,
+        }
+    }
+
+    /// Answers of streams that it is done with.
+    fn parts(&self) -> usize {
+        match self {
+            Self::Send(Message { to: To::Live(_), .. }, _) => 0,
+            Self::Send(
+                Message {
+                    to: To::Queues(streams),
+                    ..
+                },
+                _,
+            ) => streams.len(),
+            Self::Answer(_) => 1,
         }
     }
 }
@@ -99,8 +116,7 @@ fn take(connection: &Connection, name: &str) -> Result<Vec<Act>, Refusal> {
 /// Does all of it. The receipt comes when streams have all that is for them.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
     let acts = take(connection, &frame.require("transaction")?)?;
-    let is_awaited = |act: &&Act| !matches!(act, Act::Send(Message { to: To::Live(_), .. }, _));
-    let parts = acts.iter().filter(is_awaited).count();
+    let parts = acts.iter().map(Act::parts).sum();
     if parts == 0 {
         acts.into_iter()
             .try_for_each(|act| run(connection, conn, act, 0))?;
@@ -120,11 +136,11 @@ fn run(connection: &Connection, conn: &Rc<Conn>, act: Act, number: u64) -> Resul
     match act {
         Act::Answer(answer) => acks::apply(connection, conn, answer, Some(number)),
         Act::Send(message, payload) => match &message.to {
-            To::Queue(stream) => {
+            To::Queues(streams) => streams.iter().try_for_each(|stream| {
                 let subject = message.subject_in(connection, stream);
                 let way = (stream, &*subject);
                 send::store(connection, conn, way, &message, &payload, number)
-            }
+            }),
             To::Live(subject) => {
                 let buffer = Buffer {
                     data: &payload,

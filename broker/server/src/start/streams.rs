@@ -214,7 +214,7 @@ pub(super) async fn start(
         Handle::current(),
     );
     amqp.set_store(Some(of_amqp));
-    let ways = (Arc::clone(&streams), queues);
+    let ways = (Arc::clone(&streams), queues, topologies);
     let of_stomp = front_stomp::Store::new(&front.node, ways, of_stomp, Handle::current());
     stomp.set_store(Some(of_stomp));
     kafka.set_streams(Some(Arc::clone(&streams)));

@@ -1,0 +1,211 @@
+//! Exchanges, which clients of AMQP or an operator have declared: a SEND goes to the queues that are bound, and a subscription reads a
+//! queue of its own.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use mainstem_queues::headers::Header;
+use mainstem_queues::{DELAY, Life, Order, Wish, name_of, owner_subject, stream_of};
+use mainstem_streams::StreamRef;
+use mainstem_streams::error::Error;
+use mainstem_topology::{Destination, Message, Refusal as Refused, Topology};
+use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
+use wire_stomp::Frame;
+
+use crate::client::Client;
+use crate::connection::{Connection, WithClient};
+use crate::destination::Route;
+use crate::encoder::Id;
+use crate::error::{CloseReason, Kind, Refusal};
+use crate::queue;
+use crate::session::{Step, Then};
+use crate::store::Store;
+
+/// What a client knows of exchanges.
+#[derive(Default)]
+pub(crate) struct Known {
+    topology: Option<Arc<Topology>>,
+    /// For the frame that waits, all names of queues were fetched, or its queue was bound.
+    is_prepared: bool,
+}
+
+/// The queues of a message. `None`: something is being looked up, and the frame has to wait.
+pub(crate) fn route(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    route: &Route,
+    headers: &[Header<'_>],
+) -> Result<Option<Vec<StreamRef>>, Refusal> {
+    let (store, account) = parts(connection)?;
+    let Some(topology) = topology(connection, frame, &route.exchange)? else {
+        return Ok(None);
+    };
+    let refuse = |why| Err(Refusal::Destination(route.to_string(), why));
+    if topology.is_internal(&route.exchange) {
+        return refuse("is of an internal exchange");
+    }
+    if topology.delays(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
+        return refuse("delays messages of AMQP clients only");
+    }
+    let fields = headers.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
+    let fields = fields.map(|(name, value)| (&**name, Value::Text(value.as_bytes())));
+    let mut table = Vec::new();
+    let message = Message {
+        keys: &[route.key.as_bytes()],
+        properties: &Properties {
+            headers: Some(Table::build(&mut table, fields)),
+            ..Properties::default()
+        },
+    };
+    let (mut queues, mut lacks_some) = (Vec::new(), false);
+    topology.route(&route.exchange, &message, |name| {
+        match store.streams.find(&account, &stream_of(name)) {
+            Ok(stream) => queues.push(stream),
+            Err(_) => lacks_some = true,
+        }
+    })?;
+    // Another node may have made it just now.
+    if !take_prepared(connection) && lacks_some && store.streams.is_clustered() {
+        let work = async move { Ok(store.streams.refresh().await?) };
+        step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+        return Ok(None);
+    }
+    Ok(Some(queues))
+}
+
+/// The queue of a subscription that ends with its connection.
+pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
+    let (owner, id) = (owner(connection, conn), Id::Owner.write());
+    if conn.subscription(&id).is_none() {
+        // Before it is there, so that nobody takes it for a lost one.
+        let subject = owner_subject(&owner);
+        let subscribed = connection
+            .local
+            .worker
+            .subscribe(conn, subject.as_bytes(), None, &id);
+        subscribed.map_err(|error| Refusal::session(format!("no queue can be had for it: {error:?}")))?;
+    }
+    let number = connection.with_client(|client| client.last_reader);
+    Ok(Wish {
+        name: format!("stomp-subscription-{owner}.{}", number.unwrap_or_default()).into(),
+        is_made: true,
+        life: Life {
+            is_transient: true,
+            is_auto_delete: false,
+            owner: Some(owner),
+        },
+        ..Wish::default()
+    })
+}
+
+/// What the temporary queues of a connection are marked with.
+pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
+    format!("{:016x}.{}", connection.local.front.start, conn.id()).into()
+}
+
+/// Makes a queue, and binds it. False: that is under way, and the frame has to wait.
+pub(crate) fn bind(
+    connection: &Connection,
+    conn: &Conn,
+    frame: &Frame<'_>,
+    (wish, route): (&Wish, &Route),
+) -> Result<bool, Refusal> {
+    let Some(topology) = topology(connection, frame, &route.exchange)? else {
+        return Ok(false);
+    };
+    if queue::readable(connection, conn, frame, wish.clone())?.is_none() {
+        return Ok(false);
+    }
+    if take_prepared(connection) {
+        return Ok(true);
+    }
+    let (queue, Route { exchange, key }) = (wish.name.clone(), route.clone());
+    let work = async move {
+        let (queue, arguments) = (Destination::Queue(&queue), Table::default());
+        topology.bind(&exchange, queue, key.as_bytes(), &arguments).await
+    };
+    step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+    Ok(false)
+}
+
+/// Removes the queue of a subscription with all that it holds, and its bindings.
+pub(crate) async fn remove(store: &Store, stream: &StreamRef) -> Result<(), Refused> {
+    match store.queues.order(stream, Order::Delete).await {
+        Ok(()) | Err(Error::StreamNotFound) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let topology = store.topologies.of(stream.account()).await?;
+    topology.forget_queue(&name_of(stream)).await
+}
+
+/// The client is gone, and so go its temporary queues. Those that are missed here go with other queues whose owners are lost.
+pub(crate) fn leave(connection: &Connection, client: &Client) {
+    let Some(store) = connection.local.front.store() else {
+        return;
+    };
+    for stream in client.temporary_queues() {
+        let store = Arc::clone(&store);
+        store.runtime.clone().spawn(async move {
+            if let Err(error) = remove(&store, &stream).await {
+                tracing::warn!("{stream:?} outlives its connection: {error}");
+            }
+        });
+    }
+}
+
+/// The exchanges of the client's account, of which this is one. `None`: they are being looked up, and the frame has to wait.
+fn topology(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    exchange: &str,
+) -> Result<Option<Arc<Topology>>, Refusal> {
+    let known = connection.with_client(|client| client.exchanges.topology.clone());
+    if let Some(topology) = known.flatten() {
+        match topology.exchange(exchange) {
+            Ok(_) => return Ok(Some(topology)),
+            Err(Refused::Stale) => {}
+            Err(refused) => return Err(refused.into()),
+        }
+    }
+    let (store, account) = parts(connection)?;
+    let work = async move { Ok(store.topologies.of(&account).await?) };
+    step(connection, frame, work, |known, topology| {
+        known.topology = Some(topology)
+    })?;
+    Ok(None)
+}
+
+fn parts(connection: &Connection) -> Result<(Arc<Store>, Box<str>), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let account = connection.with_client(|client| client.identity.account.name.as_str().into());
+    Ok((store, account.unwrap_or_default()))
+}
+
+fn take_prepared(connection: &Connection) -> bool {
+    let taken = connection.with_client(|client| std::mem::take(&mut client.exchanges.is_prepared));
+    taken.unwrap_or_default()
+}
+
+/// Does something where streams are, and notes what came of it. Then the frame has its turn again; an error ends the connection.
+fn step<T: Send + 'static>(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    work: impl Future<Output = Result<T, Refused>> + Send + 'static,
+    note: impl FnOnce(&mut Known, T) + 'static,
+) -> Result<(), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let (doing, receipt) = (store.runtime.spawn(work), frame.receipt());
+    let receipt = receipt.map(|receipt| (&*receipt).into());
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let done = doing.await.unwrap_or(Err(Error::NotAvailable.into()));
+        let then: Then = Box::new(move |connection, _| {
+            let done =
+                done.map_err(|refused| CloseReason::told(Kind::Refused, refused.to_string(), receipt))?;
+            connection.with_client(|client| note(&mut client.exchanges, done));
+            Ok(())
+        });
+        then
+    }));
+    Ok(())
+}

@@ -1,0 +1,119 @@
+//! Exchanges for clients of STOMP.
+
+use mainstem_tests::operator::until;
+
+use super::operate::{listed, printed};
+use super::*;
+
+fn connect(server: &Server) -> Result<Client> {
+    Client::connect(address(server)?)
+}
+
+fn queue_count(server: &Server) -> Result<usize> {
+    let queues = listed(server, "queue ls")?;
+    Ok(queues.as_array().context("no list")?.len())
+}
+
+#[tokio::test]
+async fn what_is_sent_to_an_exchange_goes_to_its_queues_and_subscribers() -> Result<()> {
+    for nodes in [vec![start("")?], start_cluster()?] {
+        let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+        printed(first, "exchange declare shop --type topic", &[])?;
+        printed(first, "queue declare all", &[])?;
+        printed(first, "exchange bind shop all --key #", &[])?;
+        let (mut reader, mut sender) = (connect(first)?, connect(last)?);
+        reader.subscribe("0", "/exchange/shop/#.new", "auto", &[])?;
+
+        sender.put("/exchange/shop/orders.old", "1")?;
+        sender.put("/exchange/amq.direct/nobody", "for nobody")?;
+        sender.ask("BEGIN", &[("transaction", "t")], "")?;
+        let within = [("destination", "/exchange/shop/orders.new"), ("transaction", "t")];
+        sender.send("SEND", &within, "2")?;
+        sender.ask("COMMIT", &[("transaction", "t")], "")?;
+        let mut other = amqp::Client::connect(amqp::address(last)?).await?;
+        other.publish_by("shop", "books.new", "3").await?;
+
+        for (key, body) in [("orders.new", "2"), ("books.new", "3")] {
+            let message = reader.message()?;
+            assert_eq!(message.body, body);
+            assert_eq!(message.header("destination"), format!("/exchange/shop/{key}"));
+        }
+        other.consume("all", 10).await?;
+        for body in ["1", "2", "3"] {
+            assert_eq!(other.delivery().await?.body, body);
+        }
+
+        assert_eq!(queue_count(first)?, 2);
+        reader.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+        assert_eq!(queue_count(first)?, 1);
+    }
+    Ok(())
+}
+
+#[test]
+fn headers_are_routed_by() -> Result<()> {
+    let server = start("")?;
+    printed(&server, "queue declare books", &[])?;
+    printed(&server, "exchange bind amq.headers books --arg kind=book", &[])?;
+    let mut client = connect(&server)?;
+    for kind in ["pen", "book"] {
+        client.ask(
+            "SEND",
+            &[("destination", "/exchange/amq.headers"), ("kind", kind)],
+            kind,
+        )?;
+    }
+    client.subscribe("0", "/amq/queue/books", "auto", &[])?;
+    assert_eq!(client.message()?.body, "book");
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_queue_of_a_durable_subscription_outlives_its_client() -> Result<()> {
+    let server = start("")?;
+    let (to, durable) = ("/exchange/amq.fanout", [("durable", "true")]);
+    let mut client = connect(&server)?;
+    client.subscribe("stays", to, "auto", &durable)?;
+    client.subscribe("goes", to, "auto", &[])?;
+    client.ask("DISCONNECT", &[], "")?;
+    let is_one = async || Ok((queue_count(&server)? == 1).then_some(()));
+    until("the temporary queue is gone", is_one).await?;
+
+    let mut client = connect(&server)?;
+    client.put(to, "meanwhile")?;
+    client.subscribe("stays", to, "auto", &durable)?;
+    assert_eq!(client.message()?.body, "meanwhile");
+    client.ask("UNSUBSCRIBE", &[("id", "stays"), durable[0]], "")?;
+    assert_eq!(queue_count(&server)?, 0);
+    Ok(())
+}
+
+#[test]
+fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
+    let rights = "{ allow: [$EXCHANGE.amq%2Efanout, $EXCHANGE.none] }";
+    let user =
+        format!("{{ name: a, password: p, permissions: {{ publish: {rights}, subscribe: {rights} }} }}");
+    let server = start(&format!("auth: {{ no_auth_user: a, users: [{user}] }}"))?;
+    let mut client = connect(&server)?;
+    client.subscribe("0", "/exchange/amq.fanout", "auto", &[])?;
+    client.put("/exchange/amq.fanout", "allowed")?;
+    assert_eq!(client.message()?.body, "allowed");
+    for (command, exchange, durable, why) in [
+        ("SEND", "none", "false", "there is no exchange"),
+        ("SUBSCRIBE", "none", "false", "there is no exchange"),
+        ("SEND", "amq.direct", "false", "no permission"),
+        ("SUBSCRIBE", "amq.direct", "false", "no permission"),
+        // It has no right to the queue.
+        ("SUBSCRIBE", "amq.fanout", "true", "no permission"),
+    ] {
+        let (mut client, to) = (connect(&server)?, format!("/exchange/{exchange}"));
+        client.send(
+            command,
+            &[("destination", &to), ("id", "0"), ("durable", durable)],
+            "",
+        )?;
+        let error = client.error()?;
+        assert!(error.header("message").contains(why), "{command} {to}: {error:?}");
+    }
+    Ok(())
+}
