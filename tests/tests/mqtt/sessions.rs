@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
+use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, id};
 use serde_json::json;
 
 async fn publish(publisher: &mut Wire, topic: &str, payloads: &[&str], qos: u8) -> Result<()> {
@@ -227,6 +227,53 @@ async fn a_goodbye_may_change_how_long_a_session_stays() -> Result<()> {
         [leave(100).await?, leave(0).await?, leave(0).await?],
         [false, true, false]
     );
+    Ok(())
+}
+
+/// The connection before it removes or writes its record meanwhile. With a will, a session that ends with its connection has one too.
+#[tokio::test]
+async fn who_comes_back_at_once_is_let_in() -> Result<()> {
+    let broker = Broker::start()?;
+    let address = broker.address()?;
+    let goodbye = [0xE0, 7, 0, 5, id::SESSION_EXPIRY, 0, 0, 0, 0];
+    let willing = Login::v5("w").will(Publish::new("will", "gone"));
+    for login in [willing, Login::v5("k").keeping()] {
+        let mut old = login.connect(address).await?;
+        for round in 0..500 {
+            let mut new = Wire::open(address, Version::V5).await?;
+            old.send(goodbye).await?;
+            new.send(login.encode()).await?;
+            let answer = new.packet().await?;
+            ensure!(
+                matches!(answer, Packet::Connack { code: 0, .. }),
+                "round {round}: {answer:?}"
+            );
+            new.subscribe(["a", "$share/g/a"][round % 2], 1).await?;
+            old = new;
+        }
+        old.publish(&Publish::new("a", "still there").qos(1)).await?;
+        assert_eq!(old.take().await?.said(), "still there");
+    }
+    Ok(())
+}
+
+/// Each takes the session from the one before, also from those that are not in yet.
+#[tokio::test]
+async fn who_loses_a_race_for_a_session_is_told_a_code_of_connack() -> Result<()> {
+    let broker = Broker::start()?;
+    let connect = Login::v5("s").keeping().encode();
+    let mut wires = Vec::new();
+    for _ in 0..32 {
+        wires.push(Wire::open(broker.address()?, Version::V5).await?);
+    }
+    for wire in &mut wires {
+        wire.send(&connect).await?;
+    }
+    for wire in &mut wires {
+        let answer = wire.packet().await?;
+        let is_known = matches!(answer, Packet::Connack { code: 0 | 0x89, .. });
+        ensure!(is_known, "{answer:?}");
+    }
     Ok(())
 }
 

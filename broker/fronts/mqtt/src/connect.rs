@@ -32,6 +32,17 @@ use crate::{encoder, scram, shares, subscribe};
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// How often a session is looked up whose record changes each time before it is replaced.
+const MAX_LOOKS: u8 = 4;
+
+/// A client whose session is being taken up.
+#[derive(Clone)]
+pub(crate) struct Entering {
+    hello: Hello,
+    identity: Identity,
+    looks: u8,
+}
+
 /// What a client is told that is let in.
 pub(crate) struct Welcome {
     is_present: bool,
@@ -187,8 +198,42 @@ fn look_up(connection: &Connection, hello: Hello, identity: Identity) -> Result<
     if let Some(seat) = &mut connection.session.borrow_mut().seat {
         seat.is_counted = true;
     }
+    open(
+        connection,
+        Entering {
+            hello,
+            identity,
+            looks: 0,
+        },
+    );
+    Ok(())
+}
+
+/// The record that was to let the client in came too late: the connection before it has left its own since the look, or the session
+/// has ended. All that was begun by the old one is ended, and it is looked again. False: the client is in, or has tried too often.
+pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let entering = connection.session.borrow_mut().entering.take();
+    let Some(entering) = entering.filter(|entering| entering.looks < MAX_LOOKS) else {
+        return false;
+    };
+    let subscriptions = connection.with_client(|client| client.subscriptions.clone());
+    for filter in subscriptions.unwrap_or_default().keys() {
+        subscribe::remove(connection, conn, filter);
+    }
+    let client = connection.session.borrow_mut().client.take();
+    if let Some(mut client) = client {
+        shares::give_back(connection, conn, &mut client);
+    }
+    open(connection, *entering);
+    connection.wake();
+    true
+}
+
+fn open(connection: &Connection, mut entering: Entering) {
+    entering.looks += 1;
     let store = connection.local.front.store();
     connection.session.borrow_mut().step = Some(Step::new(async move {
+        let Entering { hello, identity, .. } = &entering;
         let opened = match store {
             None => Ok(None),
             Some(store) => {
@@ -211,12 +256,11 @@ fn look_up(connection: &Connection, hello: Hello, identity: Identity) -> Result<
             }
         };
         let then: Then = Box::new(move |connection, conn| match opened {
-            Ok(opened) => enter(connection, conn, hello, identity, opened),
+            Ok(opened) => enter(connection, conn, entering, opened),
             Err(error) => Err(CloseReason::told(code_of(&error), error.to_string())),
         });
         then
     }));
-    Ok(())
 }
 
 type Opened = Option<(Arc<Shelf>, Option<Known>)>;
@@ -225,10 +269,11 @@ type Opened = Option<(Arc<Shelf>, Option<Known>)>;
 fn enter(
     connection: &Connection,
     conn: &Rc<Conn>,
-    hello: Hello,
-    identity: Identity,
+    entering: Entering,
     opened: Opened,
 ) -> Result<(), CloseReason> {
+    let Entering { hello, identity, .. } = entering.clone();
+    connection.session.borrow_mut().entering = Some(Box::new(entering));
     let auth = connection.local.front.auth.load();
     let now = match is_inside(connection) {
         true => Some(identity.clone()),
@@ -340,6 +385,7 @@ pub(crate) fn welcome(connection: &Connection, conn: &Rc<Conn>, welcome: &Welcom
         encode::connack(out, version, welcome.is_present, ReasonCode::SUCCESS, &properties);
     });
     connection.session.borrow_mut().is_welcome = true;
+    connection.session.borrow_mut().entering = None;
     tracing::debug!("{} - connected", connection.label(conn));
     crate::session::look(connection, conn, Instant::now());
     outbox::send_again(connection, conn, &welcome.open);

@@ -97,3 +97,15 @@ pub(crate) fn code_of(error: &Error) -> ReasonCode {
         _ => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
     }
 }
+
+/// What a client is told instead that is not in yet. CONNACK lacks some codes of DISCONNECT, and clients take them for malformed.
+pub(crate) fn in_connack(code: ReasonCode) -> ReasonCode {
+    match code {
+        ReasonCode::SERVER_SHUTTING_DOWN => ReasonCode::SERVER_UNAVAILABLE,
+        ReasonCode::SESSION_TAKEN_OVER => ReasonCode::SERVER_BUSY,
+        ReasonCode::KEEP_ALIVE_TIMEOUT
+        | ReasonCode::ADMINISTRATIVE_ACTION
+        | ReasonCode::MAXIMUM_CONNECT_TIME => ReasonCode::UNSPECIFIED_ERROR,
+        code => code,
+    }
+}

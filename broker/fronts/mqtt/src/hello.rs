@@ -13,6 +13,7 @@ use crate::inside;
 use crate::will::Will;
 
 /// What a client wants, kept while it is found out who it is.
+#[derive(Clone)]
 pub(crate) struct Hello {
     pub(crate) version: Version,
     pub(crate) id: Box<str>,

@@ -179,8 +179,11 @@ fn part(
 ) {
     if !is_kept && client.saved.is_settled() {
         let (store, shelf, seq) = (Arc::clone(store), Arc::clone(shelf), client.saved.seq);
+        let subject = session_subject(&client.id);
+        store.parting().insert(subject.clone());
         store.runtime.clone().spawn(async move {
             store.forget(&shelf.account.name, seq).await;
+            store.parting().remove(&subject);
         });
         return;
     }

@@ -177,6 +177,7 @@ pub(crate) fn put(
 pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
     let seq = match result {
         Ok(seq) => *seq,
+        Err(Error::WrongLastSequence { .. }) if connect::look_again(connection, conn) => return,
         // Another connection has written it: the client is there now.
         Err(Error::WrongLastSequence { .. }) => {
             return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));

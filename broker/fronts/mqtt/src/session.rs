@@ -14,7 +14,7 @@ use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 
 use crate::client::{Client, Options};
 use crate::connection::{Connection, Local, WithClient};
-use crate::error::CloseReason;
+use crate::error::{CloseReason, in_connack};
 use crate::front::count;
 use crate::scram::Scram;
 use crate::store::Shelf;
@@ -35,6 +35,8 @@ pub struct Session {
     pub(crate) client: Option<Box<Client>>,
     /// CONNACK went out.
     pub(crate) is_welcome: bool,
+    /// While the record is on its way that lets it in.
+    pub(crate) entering: Option<Box<connect::Entering>>,
     /// What packets wait for.
     pub(crate) step: Option<Step>,
     /// It named a method in CONNECT.
@@ -73,6 +75,7 @@ impl Session {
             version: None,
             client: None,
             is_welcome: false,
+            entering: None,
             step: None,
             scram: None,
             seat: None,
@@ -361,7 +364,7 @@ pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseR
                 reason: why,
                 ..Default::default()
             };
-            encode::connack(out, version, false, *code, &properties);
+            encode::connack(out, version, false, in_connack(*code), &properties);
         }),
         Some(_) => {}
     }

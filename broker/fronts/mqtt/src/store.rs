@@ -160,7 +160,7 @@ impl Store {
             .store(config.max_session_messages, Ordering::Relaxed);
     }
 
-    /// Whoever comes back to these sessions waits until they are written.
+    /// Whoever comes back to these sessions waits until they are written, or removed.
     pub(crate) fn parting(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
         self.parting.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -280,7 +280,7 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Uns
 }
 
 /// Ends a client's subscription; false: there is none.
-fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> bool {
+pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> bool {
     let old = connection.with_client(|client| client.subscriptions.remove(filter));
     let Some(old) = old.flatten() else { return false };
     if let Some(subjects) = old.subjects(filter) {
