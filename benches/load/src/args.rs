@@ -12,7 +12,7 @@ use crate::mqtt::{Qos, WINDOW, parse_qos};
 use crate::stored::Limits;
 use crate::units::{Sides, parse_bytes, parse_duration};
 
-/// Measure a broker of NATS, MQTT or AMQP with a load that costs less than the broker.
+/// Measure a broker of NATS, MQTT, AMQP or Kafka with a load that costs less than the broker.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]

@@ -145,7 +145,7 @@ pub fn command() -> Command {
         .subcommand(serve_command())
         .subcommand(explained::<BenchArgs>(
             "bench",
-            "Measure a broker of NATS, MQTT or AMQP",
+            "Measure a broker of NATS, MQTT, AMQP or Kafka",
         ))
         .subcommand(explained::<client::args::Stream>(
             "stream",
