@@ -117,3 +117,22 @@ fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn copies_of_one_message_have_a_bound() -> Result<()> {
+    let server = start("")?;
+    let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
+    for number in 0..22 {
+        printed(&server, &format!("queue declare q{number}"), &[])?;
+        printed(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
+    }
+    for more in [("receipt", "r"), ("transaction", "t")] {
+        let mut client = connect(&server)?;
+        client.put(to, "a small one")?;
+        client.ask("BEGIN", &[("transaction", "t")], "")?;
+        client.send("SEND", &[("destination", to), more], &body)?;
+        let error = client.error()?;
+        assert!(error.header("message").contains("more than"), "{error:?}");
+    }
+    Ok(())
+}

@@ -19,6 +19,8 @@ use crate::{exchanges, queue, store, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
+/// Each queue gets a copy, and all are in memory at once.
+const MAX_COPIED_BYTES: usize = 64 << 20;
 /// How often a publisher that is held back looks again.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
@@ -89,7 +91,14 @@ pub(crate) fn send(
     if ways.is_empty() {
         return Ok(done(connection, conn, frame));
     }
-    let bytes = message.header_bytes() + frame.body.len();
+    let bytes = ways.len() * (message.header_bytes() + frame.body.len());
+    if ways.len() > 1 && bytes > MAX_COPIED_BYTES {
+        let why = format!(
+            "copies for {} queues are more than {MAX_COPIED_BYTES} bytes",
+            ways.len()
+        );
+        return Err(Refusal::session(why));
+    }
     let number =
         connection.with_client(|client| client.receipts.expect(receipt.as_deref(), ways.len(), bytes));
     for (stream, subject) in &ways {

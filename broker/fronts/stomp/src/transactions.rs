@@ -33,7 +33,7 @@ impl Act {
     fn bytes(&self) -> usize {
         match self {
             Self::Send(message, payload) => {
-                ACT_BYTES * self.parts().max(1) + message.header_bytes() + payload.len()
+                self.parts().max(1) * (ACT_BYTES + message.header_bytes() + payload.len())
             }
             Self::Answer(_) => ACT_BYTES,
         }
