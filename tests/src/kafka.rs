@@ -202,6 +202,24 @@ impl Client {
         Ok((i16::from_be_bytes(code), i64::from_be_bytes(offset)))
     }
 
+    /// Who leads partition 0 of a topic that has no other one, and in which epoch.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub fn leader(&mut self, topic: &str) -> Result<(i32, i32)> {
+        let name = [&(topic.len() as i16).to_be_bytes(), topic.as_bytes()].concat();
+        self.send(3, 7, &[&[0, 0, 0, 1], &name[..], &[0]].concat())?;
+        let answer = self.answer()?;
+        let at = answer.windows(name.len()).rposition(|part| part == name);
+        // Whether it is internal, the count of its partitions, and the error and the number of the first.
+        let told = at.and_then(|at| answer.get(at + name.len() + 1 + 4 + 2 + 4..)?.first_chunk::<8>());
+        let (leader, epoch) = told.context("no partition")?.split_at(4);
+        Ok((
+            i32::from_be_bytes(leader.try_into()?),
+            i32::from_be_bytes(epoch.try_into()?),
+        ))
+    }
+
     /// The next answer, behind the number of its request.
     ///
     /// # Errors

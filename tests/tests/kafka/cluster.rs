@@ -5,8 +5,8 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::clients::kafka_python;
-use mainstem_tests::kafka::{address, kcat, start_cluster};
+use mainstem_tests::clients::{kafka_python, natscli};
+use mainstem_tests::kafka::{Client, address, kcat, run, start_cluster};
 use mainstem_tests::server::{PATIENCE, Server};
 
 #[test]
@@ -84,5 +84,35 @@ fn a_node_that_reaches_no_majority_still_tells_of_the_others() -> Result<()> {
     );
     let listed = kcat(&nodes[0], &["-L", "-m", "30"], "")?;
     ensure!(listed.contains("3 brokers"), "{listed}");
+    Ok(())
+}
+
+/// Asks until all nodes tell of one leader, in an epoch behind this one.
+fn await_epoch(nodes: &[Server], after: i32) -> Result<i32> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let told = nodes.iter().map(|node| Client::open(node)?.leader("TOPIC"));
+        let told: Vec<_> = told.collect::<Result<_>>()?;
+        if told.iter().all(|one| *one == told[0] && one.1 > after) {
+            return Ok(told[0].1);
+        }
+        ensure!(Instant::now() < until, "{told:?} after {after}");
+    }
+}
+
+/// With one replica, two of the nodes know of the leader only what it tells them.
+#[test]
+fn the_epoch_grows_with_each_leader_and_each_move() -> Result<()> {
+    let nodes = start_cluster()?;
+    let (url, mut epoch) = (format!("nats://{}", nodes[0].nats_address()?), -1);
+    for order in [
+        "stream add TOPIC --subjects t --replicas 3 --defaults",
+        "stream cluster step-down TOPIC --force",
+        "stream edit TOPIC --replicas 1 --force",
+        "stream edit TOPIC --replicas 3 --force",
+    ] {
+        run(natscli(&url)?.args(order.split(' ')), "")?;
+        epoch = await_epoch(&nodes, epoch).context(order)?;
+    }
     Ok(())
 }

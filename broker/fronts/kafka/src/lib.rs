@@ -8,7 +8,7 @@
 //!
 //! Deliberate deviations:
 //! - `acks=1` means what `acks=all` does: fsynced on a majority.
-//! - Leaders have no epochs: what a consumer has seen is committed, and never changes.
+//! - Records have no leader epochs: what a consumer has seen is committed, and never changes.
 //! - An abort removes the records of its transaction, also for those who read what is not committed.
 
 mod acls;

@@ -137,6 +137,7 @@ fn paged(of: MetadataPartition) -> PagedPartition {
     PagedPartition {
         partition: of.partition,
         leader_id: of.leader_id,
+        leader_epoch: of.leader_epoch,
         replicas: of.replicas,
         in_sync: of.in_sync,
         offline: of.offline,
@@ -183,24 +184,9 @@ async fn find(client: &Client, streams: &Streams, name: &str, may_create: bool) 
 fn describe(client: &Client, streams: &Streams, topic: &Topic, brokers: &[Broker]) -> MetadataTopic {
     let partitions = (0..topic.partitions as i32).map(|partition| {
         let stream = topic.partition(streams, client.account(), partition);
-        let place = stream.map(|stream| place(streams, &stream, brokers));
-        let (leader_id, replicas, in_sync) = place.unwrap_or((-1, Vec::new(), Vec::new()));
-        MetadataPartition {
-            error: match leader_id {
-                -1 => ErrorCode::LEADER_NOT_AVAILABLE,
-                _ => ErrorCode::NONE,
-            },
-            partition,
-            leader_id,
-            offline: replicas
-                .iter()
-                .copied()
-                .filter(|id| !in_sync.contains(id))
-                .collect(),
-            replicas,
-            in_sync,
-            ..MetadataPartition::default()
-        }
+        let mut placed = stream.map_or_else(unled, |stream| place(streams, &stream, brokers));
+        placed.partition = partition;
+        placed
     });
     MetadataTopic {
         name: Some(topic.name.clone()),
@@ -210,15 +196,36 @@ fn describe(client: &Client, streams: &Streams, topic: &Topic, brokers: &[Broker
     }
 }
 
-/// Who leads a stream, who has it, and who of them can be reached. -1: nobody that clients know leads it.
-fn place(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> (i32, Vec<i32>, Vec<i32>) {
-    let leader = match streams.place_of(stream) {
-        Place::Here => id_of(streams.node_id()),
-        Place::There(node) => id_of(node),
-        Place::Nowhere => -1,
+/// A partition that nobody leads whom clients know.
+fn unled() -> MetadataPartition {
+    MetadataPartition {
+        error: ErrorCode::LEADER_NOT_AVAILABLE,
+        leader_id: -1,
+        ..MetadataPartition::default()
+    }
+}
+
+/// Who leads a stream, who has it, and who of them can be reached.
+fn place(streams: &Streams, stream: &StreamRef, brokers: &[Broker]) -> MetadataPartition {
+    let (place, epoch) = streams.place_and_epoch(stream);
+    let leader = match place {
+        Place::Here => Some(id_of(streams.node_id())),
+        Place::There(node) => Some(id_of(node)),
+        Place::Nowhere => None,
     };
-    let is_known = brokers.iter().any(|broker| broker.id == leader);
+    let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader));
+    let led = leader.map_or_else(unled, |leader_id| MetadataPartition {
+        leader_id,
+        leader_epoch: epoch.and_then(|epoch| epoch.try_into().ok()).unwrap_or(-1),
+        ..MetadataPartition::default()
+    });
     let (all, there) = streams.replicas_of(stream);
-    let ids = |nodes: Vec<u64>| nodes.into_iter().map(id_of).collect();
-    (if is_known { leader } else { -1 }, ids(all), ids(there))
+    let ids = |nodes: &[u64]| nodes.iter().copied().map(id_of).collect();
+    let away = all.iter().filter(|node| !there.contains(node));
+    MetadataPartition {
+        replicas: ids(&all),
+        in_sync: ids(&there),
+        offline: away.copied().map(id_of).collect(),
+        ..led
+    }
 }

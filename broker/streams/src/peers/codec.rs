@@ -126,11 +126,12 @@ mod tests {
         #[test]
         fn groups_are_read_as_they_were_written(
             group: u32,
+            term: u64,
             is_settled: bool,
             voters in proptest::collection::btree_set(any::<u64>(), 0..6),
             learners in proptest::collection::btree_set(any::<u64>(), 0..6),
         ) {
-            let led = vec![Led { group, voters, learners, is_settled }];
+            let led = vec![Led { group, term, voters, learners, is_settled }];
             let read = decode_answered::<Vec<Led>>(&encode_answered(&Answered::Done(led.clone()))).unwrap();
             prop_assert_eq!(read, Answered::Done(led));
         }

@@ -34,8 +34,8 @@ pub(crate) struct Peers {
     /// The cluster's name.
     cluster: Box<str>,
     meta: Arc<MetaMachine>,
-    /// Who leads groups of which this node has no replica, as far as somebody said.
-    leaders: Mutex<HashMap<u32, NodeId>>,
+    /// Who leads groups of which this node has no replica, as far as somebody said, and in which term; 0: that was not said.
+    leaders: Mutex<HashMap<u32, (NodeId, u64)>>,
 }
 
 impl Peers {
@@ -86,7 +86,7 @@ impl Peers {
 
     /// Who leads a group of which this node has no replica, as far as is known.
     pub(crate) fn leader_of(&self, group: u32) -> Option<NodeId> {
-        let known = self.leaders().get(&group).copied();
+        let known = self.leaders().get(&group).map(|(node, _)| *node);
         let alone = || {
             let group = self.meta.with_members(|members| members.group(group).cloned())?;
             // A replica that is alone leads, and one that never was anything else.
@@ -94,6 +94,12 @@ impl Peers {
             group.members.first().copied().filter(|_| is_alone)
         };
         known.or_else(alone).filter(|node| self.is_connected(*node))
+    }
+
+    /// The term in which a node said that it leads such a group.
+    pub(crate) fn term_of(&self, group: u32, node: NodeId) -> Option<u64> {
+        let (leader, term) = *self.leaders().get(&group)?;
+        (leader == node && term > 0).then_some(term)
     }
 
     /// Returns when it is known who leads the group.
@@ -105,7 +111,7 @@ impl Peers {
             for member in self.may_know(group) {
                 let answer = self.ask_within(member, &Question::Leader { group }, LEADER_TIMEOUT);
                 if let Answered::Done(leader @ 1..) = answer.await {
-                    self.leaders().insert(group, leader);
+                    self.leaders().insert(group, (leader, 0));
                 }
             }
             tokio::time::sleep(LEADER_PAUSE).await;
@@ -113,14 +119,14 @@ impl Peers {
     }
 
     /// The node says that it leads the group.
-    pub(crate) fn note_leader(&self, group: u32, node: NodeId) {
-        self.leaders().insert(group, node);
+    pub(crate) fn note_leader(&self, group: u32, node: NodeId, term: u64) {
+        self.leaders().insert(group, (node, term));
     }
 
     /// The node does not lead the group any more, or can not be reached.
     pub(crate) fn forget_leader(&self, group: u32, node: NodeId) {
         let mut leaders = self.leaders();
-        if leaders.get(&group) == Some(&node) {
+        if leaders.get(&group).is_some_and(|(leader, _)| *leader == node) {
             leaders.remove(&group);
         }
     }
@@ -138,7 +144,7 @@ impl Peers {
         })
     }
 
-    fn leaders(&self) -> std::sync::MutexGuard<'_, HashMap<u32, NodeId>> {
+    fn leaders(&self) -> std::sync::MutexGuard<'_, HashMap<u32, (NodeId, u64)>> {
         self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -136,6 +136,18 @@ impl Way {
         self.replica().map_or(0, |replica| replica.role().borrow().term)
     }
 
+    /// The term in which `leader` leads; `None`: that is not known here, or not true any more.
+    pub(crate) fn term_of(&self, leader: Leader) -> Option<u64> {
+        let role = self.replica().map(|replica| *replica.role().borrow());
+        let role = role.filter(|role| role.term > 0);
+        match (leader, role) {
+            (Leader::Here, Some(role)) if role.leads || self.peers.is_none() => Some(role.term),
+            (Leader::There(node), Some(role)) if role.leader == Some(node) => Some(role.term),
+            (Leader::There(node), None) => self.peers.as_ref()?.term_of(self.number, node),
+            _ => None,
+        }
+    }
+
     /// Returns when this node leads; the term in which it does. `None`: the group has ended.
     pub(crate) async fn lead(&self) -> Option<u64> {
         if self.peers.is_none() {

@@ -4,6 +4,7 @@ mod cleaner;
 mod cluster;
 mod consumers;
 mod create;
+mod epoch;
 pub mod fetch;
 mod follow;
 mod heights;

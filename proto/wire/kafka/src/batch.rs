@@ -148,7 +148,7 @@ impl<'a> Batch<'a> {
         let mut start = [0; PLACE_BYTES];
         start[..8].copy_from_slice(&offset.to_be_bytes());
         start[8..LENGTH_END].copy_from_slice(&self.bytes[8..LENGTH_END]);
-        // Leaders have no epochs here: what is committed never changes.
+        // Records have no leader epochs here: what is committed never changes.
         start[LENGTH_END..].copy_from_slice(&(-1_i32).to_be_bytes());
         start
     }

@@ -140,6 +140,8 @@ impl Body for Vec<Led> {
                 nodes.iter().for_each(|node| out.put_varint(*node));
             }
         }
+        // Behind all that nodes of an older version read.
+        self.iter().for_each(|led| out.put_varint(led.term));
     }
 
     fn read(bytes: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -150,13 +152,18 @@ impl Body for Vec<Led> {
         let one = |bytes: &mut Reader<'_>| {
             Ok(Led {
                 group: group(bytes)?,
+                term: 0,
                 is_settled: bytes.u8()? != 0,
                 voters: nodes(bytes)?,
                 learners: nodes(bytes)?,
             })
         };
         let count = count(bytes, MAX_GROUPS)?;
-        (0..count).map(|_| one(bytes)).collect()
+        let mut all: Self = (0..count).map(|_| one(bytes)).collect::<Result<_, Malformed>>()?;
+        for led in &mut all {
+            led.term = bytes.varint().unwrap_or_default();
+        }
+        Ok(all)
     }
 }
 

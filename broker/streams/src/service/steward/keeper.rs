@@ -156,7 +156,7 @@ impl Streams {
             async move {
                 if let Answered::Done(led) = asked.await {
                     let led = led.iter().filter(|led| is_elsewhere(led.group));
-                    led.for_each(|led| peers.note_leader(led.group, id));
+                    led.for_each(|led| peers.note_leader(led.group, id, led.term));
                 }
             }
         });
@@ -182,6 +182,7 @@ impl Streams {
                 let members = lane.group.members();
                 Led {
                     group: lane.number(),
+                    term: lane.way.term(),
                     is_settled: members.is_committed && !members.is_changing,
                     voters: members.voters,
                     learners: members.learners,

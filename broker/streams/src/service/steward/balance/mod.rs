@@ -17,6 +17,8 @@ const AT_ONCE: usize = 4;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Led {
     pub(crate) group: u32,
+    /// 0: a node of an older version does not say it.
+    pub(crate) term: u64,
     pub(crate) voters: BTreeSet<u64>,
     pub(crate) learners: BTreeSet<u64>,
     /// Nothing of that is changing.

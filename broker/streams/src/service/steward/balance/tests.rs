@@ -55,6 +55,7 @@ impl Cluster {
             } else if has_quorum(&group.members) {
                 let led = Led {
                     group: group.id,
+                    term: 1,
                     voters: group.members.clone(),
                     learners: BTreeSet::new(),
                     is_settled: true,
