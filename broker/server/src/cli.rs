@@ -4,10 +4,11 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches as _, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, value_parser};
 use mainstem_load::cli::Args as BenchArgs;
 
 use crate::client;
+use crate::client::mqtt::args::Trace;
 use crate::config::{self, Setting, Sources};
 use crate::doctor::Doctor;
 use crate::exit::{Exit, Failure};
@@ -61,66 +62,24 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
     };
     match matches.subcommand() {
         Some(("serve", matches)) => serve(matches).map(Action::Serve),
-        Some(("bench", matches)) => match BenchArgs::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Bench(Box::new(args))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("stream", matches)) => match client::args::Stream::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Stream(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("kv", matches)) => match client::args::Kv::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Kv(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("cluster", matches)) => match client::args::Cluster::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Cluster(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("mqtt", matches)) => match client::mqtt::args::Mqtt::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Mqtt(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("queue", matches)) => match client::amqp::args::Queue::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Queue(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("exchange", matches)) => match client::amqp::args::Exchange::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Exchange(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("policy", matches)) => match client::amqp::args::Policy::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Policy(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("definitions", matches)) => match client::amqp::args::Definitions::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Definitions(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("bridge", matches)) => match client::args::Bridge::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Bridge(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("kafka", matches)) => match client::kafka::Kafka::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Client(Box::new(client::Command::Kafka(args)))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("doctor", matches)) => match Doctor::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Doctor(args)),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("completions", matches)) => match manual::Completions::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Print(args.script(command()))),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("man", matches)) => match manual::Man::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::Man(args)),
-            Err(error) => Err(wrong(&error)),
-        },
-        Some(("user", matches)) => match User::from_arg_matches(matches) {
-            Ok(args) => Ok(Action::User(args)),
-            Err(error) => Err(wrong(&error)),
-        },
+        Some(("bench", matches)) => read(matches).map(|args| Action::Bench(Box::new(args))),
+        Some(("stream", matches)) => of_client(matches, client::Command::Stream),
+        Some(("kv", matches)) => of_client(matches, client::Command::Kv),
+        Some(("cluster", matches)) => of_client(matches, client::Command::Cluster),
+        Some(("mqtt", matches)) => of_client(matches, client::Command::Mqtt),
+        Some(("trace", matches)) => of_client(matches, |args: Trace| client::Command::Mqtt(args.into())),
+        Some(("queue", matches)) => of_client(matches, client::Command::Queue),
+        Some(("exchange", matches)) => of_client(matches, client::Command::Exchange),
+        Some(("policy", matches)) => of_client(matches, client::Command::Policy),
+        Some(("definitions", matches)) => of_client(matches, client::Command::Definitions),
+        Some(("bridge", matches)) => of_client(matches, client::Command::Bridge),
+        Some(("kafka", matches)) => of_client(matches, client::Command::Kafka),
+        Some(("doctor", matches)) => read(matches).map(Action::Doctor),
+        Some(("completions", matches)) => {
+            read(matches).map(|args: manual::Completions| Action::Print(args.script(command())))
+        }
+        Some(("man", matches)) => read(matches).map(Action::Man),
+        Some(("user", matches)) => read(matches).map(Action::User),
         Some(("nats-server", matches)) => Ok(Action::NatsServer(
             matches
                 .get_many::<OsString>("args")
@@ -132,6 +91,17 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("help", matches)) => help(matches.get_one::<String>("topic")),
         _ => Ok(Action::Print(command().render_help().to_string())),
     }
+}
+
+fn read<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, Failure> {
+    A::from_arg_matches(matches).map_err(|error| wrong(&error))
+}
+
+fn of_client<A: FromArgMatches>(
+    matches: &ArgMatches,
+    command: impl FnOnce(A) -> client::Command,
+) -> Result<Action, Failure> {
+    read(matches).map(|args| Action::Client(Box::new(command(args))))
 }
 
 /// All commands, with their arguments.
@@ -162,6 +132,10 @@ pub fn command() -> Command {
         .subcommand(explained::<client::mqtt::args::Mqtt>(
             "mqtt",
             "List, cut and trace MQTT clients, and look after retained messages",
+        ))
+        .subcommand(explained::<Trace>(
+            "trace",
+            "Print what one client and the broker say to each other",
         ))
         .subcommand(explained::<client::amqp::args::Queue>(
             "queue",

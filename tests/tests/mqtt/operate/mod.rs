@@ -16,11 +16,15 @@ use serde_json::Value;
 
 /// `mainstem mqtt` for a server.
 fn command(server: &Server, arguments: &[&str]) -> Result<Command> {
+    command_of("mqtt", server, arguments)
+}
+
+fn command_of(name: &str, server: &Server, arguments: &[&str]) -> Result<Command> {
     // Under another name the same binary would be `nats-server`.
     let program = std::fs::canonicalize(binaries::broker()?)?;
     let mut command = Command::new(program);
     command
-        .args(["mqtt", "--server", &format!("nats://{}", server.nats_address()?)])
+        .args([name, "--server", &format!("nats://{}", server.nats_address()?)])
         .args(arguments)
         .stdin(Stdio::null());
     Ok(command)

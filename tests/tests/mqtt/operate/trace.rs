@@ -1,7 +1,7 @@
 //! The packets of one client are seen, wherever it is.
 
 use std::io::{BufRead as _, BufReader, Read};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::time::timeout;
 
-use super::command;
+use super::{command, command_of};
 
 /// `mainstem mqtt trace` that is at work.
 struct Trace {
@@ -46,7 +46,10 @@ async fn next(lines: &mut Receiver<String>) -> Result<String> {
 
 impl Trace {
     async fn start(server: &Server, arguments: &[&str]) -> Result<Self> {
-        let mut command = command(server, &[&["trace"], arguments].concat())?;
+        Self::of(command(server, &[&["trace"], arguments].concat())?).await
+    }
+
+    async fn of(mut command: Command) -> Result<Self> {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let lines = follow(child.stdout.take().context("stdout")?);
         let mut said = follow(child.stderr.take().context("stderr")?);
@@ -86,7 +89,8 @@ impl Trace {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_of_both_directions_are_seen() -> Result<()> {
     let broker = Broker::start()?;
-    let mut trace = Trace::start(&broker.server, &["c", "--json"]).await?;
+    let by_protocol = command_of("trace", &broker.server, &["mqtt", "--client-id", "c", "--json"])?;
+    let mut trace = Trace::of(by_protocol).await?;
     let mut other = Login::v5("other").connect(broker.address()?).await?;
     let mut client = Login::v5("c").connect(broker.address()?).await?;
     client.subscribe("a", 1).await?;

@@ -69,3 +69,39 @@ pub enum State {
     /// Its session waits for it
     Away,
 }
+
+/// `mainstem trace`: the same as `mainstem mqtt trace`, by the protocol.
+#[derive(Clone, Debug, Args)]
+pub struct Trace {
+    #[command(flatten)]
+    client: Client,
+    /// Only this account. Users of the system account see all, others their own
+    #[arg(long, global = true, value_name = "name")]
+    account: Option<String>,
+    #[command(subcommand)]
+    protocol: Traced,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+enum Traced {
+    /// Print each packet of an MQTT client, wherever it is connected or connects to, until Ctrl-C
+    Mqtt {
+        /// The client with this id
+        #[arg(long, value_name = "id")]
+        client_id: String,
+        /// Show what messages say
+        #[arg(long)]
+        payload: bool,
+    },
+}
+
+impl From<Trace> for Mqtt {
+    fn from(trace: Trace) -> Self {
+        let Traced::Mqtt { client_id, payload } = trace.protocol;
+        Self {
+            client: trace.client,
+            account: trace.account,
+            verb: MqttVerb::Trace { client_id, payload },
+        }
+    }
+}
