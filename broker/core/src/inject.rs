@@ -62,6 +62,11 @@ impl Injection {
         self
     }
 
+    /// Makes room for so many messages, of which so many bytes are copied.
+    pub fn reserve(&mut self, messages: usize, bytes: usize) {
+        self.batch.reserve(messages, bytes);
+    }
+
     /// Adds a message: it goes to the subscriptions that match `route`, which see `subject`. `headers` is a header block
     /// with its blank line; empty: none. An empty `reply`: none.
     pub fn push(&mut self, route: &[u8], subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {

@@ -219,6 +219,11 @@ impl Batch {
         self.runs.is_empty()
     }
 
+    pub(crate) fn reserve(&mut self, messages: usize, bytes: usize) {
+        self.entries.reserve(messages);
+        self.bytes.reserve(bytes);
+    }
+
     /// Bytes that the batch holds in memory, about.
     pub(crate) fn size_bytes(&self) -> usize {
         let shared: usize = self

@@ -194,6 +194,14 @@ pub fn record_in<'a>(
     }
 }
 
+/// The message of a publish without conditions; `None`: the command is anything else.
+#[inline]
+pub(crate) fn unconditional(command: &[u8]) -> Option<Record<'_>> {
+    let mut reader = Reader::new(command.strip_prefix(&[PUBLISH])?);
+    reader.varint().ok()?;
+    Record::decode(reader.rest().strip_prefix(&[0])?).ok()
+}
+
 /// The message that stands in a command.
 fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
     match command.first() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mainstem_record::{Batch, EntryBuilder, EntryReader, Native, Record};
 use mainstem_storage::StorageError;
 
-use crate::command::{Conditions, Publish, StreamId, record_in};
+use crate::command::{Conditions, Publish, StreamId, record_in, unconditional};
 use crate::outlet::Outlet;
 
 /// Messages that are taken out of a batch at once, and bytes from which on it is enough.
@@ -22,7 +22,19 @@ pub(crate) enum Found<'a> {
     Nothing,
 }
 
+#[inline]
 pub(crate) fn find(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageError> {
+    // Most are of this kind, and need not be moved through the results of all other kinds.
+    let command = EntryReader::new(entry)
+        .ok()
+        .and_then(|reader| reader.command(ordinal));
+    match command.and_then(unconditional) {
+        Some(Record::Native(native)) => Ok(Found::Message(native)),
+        _ => find_any(entry, ordinal),
+    }
+}
+
+fn find_any(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageError> {
     let damaged = |what: String| StorageError::Damaged {
         file: "log".into(),
         offset: 0,

@@ -69,12 +69,14 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
+    #[inline]
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], Truncated> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
 
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, Truncated> {
         let (&first, rest) = self.rest.split_first().ok_or(Truncated)?;
         self.rest = rest;
@@ -93,6 +95,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_le_bytes(*bytes))
     }
 
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, Truncated> {
         let mut value = 0;
         for shift in (0..70).step_by(7) {
@@ -110,6 +113,7 @@ impl<'a> Reader<'a> {
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], Truncated> {
         let len = self.varint()?;
         self.take(usize::try_from(len).map_err(|_| Truncated)?)

@@ -109,6 +109,7 @@ pub struct EntryReader<'a> {
 }
 
 impl<'a> EntryReader<'a> {
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Result<Self, InvalidEntry> {
         if bytes.len() < HEADER_BYTES {
             return Err(InvalidEntry::Table);

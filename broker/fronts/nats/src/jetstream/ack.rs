@@ -49,22 +49,54 @@ impl<'a> AckSubject<'a> {
     }
 }
 
-/// Appends the reply subject of a delivery. `prefix` ends with the consumer's name and a dot.
-pub(crate) fn write_subject(out: &mut Vec<u8>, prefix: &[u8], delivery: &Delivery<'_>) {
-    out.extend_from_slice(prefix);
-    let numbers = [
-        delivery.delivered,
-        delivery.stream_seq,
-        delivery.consumer_seq,
-        delivery.timestamp_ns,
-        delivery.pending,
-    ];
-    let mut digits = itoa::Buffer::new();
-    for (at, number) in numbers.into_iter().enumerate() {
-        if at > 0 {
-            out.push(b'.');
+/// The reply subjects of one consumer's deliveries, one after the other.
+pub(crate) struct Replies {
+    subject: Vec<u8>,
+    prefix_len: usize,
+    /// The time of the last one, with its digits: messages that were stored together have the same.
+    time: (u64, Vec<u8>),
+}
+
+impl Replies {
+    /// What a subject has behind its prefix, at most.
+    const NUMBERS_BYTES: usize = 5 * 21;
+
+    pub(crate) fn of(consumer: &ConsumerRef) -> Self {
+        Self::new(consumer.stream().name(), consumer.name())
+    }
+
+    fn new(stream: &str, name: &str) -> Self {
+        let mut subject = [PREFIX, stream, ".", name].concat().into_bytes();
+        subject.reserve(Self::NUMBERS_BYTES);
+        Self {
+            prefix_len: subject.len(),
+            subject,
+            time: (0, b".0".to_vec()),
         }
-        out.extend_from_slice(digits.format(number).as_bytes());
+    }
+
+    pub(crate) fn next(&mut self, delivery: &Delivery<'_>) -> &[u8] {
+        self.subject.truncate(self.prefix_len);
+        for number in [delivery.delivered, delivery.stream_seq, delivery.consumer_seq] {
+            push_number(&mut self.subject, number);
+        }
+        let (time_ns, digits) = &mut self.time;
+        if std::mem::replace(time_ns, delivery.timestamp_ns) != delivery.timestamp_ns {
+            digits.clear();
+            push_number(digits, delivery.timestamp_ns);
+        }
+        self.subject.extend_from_slice(digits);
+        push_number(&mut self.subject, delivery.pending);
+        &self.subject
+    }
+}
+
+/// Appends a token.
+fn push_number(out: &mut Vec<u8>, number: u64) {
+    out.push(b'.');
+    match number {
+        0..10 => out.push(b'0' + number as u8),
+        _ => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
     }
 }
 
@@ -172,9 +204,23 @@ mod tests {
             ack: true,
             lead: mainstem_streams::Lead::default(),
         };
-        let mut subject = Vec::new();
-        write_subject(&mut subject, b"$JS.ACK.S.c.", &delivery);
-        assert_eq!(subject, b"$JS.ACK.S.c.1.2.3.1790000000000000000.4");
+        let mut replies = Replies::new("S", "c");
+        assert_eq!(
+            replies.next(&delivery),
+            b"$JS.ACK.S.c.1.2.3.1790000000000000000.4"
+        );
+        let (stream_seq, pending) = (10, 0);
+        let beside = Delivery {
+            stream_seq,
+            pending,
+            ..delivery
+        };
+        assert_eq!(replies.next(&beside), b"$JS.ACK.S.c.1.10.3.1790000000000000000.0");
+        let later = Delivery {
+            timestamp_ns: 77,
+            ..delivery
+        };
+        assert_eq!(replies.next(&later), b"$JS.ACK.S.c.1.2.3.77.4");
     }
 
     #[test]

@@ -23,12 +23,18 @@ impl Outlet for JetStream {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> Room {
         let gate = self.gate(consumer);
         let mut injection = Injection::new(&self.account(&to.account)).gated(gate);
-        let prefix = ack_prefix(consumer);
-        let mut reply = Vec::with_capacity(prefix.len() + 80);
+        let mut replies = ack::Replies::of(consumer);
+        if let Some(first) = deliveries.first() {
+            let copied_bytes = deliveries
+                .iter()
+                .map(body_bytes)
+                .filter(|&bytes| bytes < SHARED_BYTES);
+            let besides_bytes =
+                deliveries.len() * (replies.next(first).len() + 8) + to.subject.len() + first.subject.len();
+            injection.reserve(deliveries.len(), copied_bytes.sum::<usize>() + besides_bytes);
+        }
         for delivery in deliveries {
-            reply.clear();
-            ack::write_subject(&mut reply, &prefix, delivery);
-            push(&mut injection, &to.subject, &reply, delivery);
+            push(&mut injection, &to.subject, replies.next(delivery), delivery);
         }
         let injected = self.front.node.inject(injection);
         match injected.full || !gate.is_open() {
@@ -55,9 +61,7 @@ impl Outlet for JetStream {
     }
 
     fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> usize {
-        let mut reply = Vec::new();
-        ack::write_subject(&mut reply, &ack_prefix(consumer), delivery);
-        reply.len()
+        ack::Replies::of(consumer).next(delivery).len()
     }
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
@@ -136,9 +140,8 @@ impl JetStream {
     }
 }
 
-fn ack_prefix(consumer: &ConsumerRef) -> Vec<u8> {
-    let (stream, name) = (consumer.stream().name(), consumer.name());
-    format!("{}{stream}.{name}.", ack::PREFIX).into_bytes()
+fn body_bytes(delivery: &Delivery<'_>) -> usize {
+    delivery.headers.len() + delivery.payload.len()
 }
 
 /// Where pull requests go.
@@ -171,7 +174,7 @@ fn push(injection: &mut Injection, route: &[u8], reply: &[u8], delivery: &Delive
 /// Headers and payload as one part of the frame, where that is worth it and they stand next to each other.
 fn shared_body(delivery: &Delivery<'_>) -> Option<Bytes> {
     let (headers, payload) = (delivery.headers, delivery.payload);
-    let len = headers.len() + payload.len();
+    let len = body_bytes(delivery);
     if len < SHARED_BYTES {
         return None;
     }
