@@ -92,7 +92,7 @@ const AMQP_CHECKS: [&str; 8] = [
     "replies",
 ];
 
-const AMQP_QUEUE_CHECKS: [&str; 13] = [
+const AMQP_QUEUE_CHECKS: [&str; 15] = [
     "priorities",
     "consumer_priorities",
     "logs",
@@ -106,6 +106,8 @@ const AMQP_QUEUE_CHECKS: [&str; 13] = [
     "cancelled_with_a_message",
     "prefetch_of_a_channel",
     "delivery_counts",
+    "transaction_of_a_consumer_with_a_priority",
+    "kept_by_a_consumer_without_room",
 ];
 
 /// A client library with a program of ours.

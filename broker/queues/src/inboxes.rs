@@ -13,6 +13,12 @@ const INBOXES: [&str; 3] = ["$STOMP.queue.", "$AMQP.queue.", "$AMQP.get."];
 /// Stands between the number of a reader and its priority, if it has one.
 const PRIORITY: char = 'p';
 
+/// Stands between the number of a reader and its selector, if it has one, which is written in hexadecimal digits.
+const SELECTOR: char = 's';
+
+/// The longest selector of a reader: it goes with each request and each delivery.
+pub const MAX_SELECTOR_BYTES: usize = 1024;
+
 /// Who reads: clients of a front.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -22,21 +28,39 @@ pub enum Side {
     AmqpGet,
 }
 
-/// The inbox of a reader, whose number is new to the connection. `start`: the process.
-pub fn inbox_of(side: Side, start: u64, conn: u64, (reader, priority): (u32, i64)) -> String {
-    let inbox = format!("{}{start:016x}.{conn}.{reader}", INBOXES[side as usize]);
+/// The inbox of a reader, whose number is new to the connection. `start`: the process. An empty `selector`: none.
+pub fn inbox_of(side: Side, start: u64, conn: u64, (reader, priority, selector): (u32, i64, &str)) -> String {
+    let mut inbox = format!("{}{start:016x}.{conn}.{reader}", INBOXES[side as usize]);
+    if !selector.is_empty() {
+        inbox.push(SELECTOR);
+        inbox.extend(selector.bytes().map(|byte| format!("{byte:02x}")));
+    }
     match priority {
         0 => inbox,
         priority => format!("{inbox}{PRIORITY}{priority}"),
     }
 }
 
+/// What an inbox says of its reader.
+fn reader_of(inbox: &[u8]) -> Option<&str> {
+    let reader = inbox
+        .rsplit(|&byte| byte == b'.')
+        .next()
+        .filter(|_| is_inbox(inbox));
+    std::str::from_utf8(reader?).ok()
+}
+
 /// As [`Outlet::urgency`](mainstem_streams::Outlet::urgency): readers of a higher priority get messages first.
 pub fn urgency(inbox: &[u8]) -> i64 {
-    let reader = inbox.rsplit(|&byte| byte == b'.').next();
-    let reader = reader.and_then(|reader| std::str::from_utf8(reader).ok());
-    let priority = reader.and_then(|reader| reader.split_once(PRIORITY)?.1.parse().ok());
-    priority.filter(|_| is_inbox(inbox)).unwrap_or_default()
+    let priority = reader_of(inbox).and_then(|reader| reader.split_once(PRIORITY)?.1.parse().ok());
+    priority.unwrap_or_default()
+}
+
+/// The selector of whoever listens at an inbox, as that one wrote it.
+pub fn selector_of(inbox: &[u8]) -> Option<String> {
+    let digits = reader_of(inbox)?.split_once(SELECTOR)?.1.split(PRIORITY).next()?;
+    let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
+    String::from_utf8((0..digits.len()).step_by(2).map(byte).collect::<Option<_>>()?).ok()
 }
 
 /// Where all acknowledgements of a connection are confirmed.
@@ -59,10 +83,9 @@ fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)>
     if !reply.is_empty() || !body.is_empty() {
         return None;
     }
-    let mut numbers = subject.rsplit(|&byte| byte == b'.');
-    let mut next = || std::str::from_utf8(numbers.next()?).ok()?.parse().ok();
-    let (number, _, conn) = (next()?, next()?, next()?);
-    Some((conn, number))
+    let mut tokens = std::str::from_utf8(subject).ok()?.rsplit('.');
+    let (number, _reader, conn) = (tokens.next()?, tokens.next()?, tokens.next()?);
+    Some((conn.parse().ok()?, number.parse().ok()?))
 }
 
 /// The inbox is that of a consumer.
@@ -144,7 +167,7 @@ mod tests {
 
     #[test]
     fn that_nobody_answers_confirms_nothing() {
-        let subject = inbox_of(Side::Stomp, 1, 7, (2, 0)) + ".9";
+        let subject = inbox_of(Side::Stomp, 1, 7, (2, 5, "a = 1")) + ".9";
         let told = |reply: &[u8], body: &[u8]| confirmation(subject.as_bytes(), reply, body);
         assert_eq!(told(b"", b""), Some((7, 9)));
         assert_eq!(told(b"", b"NATS/1.0 503\r\n\r\n"), None);
@@ -152,11 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn inboxes_say_how_urgent_they_are() {
-        for priority in [0, 7, -3, i64::MIN] {
-            let inbox = inbox_of(Side::Amqp, 1, 2, (3, priority));
+    fn inboxes_say_how_urgent_they_are_and_what_they_select() {
+        for (priority, selector) in [(0, ""), (7, ""), (-3, "sp = '. > é'"), (i64::MIN, "a"), (0, "p")] {
+            let inbox = inbox_of(Side::Amqp, 1, 2, (3, priority, selector));
             assert!(is_inbox(inbox.as_bytes()));
             assert_eq!(urgency(inbox.as_bytes()), priority);
+            assert_eq!(selector_of(inbox.as_bytes()).unwrap_or_default(), selector);
         }
         assert_eq!(urgency(b"_INBOX.3p7"), 0);
     }

@@ -31,7 +31,9 @@ pub use counts::Counts;
 pub use deaths::{DEATHS, Death, Deaths};
 pub use delays::{DELAY, delayed};
 pub use delivery::{Held, Word};
-pub use inboxes::{Inboxes, Side, confirmations_of, confirmed, inbox_of, is_inbox, urgency};
+pub use inboxes::{
+    Inboxes, MAX_SELECTOR_BYTES, Side, confirmations_of, confirmed, inbox_of, is_inbox, selector_of, urgency,
+};
 pub use life::{Life, owner_subject};
 pub use logs::{OFFSET, Offset};
 pub use names::{

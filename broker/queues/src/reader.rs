@@ -135,7 +135,8 @@ impl Reader {
         self.last
     }
 
-    fn pass(&mut self, held: Held, kind: AckKind) {
+    /// A message came that the client does not get.
+    pub fn pass(&mut self, held: Held, kind: AckKind) {
         self.asked = self.asked.saturating_sub(1);
         self.passed.push((held, kind));
     }

@@ -36,7 +36,9 @@ pub use handle::{ConsumerRef, StreamRef};
 pub use keys::ledger::Period;
 pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
 pub use meta::{NodeState, Start};
-pub use outlet::{Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Status, Stored, Target};
+pub use outlet::{
+    Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Selector, Status, Stored, Target,
+};
 pub use peers::{Captured, CapturesChanged, Guest};
 pub use proposer::{PublishBatch, Publishing, Sharing};
 pub use service::fetch::{Ends, Fetched, Growth, Kept};

@@ -83,6 +83,12 @@ pub trait Outlet: Send + Sync + 'static {
         0
     }
 
+    /// Which messages of a queue whoever listens at an inbox takes; `None`: all. The others stay for other readers.
+    fn selector(&self, inbox: &[u8]) -> Option<Selector> {
+        let _ = inbox;
+        None
+    }
+
     /// How long a message with these headers may wait in a queue; `None`: it does not say.
     fn life_ns(&self, headers: &[u8]) -> Option<u64> {
         let _ = headers;
@@ -122,6 +128,28 @@ pub trait Outlet: Send + Sync + 'static {
     fn asked(&self, question: Bytes) -> Asked {
         drop(question);
         Box::pin(std::future::ready(None))
+    }
+}
+
+/// Says by a message's header block whether a reader of a queue takes it.
+#[derive(Clone)]
+pub struct Selector(Arc<Selects>);
+
+type Selects = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl Selector {
+    pub fn new(selects: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(selects))
+    }
+
+    pub fn selects(&self, headers: &[u8]) -> bool {
+        (self.0)(headers)
+    }
+}
+
+impl std::fmt::Debug for Selector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Selector")
     }
 }
 

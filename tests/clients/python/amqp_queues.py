@@ -317,6 +317,45 @@ def delivery_counts():
         refused(406, publish, channel, "py.counted", [1], expiration="soon")
 
 
+def transaction_of_a_consumer_with_a_priority():
+    with connect() as connection:
+        channel = connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        publish(channel, queue, [1])
+        channel.tx_select()
+        got = []
+        channel.basic_consume(queue, lambda _, method, *__: got.append(method), arguments={"x-priority": 5})
+        collect(connection, got, 1)
+        channel.basic_ack(got[0].delivery_tag)
+        channel.tx_commit()
+        channel.close()
+        expect_equal(connection.channel().basic_get(queue)[0], None, "what is left")
+
+
+def kept_by_a_consumer_without_room():
+    with connect() as connection:
+        full, other = connection.channel(), connection.channel()
+        full.basic_qos(prefetch_count=1, global_qos=True)
+        busy = full.queue_declare("", exclusive=True).method.queue
+        publish(full, busy, [1])
+        got = []
+
+        def note(_, method, __, body):
+            got.append((method.delivery_tag, int(body)))
+
+        full.basic_consume(busy, note)
+        collect(connection, got, 1)
+        other.queue_declare("py.kept", auto_delete=True)
+        full.basic_consume("py.kept", note)
+        other.basic_cancel(other.basic_consume("py.kept", note))
+        # This waits until it is decided whether the queue goes: then it would be a new one, without a consumer.
+        other.queue_declare("py.kept", auto_delete=True)
+        publish(other, "py.kept", [2])
+        full.basic_ack(got[0][0])
+        collect(connection, got, 2)
+        expect_equal(got[1][1], 2, "the message")
+
+
 CHECKS = [
     priorities,
     consumer_priorities,
@@ -331,4 +370,6 @@ CHECKS = [
     cancelled_with_a_message,
     prefetch_of_a_channel,
     delivery_counts,
+    transaction_of_a_consumer_with_a_priority,
+    kept_by_a_consumer_without_room,
 ]

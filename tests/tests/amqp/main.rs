@@ -83,6 +83,15 @@ fn nothing_confirmed_is_lost_with_a_node() -> Result<()> {
     Ok(())
 }
 
+/// What the log has taken since the start.
+fn written_bytes(server: &Server) -> Result<f64> {
+    let figures = watch::text(server, "/metrics")?;
+    let written = figures
+        .lines()
+        .find_map(|line| line.strip_prefix("mainstem_log_batch_bytes_sum "));
+    Ok(written.context("what the log has taken")?.parse()?)
+}
+
 #[tokio::test]
 async fn a_message_for_many_queues_is_written_once() -> Result<()> {
     let (mut server, body) = (start("")?, "x".repeat(3000));
@@ -100,15 +109,8 @@ async fn a_message_for_many_queues_is_written_once() -> Result<()> {
             amqp::Event::Confirm { is_stored: true, .. }
         ));
     }
-    let figures = watch::text(&server, "/metrics")?;
-    let written = figures
-        .lines()
-        .find_map(|line| line.strip_prefix("mainstem_log_batch_bytes_sum "));
-    let written: f64 = written.context("what the log has taken")?.parse()?;
-    assert!(
-        written < 1_500_000.0,
-        "{written} bytes, of 6,000,000 in all queues"
-    );
+    let written = written_bytes(&server)?;
+    assert!(written < 250_000.0, "{written} bytes, of 6,000,000 in all queues");
     server.restart(Signal::KILL)?;
     for queue in &queues {
         let mut client = amqp::Client::connect(amqp::address(&server)?).await?;

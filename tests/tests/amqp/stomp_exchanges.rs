@@ -119,20 +119,25 @@ fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
 }
 
 #[test]
-fn copies_of_one_message_have_a_bound() -> Result<()> {
-    let server = start("")?;
+fn a_message_for_many_queues_is_written_once() -> Result<()> {
+    let mut server = start("")?;
     let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
     for number in 0..22 {
         printed(&server, &format!("queue declare q{number}"), &[])?;
         printed(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
     }
-    for more in [("receipt", "r"), ("transaction", "t")] {
+    let mut client = connect(&server)?;
+    client.put(to, &body)?;
+    client.ask("BEGIN", &[("transaction", "t")], "")?;
+    client.send("SEND", &[("destination", to), ("transaction", "t")], &body)?;
+    client.ask("COMMIT", &[("transaction", "t")], "")?;
+    let written = written_bytes(&server)?;
+    assert!(written < 3.0 * body.len() as f64, "{written} bytes");
+    server.restart(Signal::KILL)?;
+    for queue in ["/amq/queue/q0", "/amq/queue/q21"] {
         let mut client = connect(&server)?;
-        client.put(to, "a small one")?;
-        client.ask("BEGIN", &[("transaction", "t")], "")?;
-        client.send("SEND", &[("destination", to), more], &body)?;
-        let error = client.error()?;
-        assert!(error.header("message").contains("more than"), "{error:?}");
+        client.subscribe("0", queue, "auto", &[])?;
+        assert!(client.bodies(2)? == [&*body; 2], "{queue}");
     }
     Ok(())
 }

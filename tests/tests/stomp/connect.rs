@@ -153,10 +153,6 @@ fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
             "there is no queue \"none\"",
         ),
         (
-            "SUBSCRIBE\nid:0\ndestination:/queue/a\nselector:a = 1\n\n\0",
-            "the destination \"/queue/a\" can not be read by a selector; a live topic can",
-        ),
-        (
             "CONNECT\naccept-version:1.2\n\n\0",
             "CONNECT on a connection that has a session",
         ),

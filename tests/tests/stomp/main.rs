@@ -6,5 +6,6 @@ mod clients;
 mod cluster;
 mod connect;
 mod queues;
+mod selectors;
 mod topics;
 mod transactions;

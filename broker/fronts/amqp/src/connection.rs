@@ -168,7 +168,7 @@ impl mainstem_front::Session for Session {
                 tend::confirmed(connection, run);
                 Picked::Written(0)
             }
-            Some(Id::Owner | Id::Sole(_)) | None => Picked::Written(0),
+            Some(Id::Owner | Id::Sole(_) | Id::Keeps(_)) | None => Picked::Written(0),
         }
     }
 }

@@ -110,7 +110,7 @@ pub(crate) fn consume(
                 let text = format!("queue '{of_work}' in vhost '{}' in exclusive use", asker.vhost);
                 Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
             }
-            false => Ok((stream, is_log)),
+            false => Ok((store.queues.life_of(&stream).is_auto_delete, stream, is_log)),
         }
     };
     let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
@@ -118,7 +118,7 @@ pub(crate) fn consume(
         connection,
         (number, method),
         work,
-        move |connection, conn, (stream, is_log)| {
+        move |connection, conn, (is_auto_delete, stream, is_log)| {
             let most = connection.local.front.config.load().max_prefetch;
             let prefetch = connection.with_client(|client| Some(client.channels.get(&number)?.prefetch));
             let offset = match is_log {
@@ -144,7 +144,10 @@ pub(crate) fn consume(
                 priority,
                 offset,
             };
-            let reader = reader::begin(connection, conn, (&name, stream), (number, kind), manner)?;
+            let reader = reader::begin(connection, conn, (&name, stream.clone()), (number, kind), manner)?;
+            if is_auto_delete {
+                presence::keep(connection, conn, &stream, reader)?;
+            }
             if is_alone {
                 presence::read_alone(connection, conn, &name, reader)?;
             }

@@ -196,20 +196,26 @@ impl Tap for Copies {
         if let Err(refusal) = routed {
             tracing::debug!("a live message goes to no queue: {refusal}");
         }
+        let level = (queues.len() > 1).then(|| streams.try_level_2()).flatten();
         for entry in run.entries {
             let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
             let headers = properties::with_place(headers, TOPIC, &key);
             let priority = priority_of(&headers);
-            for stream in &queues {
-                let subject = subject_by_priority(Some(&streams), stream, priority);
-                let bytes = subject.len() + headers.len() + payload.len();
-                publishing::with(FrontId::AMQP, |batch| {
+            publishing::with(FrontId::AMQP, |batch| {
+                let sharing = level.map(|level| batch.share(level));
+                for stream in &queues {
+                    let subject = subject_by_priority(Some(&streams), stream, priority);
+                    let bytes = subject.len() + headers.len() + payload.len();
                     // Who publishes is not told what becomes of copies.
                     if let Ok(mut publishing) = batch.to(stream, 1, bytes) {
-                        publishing.push(&store::message(subject.as_bytes(), &headers, payload), b"");
+                        publishing.push_shared(
+                            sharing,
+                            &store::message(subject.as_bytes(), &headers, payload),
+                            b"",
+                        );
                     }
-                });
-            }
+                }
+            });
         }
         let full = queues.into_iter().find(StreamRef::is_full);
         self.full.store(full.map(Arc::new));

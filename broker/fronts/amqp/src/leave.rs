@@ -61,13 +61,13 @@ fn delete_unread(store: Arc<Store>, name: Box<str>, stream: StreamRef) {
     let sure = if store.streams.is_clustered() { SURE } else { 1 };
     let mut departure = Some(store.departures.begin(stream.account(), &name));
     store.runtime.clone().spawn(async move {
-        let mut unread = 0;
+        let (account, mut unread) = (store.node.accounts.get_or_create(stream.account()), 0);
         for _ in 0..LOOKS + sure {
             tokio::time::sleep(PAUSE).await;
             match store.queues.counts(&stream).await {
                 // One that is made under the same name is not meant.
                 _ if store.streams.by_id(stream.id()).is_none() => return,
-                Ok(counts) if counts.readers == 0 => {
+                Ok(counts) if counts.readers == 0 && !presence::is_kept(&account, &stream) => {
                     unread += 1;
                     if unread < sure {
                         continue;

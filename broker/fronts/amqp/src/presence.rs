@@ -1,5 +1,5 @@
-//! Who is there, for all nodes to see: the owners of exclusive queues, and consumers that read a queue alone. Each listens at a subject
-//! to which nobody publishes.
+//! Who is there, for all nodes to see: the owners of exclusive queues, consumers that read a queue alone, and those of queues that go
+//! with their last one. Each listens at a subject to which nobody publishes.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstem_core::Conn;
 use mainstem_core::account::Account;
 use mainstem_queues::{name_of, owner_subject, stream_of, subject_of};
-use mainstem_streams::Place;
+use mainstem_streams::{Place, StreamRef};
 use wire_amqp::ReplyCode;
 
 use crate::connection::Connection;
@@ -31,6 +31,25 @@ pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
 
 fn of_sole_reader(queue: &str) -> String {
     format!("$AMQP.sole.{}", subject_of(queue))
+}
+
+fn of_keeper(stream: &StreamRef) -> String {
+    format!("$AMQP.keeps.{}", stream.id().0)
+}
+
+/// Somebody consumes from a queue that goes with its last consumer. The queue itself knows only those that have room or messages.
+pub(crate) fn is_kept(account: &Account, stream: &StreamRef) -> bool {
+    account.has_named_interest(of_keeper(stream).as_bytes())
+}
+
+/// The consumer is one of these.
+pub(crate) fn keep(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    stream: &StreamRef,
+    reader: u32,
+) -> Result<(), Refusal> {
+    listen(connection, conn, &of_keeper(stream), Id::Keeps(reader))
 }
 
 /// The connection that a queue belongs to is there.
@@ -65,7 +84,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>, subject: &str, id: Id) -> Re
     let worker = &connection.local.worker;
     let subscribed = worker.subscribe(conn, subject.as_bytes(), None, &id.write());
     subscribed.map_err(|error| {
-        let text = format!("nothing can be exclusive now: {error:?}");
+        let text = format!("the connection can not have more now: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })?;
     Ok(())

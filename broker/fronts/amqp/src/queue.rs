@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
-use mainstem_queues::{Arguments, Counts, Inequivalent, Life, Order, QueueError, Value, Wish};
+use mainstem_queues::{Arguments, Counts, Inequivalent, Life, Order, QueueError, Value, Wish, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{
@@ -16,6 +16,7 @@ use wire_amqp::{
 };
 
 use crate::channel;
+use crate::client::Client;
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::presence;
@@ -206,6 +207,7 @@ pub(crate) fn declare(
             connection.with_client(|client| {
                 if is_exclusive && !client.exclusive.contains(&name) {
                     client.exclusive.push(name.clone());
+                    forget_gone(connection, client);
                 }
                 if let Some(channel) = client.channels.get_mut(&number) {
                     channel.last_queue.clone_from(&name);
@@ -222,6 +224,17 @@ pub(crate) fn declare(
             Ok(())
         },
     )
+}
+
+/// Exclusive queues may go before their connection, with their last consumer or when they expire. Now and then their names follow.
+fn forget_gone(connection: &Connection, client: &mut Client) {
+    let is_due = client.exclusive.len() == client.exclusive.capacity();
+    if let Some(store) = connection.local.front.store().filter(|_| is_due) {
+        let account = &client.identity.account.name;
+        client
+            .exclusive
+            .retain(|name| store.streams.find(account, &stream_of(name)).is_ok());
+    }
 }
 
 /// The queue that is wished for: made just now, or there already and the same.

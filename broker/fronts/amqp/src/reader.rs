@@ -78,7 +78,7 @@ pub(crate) fn begin(
         Kind::Getter => Side::AmqpGet,
         Kind::Consumer(_) | Kind::Cancelled => Side::Amqp,
     };
-    let inbox = inbox_of(side, local.front.start, conn.id(), (number, manner.priority));
+    let inbox = inbox_of(side, local.front.start, conn.id(), (number, manner.priority, ""));
     let id = Id::Queue(number).write();
     let subscribed = local.worker.subscribe(conn, inbox.as_bytes(), None, &id);
     subscribed.map_err(|error| {
@@ -296,6 +296,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     stop_listening(connection, conn, Id::Queue(number));
     stop_listening(connection, conn, Id::Sole(number));
+    stop_listening(connection, conn, Id::Keeps(number));
     let reader = connection.with_client(|client| client.readers.remove(&number));
     if let (Some(mut reader), Some(store)) = (reader.flatten(), connection.local.front.store()) {
         reader.let_go(conn, &store.streams);

@@ -176,11 +176,18 @@ fn to_queues(
     }
     queues.sort_unstable_by_key(StreamRef::id);
     queues.dedup_by_key(|queue| queue.id());
-    if missing.is_empty() || !store.streams.is_clustered() {
+    // Another node may have made it just now.
+    missing.retain(|_| store.streams.is_clustered());
+    // The first message that is written once for several queues changes the format of the log.
+    let steps_up = queues.len() + missing.len() > 1 && store.streams.try_level_2().is_none();
+    if missing.is_empty() && !steps_up {
         return publish::routed(connection, conn, number, content, queues);
     }
-    // Another node may have made it just now.
     let work = async move {
+        if steps_up {
+            // Without it each queue gets a copy.
+            let _ = store.streams.level_2().await;
+        }
         for stream in &missing {
             match store.streams.look_up(&account, stream).await {
                 Ok(stream) => queues.push(stream),

@@ -26,7 +26,7 @@ use crate::store::Store;
 #[derive(Default)]
 pub(crate) struct Known {
     topology: Option<Arc<Topology>>,
-    /// For the frame that waits, all names of queues were fetched, or its queue was bound.
+    /// For the frame that waits, all that its queues need was fetched, or its queue was bound.
     is_prepared: bool,
 }
 
@@ -66,8 +66,19 @@ pub(crate) fn route(
         }
     })?;
     // Another node may have made it just now.
-    if !take_prepared(connection) && lacks_some && store.streams.is_clustered() {
-        let work = async move { Ok(store.streams.refresh().await?) };
+    let looks_up = lacks_some && store.streams.is_clustered();
+    // The first message that is written once for several queues changes the format of the log.
+    let steps_up = queues.len() > 1 && store.streams.try_level_2().is_none();
+    if !take_prepared(connection) && (looks_up || steps_up) {
+        let work = async move {
+            if looks_up {
+                store.streams.refresh().await?;
+            }
+            if steps_up {
+                store.streams.level_2().await?;
+            }
+            Ok(())
+        };
         step(connection, frame, work, |known, ()| known.is_prepared = true)?;
         return Ok(None);
     }

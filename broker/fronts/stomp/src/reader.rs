@@ -14,6 +14,7 @@ use crate::connection::{Connection, WithClient};
 use crate::destination::{self, Destination, Route};
 use crate::encoder::Id;
 use crate::error::{CloseReason, Refusal};
+use crate::selection::Selection;
 use crate::tend::{self, Due};
 
 /// With so much on its way to a client nothing more is asked for.
@@ -33,6 +34,7 @@ pub(crate) struct Wanted {
     pub(crate) priority: i64,
     /// Where it begins, if the queue keeps what is read.
     pub(crate) offset: Offset,
+    pub(crate) selection: Option<Selection>,
 }
 
 pub(crate) struct Reader {
@@ -68,11 +70,12 @@ pub(crate) fn begin(
         client.last_reader
     });
     let number = number.unwrap_or_default();
+    let selector = wanted.selection.as_ref().and_then(|of| of.for_leader.as_deref());
     let inbox = inbox_of(
         Side::Stomp,
         local.front.start,
         conn.id(),
-        (number, wanted.priority),
+        (number, wanted.priority, selector.unwrap_or_default()),
     );
     let subscribed = local
         .worker
@@ -119,7 +122,9 @@ pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, number: u32, out: &
                 let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
                 // The client may be done with it, and the leader before this one did not tell.
                 let is_done = client.unconfirmed.has(reader.of_queue.stream(), held.seq);
-                if let Some(of_client) = reader.of_queue.arrived(held, is_done, true) {
+                if let Some(kind) = reader.wanted.selection.as_ref().and_then(|of| of.refusal(block)) {
+                    reader.of_queue.pass(held, kind);
+                } else if let Some(of_client) = reader.of_queue.arrived(held, is_done, true) {
                     let delivery = (of_client, held.delivered);
                     reader.write(out, version, delivery, (run.subject, block, payload));
                     written += 1;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use mainstem_core::{Conn, Publisher};
 use mainstem_front::address;
 use mainstem_queues::{Ticket, headers, priority_of, subject_by_priority, subject_of_exchange};
-use mainstem_streams::{Published, StreamRef};
+use mainstem_streams::{Level2, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
 use crate::connection::{Connection, WithClient};
@@ -19,8 +19,10 @@ use crate::{exchanges, queue, store, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
-/// Each queue gets a copy, and all are in memory at once.
+/// Among nodes of an older version each queue gets a copy, and all are in memory at once.
 const MAX_COPIED_BYTES: usize = 64 << 20;
+/// What a queue takes of a message that it shares with others, about.
+const SHARE_BYTES: usize = 64;
 /// How often a publisher that is held back looks again.
 const STALL_CHECK: Duration = Duration::from_millis(1);
 
@@ -29,6 +31,8 @@ pub(crate) struct Message {
     pub(crate) to: To,
     reply: Vec<u8>,
     headers: Vec<u8>,
+    /// It goes to several queues, and is written once for them.
+    level: Option<Level2>,
 }
 
 pub(crate) enum To {
@@ -41,13 +45,32 @@ impl Message {
         self.reply.len() + self.headers.len()
     }
 
-    /// What it is published to a queue with.
-    pub(crate) fn subject_in(&self, connection: &Connection, queue: &StreamRef) -> Vec<u8> {
+    /// What it takes on its way to so many streams.
+    pub(crate) fn bytes(&self, streams: usize, payload: &[u8]) -> usize {
+        let whole = self.header_bytes() + payload.len();
+        match self.level {
+            Some(_) => whole + streams * SHARE_BYTES,
+            None => whole * streams,
+        }
+    }
+
+    /// The queues that get it, each with the subject that it has there.
+    pub(crate) fn ways(&self, connection: &Connection, queues: &[StreamRef]) -> Vec<Way> {
         let store = connection.local.front.store();
         let streams = store.as_ref().map(|store| &*store.streams);
-        subject_by_priority(streams, queue, priority_of(&self.headers)).into_bytes()
+        let priority = priority_of(&self.headers);
+        let way = |queue: &StreamRef| {
+            (
+                queue.clone(),
+                subject_by_priority(streams, queue, priority).into_bytes(),
+            )
+        };
+        queues.iter().map(way).collect()
     }
 }
+
+/// A stream, and the subject that a message has there.
+type Way = (StreamRef, Vec<u8>);
 
 pub(crate) fn send(
     connection: &Connection,
@@ -64,10 +87,7 @@ pub(crate) fn send(
     }
     let receipt = frame.receipt();
     let ways: Vec<_> = match &message.to {
-        To::Queues(streams) => {
-            let way = |stream: &StreamRef| (stream.clone(), message.subject_in(connection, stream));
-            streams.iter().map(way).collect()
-        }
+        To::Queues(streams) => message.ways(connection, streams),
         To::Live(subject) => {
             // Who wants to know is told when the streams have it that capture it.
             let streams = match &receipt {
@@ -91,7 +111,7 @@ pub(crate) fn send(
     if ways.is_empty() {
         return Ok(done(connection, conn, frame));
     }
-    let bytes = ways.len() * (message.header_bytes() + frame.body.len());
+    let bytes = message.bytes(ways.len(), frame.body);
     if ways.len() > 1 && bytes > MAX_COPIED_BYTES {
         let why = format!(
             "copies for {} queues are more than {MAX_COPIED_BYTES} bytes",
@@ -101,10 +121,13 @@ pub(crate) fn send(
     }
     let number =
         connection.with_client(|client| client.receipts.expect(receipt.as_deref(), ways.len(), bytes));
-    for (stream, subject) in &ways {
-        let number = number.unwrap_or_default();
-        store(connection, conn, (stream, subject), &message, frame.body, number)?;
-    }
+    store(
+        connection,
+        conn,
+        &ways,
+        (&message, frame.body),
+        number.unwrap_or_default(),
+    )?;
     Ok(Turn::Done)
 }
 
@@ -178,7 +201,15 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         .iter()
         .map(|(name, value)| ((*name).into(), (&**value).into()));
     let headers = headers::to_block(headers.chain(place));
-    Ok(Some(Message { to, reply, headers }))
+    let is_shared = matches!(&to, To::Queues(queues) if queues.len() > 1);
+    let store = connection.local.front.store().filter(|_| is_shared);
+    let level = store.and_then(|store| store.streams.try_level_2());
+    Ok(Some(Message {
+        to,
+        reply,
+        headers,
+        level,
+    }))
 }
 
 /// Subjects that only servers publish to.
@@ -255,13 +286,12 @@ pub(crate) fn publish(
     publisher(buffer, reply, message.headers.len(), body);
 }
 
-/// Hands a message to a stream, whose answer comes under `number`.
+/// Hands a message to streams, whose answers come under `number`.
 pub(crate) fn store(
     connection: &Connection,
     conn: &Rc<Conn>,
-    (stream, subject): (&StreamRef, &[u8]),
-    message: &Message,
-    payload: &[u8],
+    ways: &[Way],
+    (message, payload): (&Message, &[u8]),
     number: u64,
 ) -> Result<(), Refusal> {
     let ticket = Ticket {
@@ -269,6 +299,20 @@ pub(crate) fn store(
         conn: conn.id(),
         number,
     };
+    let sharing = message
+        .level
+        .map(|level| connection.local.own.batch.borrow_mut().share(level));
+    ways.iter()
+        .try_for_each(|way| store_in(connection, way, (message, payload), sharing, ticket))
+}
+
+fn store_in(
+    connection: &Connection,
+    (stream, subject): &Way,
+    (message, payload): (&Message, &[u8]),
+    sharing: Option<Sharing>,
+    ticket: Ticket,
+) -> Result<(), Refusal> {
     if let Some(store) = connection.local.front.store()
         && store.queues.keeps_refused(stream)
     {
@@ -282,7 +326,8 @@ pub(crate) fn store(
     let bytes = subject.len() + message.headers.len() + payload.len();
     let mut batch = connection.local.own.batch.borrow_mut();
     let mut publishing = batch.to(stream, 1, bytes).map_err(Refusal::Streams)?;
-    publishing.push(
+    publishing.push_shared(
+        sharing,
         &store::message(subject, &message.headers, payload),
         &ticket.encode(),
     );

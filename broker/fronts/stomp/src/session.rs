@@ -8,14 +8,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use mainstem_core::{Conn, Picked, Run};
 use mainstem_front::Progress;
-use mainstem_queues::headers;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
 use crate::client::{Client, Subscribed};
 use crate::connection::{Connection, WithClient};
 use crate::encoder::{self, Id};
 use crate::error::{CloseReason, Refusal};
-use crate::{acks, connect, reader, send, subscribe, tend, transactions};
+use crate::{acks, connect, reader, selection, send, subscribe, tend, transactions};
 
 /// State of one connection's conversation.
 pub struct Session {
@@ -238,12 +237,7 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
     let mut written = 0;
     for entry in run.entries {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-        let headers = headers::read(block);
-        let value = |name: &str| {
-            let found = headers.iter().find(|(of, _)| *of == name);
-            found.map(|(_, value)| &**value)
-        };
-        if selector.matches(value) {
+        if selection::selects(selector, block) {
             encoder::of(version).one(out, run, entry, &id, payload);
             written += 1;
         }

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{OFFSET, Offset, Order, Wish, subject_of, subject_of_exchange};
+use mainstem_queues::{MAX_SELECTOR_BYTES, OFFSET, Offset, Order, Wish, subject_of, subject_of_exchange};
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
@@ -16,6 +16,7 @@ use crate::connection::{Connection, WithClient};
 use crate::destination::{self, Destination, MAX_QUEUE_BYTES, TEMPORARY};
 use crate::encoder::{Id, Live};
 use crate::error::{CloseReason, Kind, Refusal};
+use crate::selection::Selection;
 use crate::session::{self, Step, Then, Turn, done};
 use crate::store::Store;
 use crate::{exchanges, queue, reader};
@@ -43,11 +44,13 @@ pub(crate) fn subscribe(
     if count >= connection.local.front.config.load().max_subscriptions {
         return Err(Refusal::session("too many subscriptions"));
     }
-    let selector = frame
-        .headers
-        .get("selector")
-        .filter(|selector| !selector.is_empty());
-    let selector = selector.map(|selector| Selector::parse(&selector)).transpose()?;
+    let written = frame.headers.get("selector").filter(|text| !text.is_empty());
+    let selector = written.as_deref().map(Selector::parse).transpose()?;
+    let select = |for_leader| {
+        selector
+            .clone()
+            .map(|selector| Selection { selector, for_leader })
+    };
     let mode = frame.ack_mode()?;
     let may = |filter: &[u8]| {
         conn.permissions()
@@ -65,7 +68,7 @@ pub(crate) fn subscribe(
             }
             if is_durable(frame) {
                 let wish = durable(frame, &key, &name, filters)?;
-                match read(connection, conn, frame, wish, (&key, has_id))? {
+                match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
                     Some(reader) => Subscribed::Durable(reader),
                     None => return Ok(Turn::Again),
                 }
@@ -101,7 +104,7 @@ pub(crate) fn subscribe(
             if !exchanges::bind(connection, conn, frame, (&wish, &route))? {
                 return Ok(Turn::Again);
             }
-            match read(connection, conn, frame, wish, (&key, has_id))? {
+            match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
                 Some(reader) => Subscribed::Bound { reader, is_durable },
                 None => return Ok(Turn::Again),
             }
@@ -110,7 +113,15 @@ pub(crate) fn subscribe(
             if !may(subject_of(&wish.name).as_bytes()) {
                 return Err(Refusal::Forbidden(text.into()));
             }
-            match read(connection, conn, frame, wish, (&key, has_id))? {
+            if written
+                .as_ref()
+                .is_some_and(|text| text.len() > MAX_SELECTOR_BYTES)
+            {
+                let why = format!("the selector of a queue is longer than {MAX_SELECTOR_BYTES} bytes");
+                return Err(Refusal::session(why));
+            }
+            let selection = select(written.as_deref().map(Into::into));
+            match read(connection, conn, frame, wish, (&key, has_id), selection)? {
                 Some(reader) => Subscribed::Queue(reader),
                 None => return Ok(Turn::Again),
             }
@@ -129,16 +140,9 @@ fn read(
     frame: &Frame<'_>,
     wish: Wish,
     (key, has_id): (&str, bool),
+    selection: Option<Selection>,
 ) -> Result<Option<u32>, Refusal> {
     let destination = frame.require("destination")?;
-    if frame
-        .headers
-        .get("selector")
-        .is_some_and(|selector| !selector.is_empty())
-    {
-        let why = "can not be read by a selector; a live topic can";
-        return Err(Refusal::Destination(destination.into(), why));
-    }
     let wanted = reader::Wanted {
         key: has_id.then(|| key.into()),
         destination: (&*destination).into(),
@@ -146,6 +150,7 @@ fn read(
         prefetch: number_of(frame, "prefetch-count", "a number of messages; 0: no limit")?,
         priority: number_of(frame, "x-priority", "a number")?,
         offset: offset(frame)?,
+        selection,
     };
     let Some(stream) = queue::readable(connection, conn, frame, wish)? else {
         return Ok(None);

@@ -32,9 +32,7 @@ enum Act {
 impl Act {
     fn bytes(&self) -> usize {
         match self {
-            Self::Send(message, payload) => {
-                self.parts().max(1) * (ACT_BYTES + message.header_bytes() + payload.len())
-            }
+            Self::Send(message, payload) => ACT_BYTES + message.bytes(self.parts().max(1), payload),
             Self::Answer(_) => ACT_BYTES,
         }
     }
@@ -136,11 +134,10 @@ fn run(connection: &Connection, conn: &Rc<Conn>, act: Act, number: u64) -> Resul
     match act {
         Act::Answer(answer) => acks::apply(connection, conn, answer, Some(number)),
         Act::Send(message, payload) => match &message.to {
-            To::Queues(streams) => streams.iter().try_for_each(|stream| {
-                let subject = message.subject_in(connection, stream);
-                let way = (stream, &*subject);
-                send::store(connection, conn, way, &message, &payload, number)
-            }),
+            To::Queues(streams) => {
+                let ways = message.ways(connection, streams);
+                send::store(connection, conn, &ways, (&message, &payload), number)
+            }
             To::Live(subject) => {
                 let buffer = Buffer {
                     data: &payload,

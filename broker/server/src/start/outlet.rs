@@ -12,7 +12,7 @@ use mainstem_record::{Batch, Native};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
     Advisory, Asked, Cause, ConsumerRef, DeadLetters, Delivery, FrontId, Outlet, Published, QueuePolicy,
-    Room, Said, Status, StreamRef, Target,
+    Room, Said, Selector, Status, StreamRef, Target,
 };
 
 /// Consumers are JetStream's, but for those of MQTT's shared subscriptions and of queues; publishes are answered by the front
@@ -102,6 +102,10 @@ impl Outlet for Fronts {
 
     fn urgency(&self, inbox: &[u8]) -> i64 {
         mainstem_queues::urgency(inbox)
+    }
+
+    fn selector(&self, inbox: &[u8]) -> Option<Selector> {
+        front_stomp::selector_of(inbox)
     }
 
     fn life_ns(&self, headers: &[u8]) -> Option<u64> {

@@ -12,6 +12,7 @@ use super::owners::{Owners, queue_of};
 use super::pending::Pending;
 use super::push::Push;
 use super::ranks::Ranks;
+use super::selecting::has_overtaken;
 use super::{Engine, Timer, waiting};
 use crate::command::StreamId;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
@@ -200,11 +201,14 @@ pub(super) fn restore(
     if consumer.owners.is_some() {
         consumer.ranks = Ranks::of_stream(outlet, &held.config);
     }
+    restore_pending(&mut consumer, state, now_ns, wall_ns);
+    if consumer.owners.is_some() && consumer.ranks.is_none() && has_overtaken(view, &consumer)? {
+        consumer.ranks = Some(Box::default());
+    }
     if consumer.ranks.is_some() && consumer.reserved <= consumer.delivered.stream {
         // The leader before this one knew what it delivered.
         consumer.uncertain = 0;
     }
-    restore_pending(&mut consumer, state, now_ns, wall_ns);
     begin_anew(view, &mut consumer)?;
     Ok(Some(consumer))
 }
@@ -250,6 +254,7 @@ fn of_state(
         first: None,
         is_ready: false,
         is_reading: false,
+        last_index: 0,
         misses: None,
     }
 }

@@ -24,6 +24,7 @@ mod ranks;
 mod reading;
 mod reap;
 mod rest;
+mod selecting;
 mod serve;
 mod single;
 mod slice;

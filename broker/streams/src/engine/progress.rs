@@ -40,6 +40,15 @@ struct Proposed {
 }
 
 impl Engine {
+    /// Messages that a consumer is done with, as far as that is not committed.
+    pub(super) fn done_uncommitted(&self, key: Key) -> impl Iterator<Item = u64> {
+        let in_flight = self.proposal.iter().flat_map(|proposal| &proposal.consumers);
+        let in_flight = in_flight.filter(move |of| of.key == key).map(|of| &of.news);
+        let news = in_flight.chain(self.consumers.get(&key).map(|consumer| &consumer.news));
+        news.flat_map(|news| &news.done)
+            .flat_map(|&(first, last)| first..=last)
+    }
+
     /// Takes what became of the last proposal, and makes the next one.
     pub(super) fn poll_progress(&mut self, cx: &mut Context<'_>) {
         loop {

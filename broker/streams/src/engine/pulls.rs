@@ -32,7 +32,7 @@ impl Engine {
         if let Some(status) = self.refuse_pull(key, &request) {
             return self.say(key, request, &status);
         }
-        let now_ns = self.now_ns;
+        let (now_ns, selector) = (self.now_ns, self.selector_of(key, &request.reply));
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -43,6 +43,7 @@ impl Engine {
         };
         let mut waiting = Waiting {
             urgency,
+            selector,
             to: Target {
                 account: consumer.handle.stream().account().clone(),
                 subject: request.reply,
@@ -87,7 +88,8 @@ impl Engine {
             if there_are == 0 && request.expires_ns == 0 {
                 return Some(Status::NoMessages);
             }
-            if there_are > 0 && there_are < consumer.waiting.wanted(there_are + 1) {
+            if there_are > 0 && there_are < consumer.waiting.wanted(there_are + 1) && !consumer.is_selected()
+            {
                 return Some(Status::RequestsPending);
             }
         }

@@ -2,6 +2,8 @@
 //!
 //! Each rank has subjects of its own, so the index of subjects finds its next message among any number of others. Messages that came
 //! back are found in the same way, in their old places. Nothing of this is stored.
+//!
+//! A queue that is read by [selectors](super::selecting) does not keep its order either. Without priorities it has one rank.
 
 use std::collections::BTreeSet;
 
@@ -10,31 +12,48 @@ use mainstem_storage::StorageError;
 use super::consumer::Consumer;
 use super::pending::Pending;
 use super::picks::{Pick, Picks, Stop, pick};
+use super::selecting::Lines;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
-use crate::outlet::Outlet;
+use crate::outlet::{Outlet, Selector};
 
 /// The ranks of one queue, and what is known of its line.
 #[derive(Debug, Default)]
 pub(super) struct Ranks {
-    /// The highest first.
-    ranks: Vec<Rank>,
+    /// The subjects of each but the lowest, which has all that is left; the highest first.
+    urgent: Vec<Filters>,
+    /// That of whoever is served.
+    pub(super) line: Line,
+    /// Those of readers with selectors, once there was one.
+    pub(super) selected: Option<Lines>,
     /// Messages that are done, and may still be in the stream.
     leaving: BTreeSet<u64>,
 }
 
-#[derive(Debug)]
-struct Rank {
-    filters: Filters,
-    /// No message of this rank waits before this.
-    next_seq: u64,
+/// The messages that wait, as some readers see them.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    /// `None`: they take all.
+    pub(super) selector: Option<Selector>,
+    /// For each rank: none of its messages waits for them before this. Empty: nothing is known.
+    next_seqs: Vec<u64>,
+    /// Messages of the last slice that are not for them.
+    declined: BTreeSet<u64>,
 }
 
-impl Rank {
-    fn new(filters: Filters) -> Self {
-        Self { filters, next_seq: 0 }
+impl Line {
+    pub(super) fn of(selector: Option<Selector>) -> Self {
+        Self {
+            selector,
+            ..Self::default()
+        }
+    }
+
+    /// Something may wait, in a stream that goes so far.
+    pub(super) fn is_behind(&self, last_seq: u64) -> bool {
+        self.next_seqs.iter().min().is_none_or(|&next| next <= last_seq)
     }
 }
 
@@ -42,20 +61,23 @@ impl Ranks {
     /// `None`: the messages of the stream have none.
     pub(super) fn of_stream(outlet: &dyn Outlet, config: &StreamConfig) -> Option<Box<Self>> {
         let urgent = outlet.urgent_subjects(config);
-        if urgent.is_empty() {
-            return None;
-        }
-        let urgent = urgent.iter().map(|subject| Filters::new([&**subject]));
-        Some(Box::new(Self {
-            // Behind them is all that is left.
-            ranks: urgent.chain([Filters::all()]).map(Rank::new).collect(),
-            leaving: BTreeSet::new(),
-        }))
+        (!urgent.is_empty()).then(|| {
+            Box::new(Self {
+                urgent: urgent.iter().map(|subject| Filters::new([&**subject])).collect(),
+                ..Self::default()
+            })
+        })
     }
 
     /// The same ranks of a stream that was configured anew.
     pub(super) fn replace(&mut self, new: Self) {
-        self.ranks = new.ranks;
+        self.urgent = new.urgent;
+        self.lines().for_each(|line| line.next_seqs.clear());
+    }
+
+    fn lines(&mut self) -> impl Iterator<Item = &mut Line> {
+        let selected = self.selected.iter_mut().flat_map(Lines::values_mut);
+        selected.chain([&mut self.line])
     }
 
     /// The next `most` messages that wait for somebody, in the order in which they go.
@@ -66,14 +88,19 @@ impl Ranks {
         most: usize,
     ) -> Result<Vec<Position>, StorageError> {
         let last_seq = view.stream(stream).map_or(0, |stream| stream.last_seq);
-        let waits =
-            |seq| !self.leaving.contains(&seq) && pending.get(seq).is_none_or(|unacked| unacked.is_queued());
+        let (line, all) = (&mut self.line, Filters::all());
+        line.next_seqs.resize(self.urgent.len() + 1, 0);
+        let waits = |seq| {
+            !self.leaving.contains(&seq)
+                && !line.declined.contains(&seq)
+                && pending.get(seq).is_none_or(|unacked| unacked.is_queued())
+        };
         let (mut next, mut found): (Vec<Position>, Vec<Position>) = (Vec::new(), Vec::new());
-        for rank in &mut self.ranks {
-            let (mut from, before) = (rank.next_seq, next.len());
+        for (filters, next_seq) in self.urgent.iter().chain([&all]).zip(&mut line.next_seqs) {
+            let (mut from, before) = (*next_seq, next.len());
             while from <= last_seq && next.len() < most {
                 let wanted = most - next.len();
-                view.next_matches(stream, &rank.filters, from, wanted, &mut found)?;
+                view.next_matches(stream, filters, from, wanted, &mut found)?;
                 let is_end = found.len() < wanted;
                 from = found.last().map_or(from, |last| last.seq + 1);
                 for position in found.drain(..) {
@@ -85,11 +112,10 @@ impl Ranks {
                 if is_end {
                     from = last_seq + 1;
                 }
-                if next.len() == before {
-                    rank.next_seq = from;
-                }
+                *next_seq = next.get(before).map_or(from, |first| first.seq);
             }
         }
+        line.declined.clear();
         Ok(next)
     }
 
@@ -107,8 +133,8 @@ impl Ranks {
 
     /// A message waits again.
     pub(super) fn came_back(&mut self, seq: u64) {
-        for rank in &mut self.ranks {
-            rank.next_seq = rank.next_seq.min(seq);
+        for next_seq in self.lines().flat_map(|line| &mut line.next_seqs) {
+            *next_seq = seq.min(*next_seq);
         }
     }
 
@@ -145,7 +171,7 @@ pub(super) fn fill(
     if next.len() < limit {
         picks.stop = Stop::End;
     }
-    if next.is_empty() {
+    if next.is_empty() && ranks.line.selector.is_none() {
         // All that an earlier leader may have delivered has been delivered since.
         consumer.uncertain = 0;
     }
@@ -172,6 +198,13 @@ pub(super) fn fill(
 }
 
 impl Consumer {
+    /// Whoever is served passes over a message.
+    pub(super) fn decline(&mut self, pick: &Pick) {
+        if let Some(ranks) = &mut self.ranks {
+            ranks.line.declined.insert(pick.position.seq);
+        }
+    }
+
     /// A message that waits, as it will be delivered.
     pub(super) fn pick(&self, position: Position) -> Pick {
         let unacked = self.pending.get(position.seq);

@@ -8,6 +8,7 @@ use foldhash::{HashMap, HashMapExt};
 use mainstem_storage::{GroupId, LogStore, StorageError};
 
 use super::Engine;
+use super::consumer::Consumer;
 use super::input::Key;
 use crate::clock::Clock;
 use crate::machine::Missed;
@@ -17,6 +18,9 @@ const AT_ONCE: usize = 8;
 
 /// After this time, what was read of a slice is delivered.
 const READ_NS: u64 = 5_000_000;
+
+/// What is read beyond a slice for who reads in order, while that is delivered.
+const AHEAD_BYTES: usize = 1 << 20;
 
 /// After too many reads were waiting.
 const BUSY_NS: u64 = 2_000_000;
@@ -56,6 +60,9 @@ impl Engine {
         let parts = &self.parts;
         let (group, log, machine) = (GroupId(parts.group), parts.log.clone(), parts.machine.clone());
         let (clock, desk) = (parts.clock.clone(), parts.desk.clone());
+        // Those who read beside each other would push what is ahead of them out of the cache.
+        let ahead = self.consumers.get(&key).and_then(|of| of.reads_on(&unread));
+        let ahead = ahead.filter(|_| self.reading.at_work == 0 && parts.readers.are_idle());
         let is_taken = self.parts.readers.read(move || {
             let read = match unread {
                 Unread::Entries(indexes) => read_entries(&*log, group, &indexes, &*clock),
@@ -64,6 +71,9 @@ impl Engine {
                 }
             };
             desk.run(move |engine| engine.has_read(key, read));
+            if let Some(from) = ahead {
+                read_ahead(&*log, group, from);
+            }
         });
         if is_taken {
             self.reading.at_work += 1;
@@ -104,6 +114,30 @@ impl Engine {
                 self.broken(key, &error);
                 self.arm(key);
             }
+        }
+    }
+}
+
+impl Consumer {
+    /// The entry behind what is read for it, if it goes through the log in order.
+    fn reads_on(&self, unread: &Unread) -> Option<u64> {
+        let Unread::Entries(indexes) = unread else {
+            return None;
+        };
+        let (first, last) = (*indexes.first()?, *indexes.last()?);
+        let is_next = self.last_index.checked_add(1) == Some(first);
+        let is_whole = last.checked_sub(first) == Some(indexes.len() as u64 - 1);
+        (is_next && is_whole).then_some(last + 1)
+    }
+}
+
+/// Brings entries into the log's cache. Who needs one that can not be read is told then.
+fn read_ahead(log: &dyn LogStore, group: GroupId, from: u64) {
+    let mut bytes = 0;
+    for entry in (from..).map_while(|index| log.get(group, index).ok()) {
+        bytes += entry.len();
+        if bytes >= AHEAD_BYTES {
+            break;
         }
     }
 }

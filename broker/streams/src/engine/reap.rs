@@ -50,7 +50,7 @@ impl Engine {
         dead.used = (self.now_ns, false);
         let ranks = config.and_then(|config| Ranks::of_stream(&*self.parts.outlet, &config));
         match (&mut consumer.ranks, ranks) {
-            (Some(ranks), Some(new)) => ranks.replace(*new),
+            (Some(ranks), new) => ranks.replace(*new.unwrap_or_default()),
             (ranks, new) => *ranks = new,
         }
         if consumer.single.is_some() != policy.is_single {

@@ -29,7 +29,10 @@ impl Engine {
         let is_clear = self.reap(key, read);
         self.post(key, read);
         if is_clear && self.may_deliver(key) {
-            self.deliver(key, read);
+            match self.consumers.get(&key).is_some_and(|of| of.is_selected()) {
+                true => self.deliver_selected(key, read),
+                false => drop(self.deliver(key, read)),
+            }
         }
         self.arm(key);
     }
@@ -64,18 +67,15 @@ impl Engine {
         }
     }
 
-    fn deliver(&mut self, key: Key, read: &Entries) {
+    /// Says why there was not more; `None`: something has to be read first, or can not be.
+    pub(super) fn deliver(&mut self, key: Key, read: &Entries) -> Option<Stop> {
         let now_ns = self.now_ns;
         let collect = |view: &mut View, consumer: &mut Consumer| {
             let (wanted, max_bytes) = consumer.appetite();
             picks::collect(view, consumer, wanted, max_bytes)
         };
-        let Some(mut picks) = self.look_for(key, collect) else {
-            return;
-        };
-        let Some(consumer) = self.consumers.get_mut(&key) else {
-            return;
-        };
+        let mut picks = self.look_for(key, collect)?;
+        let consumer = self.consumers.get_mut(&key)?;
         consumer.misses = None;
         consumer.keep_pace(&mut picks, now_ns);
         let outcome = hand_out(&self.parts, consumer, &mut picks, (now_ns, read));
@@ -92,6 +92,7 @@ impl Engine {
             Ok(Room::Full) => self.hold(key, FULL_NS),
             Err(error) => self.broken(key, &error),
         }
+        Some(picks.stop)
     }
 
     /// What a slice leaves to do.
@@ -130,7 +131,7 @@ impl Engine {
     }
 
     /// Requests that do not wait end when there is nothing more.
-    fn end_of_stream(&mut self, key: Key) {
+    pub(super) fn end_of_stream(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -186,6 +187,8 @@ impl Consumer {
                 let window = push.flow.as_ref().map_or(u64::MAX, |flow| flow.room());
                 (u64::MAX, window.min(rate_bytes))
             }
+            // It may have to look at many for one that it takes.
+            None if self.selector().is_some() => (u64::MAX, u64::MAX),
             None => (self.waiting.wanted(picks::SLICE as u64), u64::MAX),
         }
     }

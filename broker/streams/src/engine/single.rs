@@ -151,6 +151,7 @@ mod tests {
                 subject: Bytes::from_static(inbox.as_bytes()),
             },
             urgency,
+            selector: None,
             left: 1,
             bytes_left: None,
             delivered: 0,

@@ -41,6 +41,9 @@ pub(super) fn hand_out(
         picks.stop = Stop::Unread;
     }
     let picks = &picks.list;
+    consumer.last_index = picks
+        .last()
+        .map_or(consumer.last_index, |last| last.position.index);
     let wall_ns = parts.clock.wall_ns();
     let share = picks.len().div_ceil(consumer.waiting.peers().max(1)) as u64;
     let (mut at, mut given, mut room) = (0, 0, Room::More);
@@ -50,7 +53,7 @@ pub(super) fn hand_out(
             now_ns,
             wall_ns,
             room,
-            deliveries: Vec::new(),
+            deliveries: Vec::with_capacity(picks.len() - at),
         };
         let batch = slice.give(
             consumer,
@@ -184,6 +187,11 @@ impl<'a> Slice<'a> {
                             continue;
                         }
                     }
+                    if consumer.selector().is_some_and(|of| !of.selects(native.headers)) {
+                        consumer.decline(pick);
+                        *at += 1;
+                        continue;
+                    }
                     let delivery = delivery_of(self.parts, consumer, pick, (frame, native));
                     if !self.offer(consumer, delivery, pick, given, share) {
                         self.flush(consumer);
@@ -294,6 +302,7 @@ impl<'a> Slice<'a> {
     /// A message is not there any more.
     fn skip(&mut self, consumer: &mut Consumer, pick: &Pick) {
         let seq = pick.position.seq;
+        consumer.decline(pick);
         if pick.is_new {
             consumer.next_seq = consumer.next_seq.max(seq + 1);
             consumer.last_per_subject.retain(|&listed| listed != seq);

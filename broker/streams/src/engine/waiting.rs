@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::outlet::{Outlet, Status, Target};
+use crate::outlet::{Outlet, Selector, Status, Target};
 use crate::types::PullRequest;
 
 /// One request.
@@ -13,6 +13,8 @@ pub(super) struct Waiting {
     pub(super) to: Target,
     /// Those that are less urgent get what this one leaves.
     pub(super) urgency: i64,
+    /// It takes only some messages of its queue.
+    pub(super) selector: Option<Selector>,
     /// Messages that it still wants.
     pub(super) left: u64,
     /// Bytes that it still takes; `None`: any.
@@ -218,6 +220,7 @@ mod tests {
                 subject: bytes::Bytes::from_static(b"inbox"),
             },
             urgency: 0,
+            selector: None,
             left,
             bytes_left: None,
             delivered: 0,

@@ -1,0 +1,159 @@
+//! Subscriptions that take only some messages of a queue.
+
+use anyhow::Result;
+use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::stomp::{Client, address, start, start_cluster};
+
+const QUEUE: &str = "/queue/q";
+
+fn connect(server: &Server) -> Result<Client> {
+    Client::connect(address(server)?)
+}
+
+/// Sends a message whose body is its kind and its number.
+fn send(client: &mut Client, to: &str, (kind, number): (&str, usize), more: &[(&str, &str)]) -> Result<()> {
+    let headers = [&[("destination", to), ("kind", kind)], more].concat();
+    client.ask("SEND", &headers, &format!("{kind}{number}"))
+}
+
+/// Reads the queue one message at a time.
+fn reader(server: &Server, more: &[(&str, &str)]) -> Result<Client> {
+    let mut client = connect(server)?;
+    client.subscribe(
+        "0",
+        QUEUE,
+        "client-individual",
+        &[&[("prefetch-count", "1")], more].concat(),
+    )?;
+    Ok(client)
+}
+
+/// Takes and acknowledges the next messages, none of which has come before.
+fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
+    let one = |_| {
+        let message = client.message()?;
+        client.ask("ACK", &[("id", message.header("ack"))], "")?;
+        assert_eq!(message.header("redelivered"), "", "{message:?}");
+        Ok(message.body)
+    };
+    (0..count).map(one).collect()
+}
+
+#[test]
+fn what_one_reader_leaves_stays_in_line_for_others() -> Result<()> {
+    for nodes in [vec![start("")?], start_cluster()?] {
+        let node = |number: usize| &nodes[number % nodes.len()];
+        let mut sender = connect(node(0))?;
+        for message in ["a", "b", "c", "b", "a", "c"].into_iter().zip(1..) {
+            send(&mut sender, QUEUE, message, &[])?;
+        }
+        let mut of_b = reader(node(1), &[("selector", "kind = 'b'")])?;
+        let mut of_c = reader(node(2), &[("selector", "kind = 'c'"), ("x-priority", "3")])?;
+        assert_eq!(take(&mut of_c, 2)?, ["c3", "c6"]);
+        assert_eq!(take(&mut of_b, 2)?, ["b2", "b4"]);
+        for message in [("a", 7), ("b", 8)] {
+            send(&mut sender, QUEUE, message, &[])?;
+        }
+        let given_back = of_b.message()?;
+        of_b.ask("NACK", &[("id", given_back.header("ack"))], "")?;
+        assert_eq!(of_b.message()?.body, "b8");
+        assert_eq!(take(&mut reader(node(0), &[])?, 3)?, ["a1", "a5", "a7"]);
+    }
+    Ok(())
+}
+
+#[test]
+fn what_was_overtaken_is_there_after_a_restart() -> Result<()> {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut server = start("")?;
+        let mut sender = connect(&server)?;
+        // More than a slice, and than is reserved at once.
+        for number in 0..3_000 {
+            sender.send(
+                "SEND",
+                &[("destination", QUEUE), ("kind", "a")],
+                &format!("a{number}"),
+            )?;
+        }
+        send(&mut sender, QUEUE, ("b", 0), &[])?;
+        assert_eq!(
+            take(&mut reader(&server, &[("selector", "kind = 'b'")])?, 1)?,
+            ["b0"]
+        );
+        server.restart(signal)?;
+        let mut client = connect(&server)?;
+        send(&mut client, QUEUE, ("a", 3_000), &[])?;
+        client.subscribe("0", QUEUE, "auto", &[])?;
+        let all: Vec<_> = (0..=3_000).map(|number| format!("a{number}")).collect();
+        assert_eq!(client.bodies(all.len())?, all);
+    }
+    Ok(())
+}
+
+#[test]
+fn readers_with_equal_selectors_take_turns_and_urgent_messages_go_first() -> Result<()> {
+    let server = start("")?;
+    let (mut sender, told) = (connect(&server)?, ("x-max-priority", "5"));
+    for (number, (kind, priority)) in [("a", "1"), ("b", "5"), ("a", "4"), ("a", "0")]
+        .into_iter()
+        .enumerate()
+    {
+        send(
+            &mut sender,
+            QUEUE,
+            (kind, number),
+            &[told, ("priority", priority)],
+        )?;
+    }
+    let selector = [("selector", "kind = 'a'")];
+    let mut first = connect(&server)?;
+    first.subscribe("0", QUEUE, "auto", &selector)?;
+    assert_eq!(first.bodies(3)?, ["a2", "a0", "a3"]);
+    let mut second = connect(&server)?;
+    second.subscribe("0", QUEUE, "auto", &selector)?;
+    for number in 4..24 {
+        send(&mut sender, QUEUE, ("a", number), &[])?;
+    }
+    assert!(first.message()?.body != second.message()?.body);
+    Ok(())
+}
+
+#[test]
+fn subscriptions_with_a_queue_of_their_own_and_logs_leave_the_others_out() -> Result<()> {
+    let server = start("")?;
+    let log = [("x-queue-type", "stream"), ("x-stream-offset", "first")];
+    let places: [(&str, &[(&str, &str)]); 3] = [
+        ("/topic/t", &[("durable", "true")]),
+        ("/exchange/amq.fanout", &[]),
+        ("/queue/log", &log),
+    ];
+    for (to, more) in places {
+        let mut client = connect(&server)?;
+        let own = [("selector", "kind = 'b'"), ("prefetch-count", "1")];
+        client.subscribe("0", to, "client-individual", &[more, &own].concat())?;
+        for message in ["a", "a", "b", "a", "b"].into_iter().zip(1..) {
+            send(&mut client, to, message, &[])?;
+        }
+        assert_eq!(take(&mut client, 2)?, ["b3", "b5"], "{to}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
+    let nodes = start_cluster()?;
+    let selector = |len: usize| format!("kind <> '{}'", "x".repeat(len - 10));
+    for node in &nodes {
+        let mut client = reader(node, &[("selector", &selector(1024))])?;
+        send(&mut client, QUEUE, ("a", 1), &[])?;
+        assert_eq!(take(&mut client, 1)?, ["a1"]);
+        client.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+        client.send(
+            "SUBSCRIBE",
+            &[("id", "1"), ("destination", QUEUE), ("selector", &selector(1025))],
+            "",
+        )?;
+        assert!(client.error()?.header("message").contains("longer than 1024"));
+    }
+    Ok(())
+}
