@@ -198,6 +198,13 @@ pub(super) fn fill(
 }
 
 impl Consumer {
+    /// How many messages are looked at beyond those that are wanted: the more, the more the last slice had for nobody.
+    pub(super) fn besides(&self) -> u64 {
+        self.ranks
+            .as_ref()
+            .map_or(0, |ranks| 2 * ranks.line.declined.len() as u64)
+    }
+
     /// Whoever is served passes over a message.
     pub(super) fn decline(&mut self, pick: &Pick) {
         if let Some(ranks) = &mut self.ranks {

@@ -187,9 +187,10 @@ impl Consumer {
                 let window = push.flow.as_ref().map_or(u64::MAX, |flow| flow.room());
                 (u64::MAX, window.min(rate_bytes))
             }
-            // It may have to look at many for one that it takes.
-            None if self.selector().is_some() => (u64::MAX, u64::MAX),
-            None => (self.waiting.wanted(picks::SLICE as u64), u64::MAX),
+            None => (
+                self.waiting.wanted(picks::SLICE as u64) + self.besides(),
+                u64::MAX,
+            ),
         }
     }
 
