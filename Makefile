@@ -182,12 +182,14 @@ bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three 
 	bin/mainstem bench compare --cluster 3 --server-a "bin/nats-server -js -sd {dir}" --name-a mainstem \
 	    --server-b "$(NATS_SERVER) -js -sd {dir}" --name-b nats-server $(ARGS)
 
-# Ours syncs before it acknowledges, mosquitto keeps messages in memory, nats-server's adapter syncs every two minutes.
+RMQTTD := $(CACHE)/rmqttd/0.24.0
+
+# Ours syncs before it acknowledges, mosquitto and rmqttd keep messages in memory, nats-server's adapter syncs every two minutes.
 # The others may have as many messages under way to a subscriber as a publisher has to them: 100.
 # Debian has mosquitto where only root looks for programs.
 .PHONY: bench-mqtt
 bench-mqtt: export PATH := $(PATH):/usr/sbin
-bench-mqtt: build $(NATS_SERVER) ## measure MQTT against mosquitto and nats-server v2.14.5, with ARGS
+bench-mqtt: build $(NATS_SERVER) $(RMQTTD)/bin/rmqttd ## measure MQTT against mosquitto, rmqttd 0.24.0 and nats-server v2.14.5, with ARGS
 	@.ci/need mosquitto
 	@mkdir -p $(CACHE)/bench
 	@printf '%s\n' 'allow_anonymous true' 'max_inflight_messages 100' 'max_queued_messages 0' > $(CACHE)/bench/mosquitto.conf
@@ -196,8 +198,15 @@ bench-mqtt: build $(NATS_SERVER) ## measure MQTT against mosquitto and nats-serv
 	bin/mainstem bench compare --mqtt --name-a mainstem --server-a "bin/mainstem serve --mqtt-port {port} \
 	        --nats-host 127.0.0.1 --nats-port 0 --admin-port 0 --data-dir {dir}" \
 	    --name-b mosquitto --server-b "mosquitto -c $(CACHE)/bench/mosquitto.conf -p {port}" \
+	    --name-b rmqttd --server-b "benches/rmqttd $(RMQTTD) {port} {dir}" \
 	    --name-b nats-server --server-b "env MQTT_PORT={port} $(NATS_SERVER) -a 127.0.0.1 -p -1 -sd {dir} \
 	        -c $(CACHE)/bench/mqtt.conf" $(ARGS)
+
+# It has all of its plugins, and takes longer to build than ours does.
+$(RMQTTD)/bin/rmqttd:
+	@.ci/need cargo cc c++ protoc
+	cargo install --locked --target-dir $(RMQTTD)/target --root $(RMQTTD) rmqttd@$(notdir $(RMQTTD))
+	@rm -r $(RMQTTD)/target
 
 RABBITMQ := $(CACHE)/rabbitmq/4.2.5
 
