@@ -141,3 +141,23 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn copies_of_one_message_have_a_bound() -> Result<()> {
+    let server = start("")?;
+    let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
+    let told = "-a x-max-length=9 -a x-overflow=reject-publish-dlx -a x-dead-letter-exchange=amq.direct";
+    for number in 0..22 {
+        printed(&server, &format!("queue declare q{number} {told}"), &[])?;
+        printed(&server, &format!("exchange bind amq.fanout q{number}"), &[])?;
+    }
+    for more in [("receipt", "r"), ("transaction", "t")] {
+        let mut client = connect(&server)?;
+        client.put(to, "a small one")?;
+        client.ask("BEGIN", &[("transaction", "t")], "")?;
+        client.send("SEND", &[("destination", to), more], &body)?;
+        let error = client.error()?;
+        assert!(error.header("message").contains("more than"), "{error:?}");
+    }
+    Ok(())
+}

@@ -19,7 +19,7 @@ use crate::{exchanges, queue, store, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
-/// Among nodes of an older version each queue gets a copy, and all are in memory at once.
+/// Copies of a message for queues that can not share it: all are in memory at once.
 const MAX_COPIED_BYTES: usize = 64 << 20;
 /// What a queue takes of a message that it shares with others, about.
 const SHARE_BYTES: usize = 64;
@@ -33,6 +33,8 @@ pub(crate) struct Message {
     headers: Vec<u8>,
     /// It goes to several queues, and is written once for them.
     level: Option<Level2>,
+    /// Those of them that get a copy all the same, since they send on what they refuse.
+    apart: usize,
 }
 
 pub(crate) enum To {
@@ -49,7 +51,7 @@ impl Message {
     pub(crate) fn bytes(&self, streams: usize, payload: &[u8]) -> usize {
         let whole = self.header_bytes() + payload.len();
         match self.level {
-            Some(_) => whole + streams * SHARE_BYTES,
+            Some(_) => whole * streams.min(1 + self.apart) + streams * SHARE_BYTES,
             None => whole * streams,
         }
     }
@@ -201,14 +203,19 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         .iter()
         .map(|(name, value)| ((*name).into(), (&**value).into()));
     let headers = headers::to_block(headers.chain(place));
-    let is_shared = matches!(&to, To::Queues(queues) if queues.len() > 1);
-    let store = connection.local.front.store().filter(|_| is_shared);
-    let level = store.and_then(|store| store.streams.try_level_2());
+    let (level, apart) = match (&to, connection.local.front.store()) {
+        (To::Queues(queues), Some(store)) if queues.len() > 1 => {
+            let apart = queues.iter().filter(|queue| store.queues.keeps_refused(queue));
+            (store.streams.try_level_2(), apart.count())
+        }
+        _ => (None, 0),
+    };
     Ok(Some(Message {
         to,
         reply,
         headers,
         level,
+        apart,
     }))
 }
 
