@@ -1,8 +1,11 @@
 //! Sessions that outlive their connections.
 
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, id};
+use mainstem_tests::server::PATIENCE;
 use serde_json::json;
 
 async fn publish(publisher: &mut Wire, topic: &str, payloads: &[&str], qos: u8) -> Result<()> {
@@ -329,5 +332,37 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
         }
         assert_eq!(session.round_trip().await?.len(), 0);
     }
+    Ok(())
+}
+
+/// Whoever removes old messages goes through all sessions, of which one is replaced all the time.
+#[tokio::test]
+async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
+    // Messages stay for four times as long.
+    let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
+    let login = Login::v5("busy").keeping();
+    let mut busy = login.connect(broker.address()?).await?;
+    busy.subscribe("a", 1).await?;
+    let mut other = Login::v5("p").connect(broker.address()?).await?;
+    other.subscribe("b", 1).await?;
+    publish(&mut other, "a", &["needed"], 1).await?;
+    publish(&mut other, "b", &["not needed"], 1).await?;
+    busy.message().await?;
+    other.take().await?;
+    for number in 0..2_000 {
+        let login = Login::v5(&format!("other-{number}")).keeping();
+        login.connect(broker.address()?).await?.disconnect().await?;
+    }
+    let mut api = Api::open(&broker.server).await?;
+    let patience = Instant::now() + PATIENCE;
+    while api.state("$MQTT_msgs").await?["messages"] == 2 {
+        ensure!(Instant::now() < patience, "nothing is removed");
+        busy.subscribe("c", 1).await?;
+        busy.unsubscribe("c").await?;
+    }
+    assert_eq!(api.state("$MQTT_msgs").await?["messages"], 1);
+    drop(busy);
+    let mut busy = login.connect(broker.address()?).await?;
+    assert_eq!(busy.take().await?.said(), "needed");
     Ok(())
 }

@@ -35,6 +35,8 @@ const NODES: &str = "$MQTT.sess.node.";
 struct Seen {
     /// Where the stream of messages ended.
     ends: VecDeque<u64>,
+    /// Every session was done with all messages below this.
+    lowest: Option<u64>,
     /// Groups without members.
     empty_groups: HashSet<Box<str>>,
     /// Since when processes could say here that they live, in milliseconds since the Unix epoch; 0: this node did not listen.
@@ -96,23 +98,32 @@ impl Store {
         if !has_sessions && !has_messages {
             return Ok(());
         }
+        // First: the process of a later record may have begun after those that live were counted.
+        let known_end = self.end_of(account, &SESSIONS).await?;
         let living = match has_sessions {
             true => self.living(shelf, &mut seen.heard_since_ms).await?,
             false => None,
         };
-        let (mut waiting, mut away) = (Waiting::default(), 0);
         let end = match has_messages {
             true => self.end_of(account, &MESSAGES).await?,
             false => 0,
         };
-        for stored in self.sessions(account).await? {
+        let sweeps_below = seen.ends.front().filter(|_| seen.ends.len() >= LOOKS_KEPT);
+        let sweeps_below = sweeps_below.map(|old| old + 1);
+        let mut waiting = match sweeps_below.filter(|most| seen.lowest.is_some_and(|lowest| lowest < *most)) {
+            Some(most) => Waiting::for_subjects(self.fullest(account).await, most),
+            None => Waiting::default(),
+        };
+        let (mut sessions, mut away) = (self.sessions(account), 0);
+        while let Some(stored) = sessions.next().await? {
             let Some(record) = Record::decode(&stored.payload) else {
                 continue;
             };
             waiting.add(&record);
-            if has_sessions {
-                away += u64::from(record.attached == 0);
+            if stored.seq > known_end {
+                continue;
             }
+            away += u64::from(record.attached == 0);
             let is_new = has_messages && self.shorten_kept(shelf, &stored, &record, end).await;
             // What is due for it is done at the next look.
             if has_sessions && !is_new {
@@ -127,13 +138,13 @@ impl Store {
         }
         self.look_at_groups(shelf, &mut waiting, &mut seen.empty_groups)
             .await?;
-        seen.ends.push_back(end);
-        if seen.ends.len() <= LOOKS_KEPT {
+        seen.lowest = waiting.lowest();
+        let Some(most) = sweeps_below else {
+            seen.ends.push_back(end);
             return Ok(());
-        }
-        let most = seen.ends.front().map_or(0, |old| old + 1);
+        };
         seen.ends.clear();
-        self.sweep(account, &waiting, most).await
+        self.sweep(account, waiting, most).await
     }
 
     /// Says that this process lives. Before it has, its clients count as gone.

@@ -35,6 +35,7 @@ mod outbox;
 mod publish;
 mod reading;
 mod record;
+mod records;
 mod requests;
 mod retained;
 mod saved;

@@ -10,6 +10,7 @@ use crate::elsewhere::Question;
 use crate::message::{Message, OF_RETAINED, OF_SHARED};
 use crate::reading::{Look, Piece, Which};
 use crate::record::Record;
+use crate::records::Records;
 use crate::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
 
 /// How long a session that is being written is waited for, and time between two looks.
@@ -27,14 +28,8 @@ impl Store {
         }
         // What this node has just written for the client comes first.
         self.streams.settle(account, SESSIONS.name).await;
-        let look = Look {
-            which: Which::Last,
-            subjects: vec![String::from_utf8_lossy(&subject).into()],
-            is_fresh: true,
-            ..Look::default()
-        };
-        let found = self.look(account, &SESSIONS, &look).await?;
-        let Some(stored) = found.messages.first() else {
+        let filter = String::from_utf8_lossy(&subject);
+        let Some(stored) = self.last_of_each(account, &filter).await?.pop() else {
             return Ok(None);
         };
         let Some(record) = Record::decode(&stored.payload) else {
@@ -135,32 +130,23 @@ impl Store {
         Ok((found.collect(), piece.next))
     }
 
-    /// The records of all sessions.
-    pub(crate) async fn sessions(&self, account: &str) -> Result<Vec<StoredMessage>, Error> {
-        self.last_of_each(account, &format!("{}*", SESSIONS.prefix)).await
+    /// All that is in the stream of sessions: their records, and notes without a payload.
+    pub(crate) fn sessions<'a>(&'a self, account: &'a str) -> Records<'a> {
+        Records::new(self, account, Vec::new())
     }
 
-    /// The last messages of the stream of sessions, for each subject that matches.
+    /// What is in the stream of sessions for a few subjects. Of one that comes twice the later one counts.
     pub(crate) async fn last_of_each(
         &self,
         account: &str,
         filter: &str,
     ) -> Result<Vec<StoredMessage>, Error> {
-        let mut look = Look {
-            which: Which::Last,
-            subjects: vec![filter.into()],
-            is_fresh: true,
-            ..Look::default()
-        };
+        let mut records = Records::new(self, account, vec![filter.into()]);
         let mut found = Vec::new();
-        loop {
-            let piece = self.look(account, &SESSIONS, &look).await?;
-            found.extend(piece.messages);
-            if !piece.is_cut {
-                return Ok(found);
-            }
-            (look.from, look.is_fresh) = (piece.next, false);
+        while let Some(stored) = records.next().await? {
+            found.push(stored);
         }
+        Ok(found)
     }
 
     /// Removes a session's record, unless there is a newer one.

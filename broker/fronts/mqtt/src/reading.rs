@@ -55,7 +55,7 @@ pub(crate) struct Piece {
     pub(crate) next: u64,
     /// The stream's last sequence when it was looked at.
     pub(crate) last_seq: u64,
-    /// There is more.
+    /// There is more; or, of [`Which::Next`], some were removed while they were read.
     pub(crate) is_cut: bool,
 }
 
@@ -149,6 +149,7 @@ pub(crate) async fn look_here(
     let mut bytes = 0;
     loop {
         let found = batch.read().await?;
+        piece.is_cut = look.which == Which::Next && batch.lacks_some();
         if found.is_empty() {
             piece.next = piece.next.max(piece.last_seq + 1);
             return Ok(piece);
@@ -156,7 +157,10 @@ pub(crate) async fn look_here(
         bytes += found.iter().map(size_bytes).sum::<usize>();
         piece.next = found.last().map_or(piece.next, |last| last.seq + 1);
         piece.messages.extend(found);
-        if look.which == Which::Next || bytes >= PIECE_BYTES {
+        if look.which == Which::Next {
+            return Ok(piece);
+        }
+        if bytes >= PIECE_BYTES {
             piece.is_cut = true;
             return Ok(piece);
         }

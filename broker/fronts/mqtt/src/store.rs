@@ -209,8 +209,7 @@ impl Store {
             Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
             Err(error) => return Err(error),
         }
-        let sessions = self.sessions(&account.name).await?;
-        if !sessions.is_empty() {
+        if self.sessions(&account.name).has_any().await? {
             shelf.has_sessions.store(true, Ordering::Relaxed);
         }
         let from = self.end_when_there(&account.name).await? + 1;

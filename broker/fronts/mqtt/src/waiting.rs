@@ -15,10 +15,17 @@ use crate::store::{MESSAGES, Store};
 /// Subjects that are looked at on their own in one go: those with the most messages.
 const SUBJECTS: usize = 1_000;
 
+/// Filters that are in memory together.
+const FILTERS: usize = 4_096;
+
 /// How far sessions have come, by what they subscribe to.
 #[derive(Default)]
 pub(crate) struct Waiting {
+    /// Subjects of the stream that are looked at on their own, and below which sequence nobody needs their messages.
+    subjects: Vec<(Box<str>, u64)>,
+    /// Those that are still to be compared with the subjects, and how many were added.
     filters: Trie<Floor>,
+    added: usize,
     /// Every session is done with all messages below this; `None`: there are no sessions.
     lowest: Option<u64>,
     /// Filters of shared subscriptions.
@@ -36,6 +43,18 @@ impl Value for Floor {
 }
 
 impl Waiting {
+    /// Tells apart what is needed of each of these subjects below `most`.
+    pub(crate) fn for_subjects(subjects: Vec<Box<str>>, most: u64) -> Self {
+        Self {
+            subjects: subjects.into_iter().map(|subject| (subject, most)).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn lowest(&self) -> Option<u64> {
+        self.lowest
+    }
+
     pub(crate) fn add(&mut self, record: &Record) {
         let open = || record.open.iter().map(|open| open.seq);
         let of_log = open().filter(|seq| is_of_log(*seq)).min();
@@ -74,41 +93,59 @@ impl Waiting {
     }
 
     fn need(&mut self, filters: &[Vec<u8>], floor: u64) {
+        self.lowest = Some(self.lowest.map_or(floor, |have| have.min(floor)));
+        if self.subjects.is_empty() {
+            return;
+        }
         for filter in filters {
             self.filters.update(filter, |have| {
                 have.0 = Some(have.0.map_or(floor, |have| have.min(floor)));
             });
-            self.lowest = Some(self.lowest.map_or(floor, |have| have.min(floor)));
+        }
+        self.added += filters.len();
+        if self.added >= FILTERS {
+            self.compare();
         }
     }
 
-    /// Of a subject, no message below this is needed, and none below `most`.
-    fn below(&self, subject: &[u8], most: u64) -> u64 {
-        let mut below = most;
-        self.filters
-            .visit(subject, &mut |floor| below = below.min(floor.0.unwrap_or(most)));
-        below
+    /// Notes with each subject what the filters need of it, and forgets them.
+    fn compare(&mut self) {
+        let filters = std::mem::take(&mut self.filters);
+        self.added = 0;
+        for (subject, below) in &mut self.subjects {
+            let of_client = subject.as_bytes().get(MESSAGES.prefix.len()..);
+            filters.visit(of_client.unwrap_or_default(), &mut |floor| {
+                *below = floor.0.map_or(*below, |floor| floor.min(*below));
+            });
+        }
+    }
+
+    fn into_subjects(mut self) -> Vec<(Box<str>, u64)> {
+        self.compare();
+        self.subjects
     }
 }
 
 impl Store {
-    /// Removes messages below `most` that no session waits for.
-    pub(crate) async fn sweep(&self, account: &str, waiting: &Waiting, most: u64) -> Result<(), Error> {
-        let lowest = waiting.lowest.map_or(most, |lowest| lowest.min(most));
-        self.purge_below(account, None, lowest).await?;
-        if lowest == most {
-            return Ok(());
-        }
+    /// The subjects with the most messages; none where they can not be told now.
+    pub(crate) async fn fullest(&self, account: &str) -> Vec<Box<str>> {
         let options = InfoOptions {
             subjects_filter: Some(format!("{}>", MESSAGES.prefix).into()),
             ..InfoOptions::default()
         };
-        let info = self.streams.stream_info(account, MESSAGES.name, &options).await?;
-        let mut subjects = info.subjects.map(|page| page.items).unwrap_or_default();
+        let info = self.streams.stream_info(account, MESSAGES.name, &options).await;
+        let page = info.ok().and_then(|info| info.subjects);
+        let mut subjects = page.map(|page| page.items).unwrap_or_default();
         subjects.sort_by_key(|(_, messages)| std::cmp::Reverse(*messages));
-        for (subject, _) in subjects.into_iter().take(SUBJECTS) {
-            let of_client = subject.as_bytes().get(MESSAGES.prefix.len()..);
-            let below = waiting.below(of_client.unwrap_or_default(), most);
+        let fullest = subjects.into_iter().take(SUBJECTS);
+        fullest.map(|(subject, _)| subject).collect()
+    }
+
+    /// Removes messages below `most` that no session waits for.
+    pub(crate) async fn sweep(&self, account: &str, waiting: Waiting, most: u64) -> Result<(), Error> {
+        let lowest = waiting.lowest.map_or(most, |lowest| lowest.min(most));
+        self.purge_below(account, None, lowest).await?;
+        for (subject, below) in waiting.into_subjects() {
             if below > lowest {
                 self.purge_below(account, Some(subject), below).await?;
             }
@@ -142,17 +179,14 @@ mod tests {
     use crate::message::OF_RETAINED;
     use crate::record::Open;
 
-    #[test]
-    fn a_message_is_needed_only_by_those_whose_filters_match() {
-        let session = |filter: &str, cursor, open| Record {
+    fn session(filter: &str, cursor: u64, open: u64) -> Record {
+        let options = Options {
+            qos: QoS::AtLeastOnce,
+            ..Options::default()
+        };
+        Record {
             cursor,
-            subscriptions: vec![(
-                filter.into(),
-                Options {
-                    qos: QoS::AtLeastOnce,
-                    ..Options::default()
-                },
-            )],
+            subscriptions: vec![(filter.into(), options)],
             open: vec![Open {
                 id: 1,
                 seq: open,
@@ -160,19 +194,43 @@ mod tests {
                 is_released: false,
             }],
             ..Record::default()
-        };
-        let mut waiting = Waiting::default();
+        }
+    }
+
+    fn waiting_for(subjects: &[&str]) -> Waiting {
+        let whole = |subject: &&str| format!("{}{subject}", MESSAGES.prefix).into();
+        Waiting::for_subjects(subjects.iter().map(whole).collect(), 100)
+    }
+
+    fn floors(waiting: Waiting) -> Vec<u64> {
+        let subjects = waiting.into_subjects().into_iter();
+        subjects.map(|(_, below)| below).collect()
+    }
+
+    #[test]
+    fn a_message_is_needed_only_by_those_whose_filters_match() {
+        let mut waiting = waiting_for(&["quiet.loud", "quiet", "x.loud", "x.y", "jobs", "tasks"]);
         assert_eq!(waiting.lowest, None);
         waiting.add(&session("quiet/#", 10, 7));
         waiting.add(&session("+/loud", 50, OF_RETAINED | 3));
         assert_eq!(waiting.lowest, Some(7));
-        for (subject, below) in [("quiet.loud", 7), ("quiet", 7), ("x.loud", 50), ("x.y", 100)] {
-            assert_eq!(waiting.below(subject.as_bytes(), 100), below, "{subject}");
-        }
         waiting.add(&session("$share/g/jobs", 1, OF_SHARED | 40));
-        assert_eq!(waiting.below(b"jobs", 100), 40);
+        waiting.add(&session("$share/g/tasks", 1, OF_SHARED | 40));
         assert!(waiting.has_members("$share/g/jobs") && !waiting.has_members("$share/h/jobs"));
-        waiting.add_group("$share/g/jobs", 20);
-        assert_eq!(waiting.below(b"jobs", 100), 20);
+        waiting.add_group("$share/g/tasks", 20);
+        assert_eq!(floors(waiting), [7, 7, 50, 100, 40, 20]);
+    }
+
+    #[test]
+    fn filters_that_are_forgotten_still_count() {
+        let mut waiting = waiting_for(&["first", "last"]);
+        waiting.add(&session("first", 10, 10));
+        for number in 0..2 * FILTERS {
+            waiting.add(&session(&format!("other/{number}"), 1, 1));
+            assert!(waiting.added < FILTERS);
+        }
+        waiting.add(&session("first", 30, 30));
+        waiting.add(&session("last", 20, 20));
+        assert_eq!(floors(waiting), [10, 20]);
     }
 }

@@ -108,9 +108,9 @@ async fn look_through(store: &Arc<Store>, captured: &Captured) -> Result<(Wanted
     let account = &*captured.account.name;
     let end = store.end_of(account, &SESSIONS).await?;
     let mut wanted = Wanted::none();
-    let sessions = store.sessions(account).await?;
-    for stored in &sessions {
-        wanted.add_session(stored);
+    let mut sessions = store.sessions(account);
+    while let Some(stored) = sessions.next().await? {
+        wanted.add_session(&stored);
     }
     Ok((wanted, Growing::of(store, account, &SESSIONS, end + 1)?))
 }

@@ -305,6 +305,12 @@ impl Batch {
         Ok(found)
     }
 
+    /// Messages that matched when the batch began are not read yet, or were removed before they were.
+    #[must_use]
+    pub fn lacks_some(&self) -> bool {
+        self.pending > 0
+    }
+
     /// What to say behind the last message.
     pub async fn end(&self) -> Result<BatchEnd, Error> {
         let mut pending = self.pending;
