@@ -356,10 +356,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         // Delivery mode 2.
         header.extend(b"\x10\0\x02");
         self.frame(2, CHANNEL, &header).await?;
-        match body.is_empty() {
-            true => Ok(()),
-            false => self.frame(3, CHANNEL, body.as_bytes()).await,
+        for piece in body.as_bytes().chunks(64 << 10) {
+            self.frame(3, CHANNEL, piece).await?;
         }
+        Ok(())
     }
 
     /// The same, and waits for the confirm. False: the broker does not take it.

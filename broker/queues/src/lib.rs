@@ -45,6 +45,7 @@ pub use policy::{life_ns, policy_of};
 pub use priorities::{priority_of, subject_by_priority, urgent_subjects};
 pub use queues::{CONSUMER, QueueError, Queues, Wish};
 pub use reader::{MAX_ASKED, Reader};
+pub use refused::MAX_COPIED_BYTES;
 pub use routes::{Routed, Routes};
 pub use tickets::{Outcome, Ticket, tell_workers};
 pub use unconfirmed::Unconfirmed;

@@ -12,6 +12,9 @@ use tokio::runtime::Handle;
 use crate::arguments::Arguments;
 use crate::queues::Queues;
 
+/// Bytes of the copies of a message for queues that can not share it, at most: all are in memory at once.
+pub const MAX_COPIED_BYTES: usize = 64 << 20;
+
 impl Queues {
     /// What the queue has no room for goes where its dead letters go. As quick as can be for one that never refuses anything.
     pub fn keeps_refused(&self, stream: &StreamRef) -> bool {

@@ -142,8 +142,8 @@ fn a_message_for_many_queues_is_written_once() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn copies_of_one_message_have_a_bound() -> Result<()> {
+#[tokio::test]
+async fn copies_of_one_message_have_a_bound() -> Result<()> {
     let server = start("")?;
     let (to, body) = ("/exchange/amq.fanout", "x".repeat(3 << 20));
     let told = "-a x-max-length=9 -a x-overflow=reject-publish-dlx -a x-dead-letter-exchange=amq.direct";
@@ -158,6 +158,17 @@ fn copies_of_one_message_have_a_bound() -> Result<()> {
         client.send("SEND", &[("destination", to), more], &body)?;
         let error = client.error()?;
         assert!(error.header("message").contains("more than"), "{error:?}");
+    }
+    for (is_transaction, second) in [(false, body.repeat(2)), (true, body.clone())] {
+        let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
+        if is_transaction {
+            client.begin().await?;
+        }
+        client.publish_by("amq.fanout", "", &body).await?;
+        client.declare("after-the-first").await?;
+        client.publish_by("amq.fanout", "", &second).await?;
+        let error = client.declare("after-the-second").await.unwrap_err().to_string();
+        assert!(error.starts_with("PRECONDITION_FAILED - the copies"), "{error}");
     }
     Ok(())
 }

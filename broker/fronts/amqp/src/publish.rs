@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
-use mainstem_queues::{Ticket, delayed, is_queue, subject_by_priority};
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, is_queue, subject_by_priority};
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -198,6 +198,8 @@ pub(crate) fn routed(
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
     let most = connection.local.front.config.load().max_transaction_bytes;
+    let copied = copied_bytes(connection, &content, &queues);
+    check_copied(copied)?;
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
@@ -206,7 +208,7 @@ pub(crate) fn routed(
             Mode::Transaction(transaction) => {
                 let taken = content
                     .take()
-                    .map(|content| transaction.publish(content, queues.clone(), most));
+                    .map(|content| transaction.publish(content, (queues.clone(), copied), most));
                 taken.map(|taken| taken.map(|()| None))
             }
             Mode::Confirm(confirms) => {
@@ -241,6 +243,25 @@ pub(crate) fn routed(
         });
     }
     Ok(())
+}
+
+/// What a message takes besides itself, for those of its queues that can not share it.
+fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]) -> usize {
+    let Some(store) = connection.local.front.store().filter(|_| queues.len() > 1) else {
+        return 0;
+    };
+    let is_shared = store.streams.try_level_2().is_some();
+    let is_apart = |queue: &&StreamRef| !is_shared || store.queues.keeps_refused(queue);
+    queues.iter().filter(is_apart).count().min(queues.len() - 1) * content.bytes()
+}
+
+pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
+    match bytes > MAX_COPIED_BYTES {
+        true => Err(Refusal::precondition(format!(
+            "the copies for queues that can not share a message take more than {MAX_COPIED_BYTES} bytes"
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// Hands a message to its queues, whose answers come under `awaited`. Without any it goes back, if it is mandatory.

@@ -28,6 +28,8 @@ const ACT_BYTES: usize = 128;
 pub(crate) struct Transaction {
     acts: Vec<Act>,
     bytes: usize,
+    /// What its commit will copy.
+    copied_bytes: usize,
 }
 
 enum Act {
@@ -56,9 +58,11 @@ impl Transaction {
     pub(crate) fn publish(
         &mut self,
         content: Content,
-        queues: Vec<StreamRef>,
+        (queues, copied_bytes): (Vec<StreamRef>, usize),
         most: usize,
     ) -> Result<(), Refusal> {
+        self.copied_bytes += copied_bytes;
+        publish::check_copied(self.copied_bytes)?;
         let bytes = content.bytes();
         self.add(Act::Publish(content, queues), bytes, most)
     }

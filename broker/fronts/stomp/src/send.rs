@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use mainstem_core::{Conn, Publisher};
 use mainstem_front::address;
-use mainstem_queues::{Ticket, headers, priority_of, subject_by_priority, subject_of_exchange};
+use mainstem_queues::{
+    MAX_COPIED_BYTES, Ticket, headers, priority_of, subject_by_priority, subject_of_exchange,
+};
 use mainstem_streams::{Level2, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
@@ -19,8 +21,6 @@ use crate::{exchanges, queue, store, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
-/// Copies of a message for queues that can not share it: all are in memory at once.
-const MAX_COPIED_BYTES: usize = 64 << 20;
 /// What a queue takes of a message that it shares with others, about.
 const SHARE_BYTES: usize = 64;
 /// How often a publisher that is held back looks again.
