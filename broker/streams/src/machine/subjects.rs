@@ -22,8 +22,10 @@ struct Held {
     changed: bool,
     /// All its messages are gone.
     gone: bool,
-    /// Its oldest block, with its key, if it was needed.
-    oldest: Option<(Vec<u8>, Vec<Posting>)>,
+    /// It was not known before the last checkpoint.
+    is_new: bool,
+    /// Its oldest block, with its key, if it was needed: for few it is.
+    oldest: Option<Box<(Vec<u8>, Vec<Posting>)>>,
 }
 
 impl Held {
@@ -32,6 +34,7 @@ impl Held {
             row,
             changed,
             gone: false,
+            is_new: false,
             oldest: None,
         }
     }
@@ -49,19 +52,20 @@ impl Held {
                     None => rows.last_to(&at(prefix, self.row.first), prefix)?,
                 };
                 self.oldest = match found {
-                    Some((key, value)) => Some((key, block(rows, &value)?)),
+                    Some((key, value)) => Some(Box::new((key, block(rows, &value)?))),
                     None => None,
                 };
             }
-            let Some((key, postings)) = self.oldest.take() else {
+            let Some(oldest) = self.oldest.take() else {
                 self.row.blocks = 0;
                 break;
             };
-            if let Some(next) = next_in(&postings, from) {
+            if let Some(next) = next_in(&oldest.1, from) {
                 self.row.first = next;
-                self.oldest = Some((key, postings));
+                self.oldest = Some(oldest);
                 return Ok(());
             }
+            let (key, _) = *oldest;
             rows.delete(key.clone());
             dropped = Some(key);
             self.row.blocks -= 1;
@@ -117,11 +121,13 @@ impl Subjects {
         }
     }
 
-    /// The store has what was put into the last batch.
+    /// The store has what was put into the last batch. New subjects are forgotten: many are never used again, and the others are
+    /// read once.
     pub(crate) fn written(&mut self) {
-        for held in self.held.values_mut() {
+        self.held.retain(|_, held| {
             held.changed = false;
-        }
+            !held.is_new
+        });
     }
 
     /// Something of what [`push`](Subjects::push) needs, if it is in RAM.
@@ -215,7 +221,11 @@ impl Subjects {
                 blocks: 0,
                 tail: vec![added],
             };
-            self.held.insert(subject.into(), Held::new(row, true));
+            let held = Held {
+                is_new: self.held.get(subject).is_none_or(|gone| gone.is_new),
+                ..Held::new(row, true)
+            };
+            self.held.insert(subject.into(), held);
             return Ok(Pushed {
                 count: added.len,
                 is_new: true,

@@ -616,17 +616,10 @@ fn a_deleted_stream_leaves_no_rows() {
     assert_eq!(bench.state.len(), 1);
 }
 
-#[test]
-fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
-    let mut bench = Bench::new();
-    let stream = StreamId(0);
-    bench.command(&Command::CreateStream {
-        stream,
-        account: "A".into(),
-        config: config(0, stream),
-    });
+/// An entry with a message for each of so many subjects.
+fn one_each(stream: StreamId, subjects: usize) -> EntryBuilder {
     let mut entry = EntryBuilder::new(1);
-    for number in 0..60 {
+    for number in 0..subjects {
         let subject = format!("a.{number}");
         let record = Record::Native(Native {
             subject: subject.as_bytes(),
@@ -635,7 +628,36 @@ fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
         let conditions = Conditions::default();
         entry.push_with(|out| Publish { conditions, record }.encode(stream, out));
     }
-    bench.apply(entry);
+    entry
+}
+
+fn with_stream(stream: StreamId) -> Bench {
+    let mut bench = Bench::new();
+    bench.command(&Command::CreateStream {
+        stream,
+        account: "A".into(),
+        config: config(0, stream),
+    });
+    bench
+}
+
+#[test]
+fn only_subjects_that_are_used_again_stay_in_ram() {
+    let stream = StreamId(0);
+    let mut bench = with_stream(stream);
+    let held = |view: &mut View| view.stream(stream).unwrap().subjects.held();
+    for (used, kept) in [(60, 0), (10, 10), (1, 10)] {
+        bench.apply(one_each(stream, used));
+        bench.checkpoint();
+        assert_eq!(bench.machine.with(held), kept);
+    }
+}
+
+#[test]
+fn a_step_of_a_purge_removes_the_same_whatever_is_in_ram() {
+    let stream = StreamId(0);
+    let mut bench = with_stream(stream);
+    bench.apply(one_each(stream, 60));
     // Another replica, which has all subjects in RAM; this one has none.
     let other = open(&bench.log, &Arc::new(State::default()));
     for (index, data) in &bench.entries {
