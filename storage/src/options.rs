@@ -7,8 +7,10 @@ use crate::env::Env;
 /// Sizes and bounds of a store, in bytes.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// A segment of the log is closed at this size. It is what cleaning frees at once, and about what a restart reads.
+    /// A segment of a long log is closed at this size. It is what cleaning frees at once, and about what a restart reads.
     pub segment_bytes: u64,
+    /// That of a short log, if it is less: a segment is in RAM until it is closed and flushed.
+    pub small_segment_bytes: u64,
     /// Entries of one group that are written together share frames of at most this size.
     pub frame_bytes: usize,
     /// One synced write carries about this much at most.
@@ -42,6 +44,9 @@ const SEGMENTS_A_VOLUME: u64 = 128;
 /// Segments that are smaller cost more in files than they leave.
 const MIN_SEGMENT_BYTES: u64 = 512 << 10;
 
+/// With so many segments a log is long. Each is a file, and RocksDB goes through all of them for each new one.
+const LONG_SEGMENTS: u64 = 4_096;
+
 /// A message may be larger than a segment, and is written twice.
 const MIN_BALLAST_BYTES: u64 = 4 << 20;
 
@@ -56,6 +61,12 @@ impl Options {
                 options
             }
         }
+    }
+
+    /// At which size the segment behind so many others is closed.
+    pub(crate) fn closes_at_bytes(&self, segments: u64) -> u64 {
+        let grown = (self.segment_bytes / LONG_SEGMENTS).saturating_mul(segments);
+        grown.max(self.small_segment_bytes).min(self.segment_bytes)
     }
 
     fn of_volume(self, bytes: u64) -> Options {
@@ -79,9 +90,10 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             segment_bytes: 64 << 20,
+            small_segment_bytes: 16 << 20,
             frame_bytes: 64 << 10,
             batch_bytes: 4 << 20,
-            tail_bytes: 32 << 20,
+            tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,
             state_buffer_bytes: 16 << 20,
@@ -98,6 +110,15 @@ impl Default for Options {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn segments_grow_with_the_log_as_far_as_its_volume_allows() {
+        let mib = |options: &Options, segments| options.closes_at_bytes(segments) >> 20;
+        let (large, small) = (Options::default(), Options::default().of_volume(1 << 30));
+        for (segments, of_large) in [(0, 16), (1_024, 16), (2_048, 32), (4_096, 64), (u64::MAX, 64)] {
+            assert_eq!((mib(&large, segments), mib(&small, segments)), (of_large, 8));
+        }
+    }
 
     #[test]
     fn what_a_store_keeps_for_itself_is_a_small_part_of_any_volume() {

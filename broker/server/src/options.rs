@@ -216,7 +216,7 @@ impl Default for StreamsOptions {
             max_memory_bytes: None,
             domain: None,
             strict: true,
-            tail_bytes: 32 << 20,
+            tail_bytes: 16 << 20,
             log_cache_bytes: 16 << 20,
             index_cache_bytes: 64 << 20,
             min_free_bytes: None,

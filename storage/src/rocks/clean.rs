@@ -33,6 +33,8 @@ pub struct Cleaner {
     pace: Pace,
     /// Cleanings in a row that failed for want of room.
     refused: u32,
+    /// Files whose room is to be given back in pieces.
+    held: Held,
 }
 
 /// A run in a segment, and what of it is needed.
@@ -53,6 +55,7 @@ impl Cleaner {
             memory: MemoryCleaner::default(),
             pace: Pace::default(),
             refused: 0,
+            held: Held::default(),
         }
     }
 
@@ -91,7 +94,11 @@ impl Cleaner {
             }
         }
         let found = self.find(log);
-        let mut held = Held::default();
+        // A full disk waits for the room.
+        let is_full = shared.space.is_full().is_some();
+        if is_full {
+            self.held = Held::default();
+        }
         if !found.is_empty() {
             let freed = found.keys().copied().collect();
             let pace = shared.pace.load();
@@ -113,10 +120,13 @@ impl Cleaner {
                 .metrics
                 .cold_bytes
                 .fetch_add(cleaned.bytes_copied, Ordering::Relaxed);
-            held = hold(log, &freed)?;
+            if !is_full {
+                self.held.open(shared.db.frames(false)?.paths(&freed)?);
+                self.held.open(shared.db.frames(true)?.paths(&freed)?);
+            }
         }
         self.delete_files(log)?;
-        held.shrink();
+        self.held.shrink();
         Ok(cleaned)
     }
 
@@ -133,7 +143,9 @@ impl Cleaner {
             false => options.clean_bytes,
         };
         let mut found = BTreeMap::new();
-        for (segment, pieces) in census(log) {
+        let closed = census(log);
+        shared.closed.store(closed.len() as u64, Ordering::Relaxed);
+        for (segment, pieces) in closed {
             let bytes: u64 = pieces.iter().map(|piece| piece.run.bytes).sum();
             let live: u64 = pieces.iter().map(|piece| piece.live).sum();
             let dead = bytes.saturating_sub(live);
@@ -172,17 +184,6 @@ impl Cleaner {
         }
         Ok(())
     }
-}
-
-/// The files of these segments, whose room is to be given back in pieces. None on a full disk, which waits for it.
-fn hold(log: &RocksLog, segments: &BTreeSet<u64>) -> Result<Held, StorageError> {
-    let shared = log.shared();
-    if shared.space.is_full().is_some() {
-        return Ok(Held::default());
-    }
-    let hot = shared.db.frames(false)?.paths(segments)?;
-    let cold = shared.db.frames(true)?.paths(segments)?;
-    Ok(Held::open(hot.into_iter().chain(cold)))
 }
 
 /// How many closed segments there are, and their bytes. Asks no machine.

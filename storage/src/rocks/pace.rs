@@ -9,11 +9,11 @@ use std::ptr;
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, DB};
 
-/// There is time when a segment took so long to fill, and the one before it is in its file.
-const CALM_NS: u64 = 1_000_000_000;
+/// There is time when a segment took so long to fill, which is 33 MB a second, and the one before it is in its file.
+const CALM_NS_A_BYTE: u64 = 30;
 
 /// Segments with time that follow one without, before pieces are small again: a disk may be too slow for them at any load.
-const CALM_SEGMENTS: u32 = 8;
+const CALM_SEGMENTS: u32 = 16;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Pace {
@@ -75,9 +75,9 @@ impl Pacer {
     }
 
     /// The pace for this segment, if it is another than before. `is_behind`: an earlier one is still being flushed.
-    pub fn segment_closed(&mut self, now_ns: u64, is_behind: bool) -> Option<Pace> {
+    pub fn segment_closed(&mut self, now_ns: u64, bytes: u64, is_behind: bool) -> Option<Pace> {
         let took_ns = now_ns.saturating_sub(std::mem::replace(&mut self.begun_ns, now_ns));
-        self.calm = match is_behind || took_ns < CALM_NS {
+        self.calm = match is_behind || took_ns < bytes * CALM_NS_A_BYTE {
             true => 0,
             false => self.calm.saturating_add(1),
         };
@@ -96,10 +96,12 @@ mod tests {
 
     #[test]
     fn pieces_are_small_only_while_there_is_time() {
+        const BYTES: u64 = 1 << 20;
+        const CALM_NS: u64 = BYTES * CALM_NS_A_BYTE;
         let (mut pacer, mut now_ns) = (Pacer::new(0), 0);
         let mut close = |after_ns, is_behind| {
             now_ns += after_ns;
-            pacer.segment_closed(now_ns, is_behind)
+            pacer.segment_closed(now_ns, BYTES, is_behind)
         };
         assert_eq!(close(CALM_NS, false), Some(Pace::Gentle));
         for (after_ns, is_behind) in [(CALM_NS - 1, false), (60 * CALM_NS, true)] {

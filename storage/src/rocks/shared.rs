@@ -40,6 +40,8 @@ pub struct Shared {
     pub groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
     /// The segment that is written to.
     pub active: AtomicU64,
+    /// How many were closed at the last cleaning.
+    pub closed: AtomicU64,
     /// Of the segment that was closed last.
     pub pace: AtomicCell<Pace>,
     watermark: Watermark,
@@ -72,6 +74,7 @@ impl Shared {
             space,
             groups: ArcSwap::new(Arc::new(groups)),
             active: AtomicU64::new(recovered.active),
+            closed: AtomicU64::new(0),
             pace: AtomicCell::default(),
             watermark,
             is_watermark_old: AtomicBool::new(true),

@@ -20,18 +20,23 @@ const MAX_FILES: usize = 8;
 
 /// Files that are about to be deleted, open.
 #[derive(Default)]
-pub struct Held(Vec<File>);
+pub struct Held(Vec<(PathBuf, File)>);
 
 impl Held {
     /// One that can not be opened goes in one piece.
-    pub fn open(paths: impl IntoIterator<Item = PathBuf>) -> Held {
-        let open = |path| File::options().write(true).open(path).ok();
-        Held(paths.into_iter().filter_map(open).take(MAX_FILES).collect())
+    pub fn open(&mut self, paths: impl IntoIterator<Item = PathBuf>) {
+        let open = |path: PathBuf| {
+            let file = File::options().write(true).open(&path).ok()?;
+            Some((path, file))
+        };
+        let room = MAX_FILES - self.0.len();
+        self.0.extend(paths.into_iter().filter_map(open).take(room));
     }
 
-    /// Gives back the room of those that were deleted meanwhile. Blocking.
-    pub fn shrink(self) {
-        for file in self.0 {
+    /// Gives back the room of those that were deleted meanwhile, and holds the others: RocksDB deletes no file that a flush or
+    /// a reader may look at. Blocking.
+    pub fn shrink(&mut self) {
+        for (_, file) in self.0.extract_if(.., |(path, _)| !path.exists()) {
             if let Err(error) = shrink(&file) {
                 tracing::debug!("a deleted file of the log goes in one piece: {error}");
             }
@@ -41,7 +46,7 @@ impl Held {
 
 fn shrink(file: &File) -> io::Result<()> {
     let about = file.metadata()?;
-    // RocksDB has it still, for somebody who reads, or a backup has a link to it.
+    // A backup has a link to it.
     if about.nlink() > 0 {
         return Ok(());
     }
@@ -66,15 +71,21 @@ mod tests {
         let files = paths.each_ref().map(|path| File::create(path).unwrap());
         let whole = 3 * PIECE_BYTES + 1;
         files.iter().for_each(|file| file.set_len(whole).unwrap());
-        let [deleted, _, linked] = &paths;
+        let [deleted, kept, linked] = &paths;
         fs::hard_link(linked, folder.path().join("backup")).unwrap();
 
-        let held = Held::open(paths.clone());
+        let mut held = Held::default();
+        held.open(paths.clone());
         fs::remove_file(deleted).unwrap();
         fs::remove_file(linked).unwrap();
         held.shrink();
 
-        let lengths = files.map(|file| file.metadata().unwrap().len());
-        assert_eq!(lengths, [PIECE_BYTES, whole, whole]);
+        let lengths = || files.each_ref().map(|file| file.metadata().unwrap().len());
+        assert_eq!(lengths(), [PIECE_BYTES, whole, whole]);
+
+        fs::remove_file(kept).unwrap();
+        held.shrink();
+        assert_eq!(lengths(), [PIECE_BYTES, PIECE_BYTES, whole]);
+        assert!(held.0.is_empty());
     }
 }

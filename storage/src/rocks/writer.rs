@@ -134,7 +134,8 @@ impl Writer {
         self.shared.watermark_changed();
         self.evict();
         self.measure(bytes as u64);
-        match self.active_bytes >= self.shared.options.segment_bytes {
+        let closed = self.shared.closed.load(Ordering::Relaxed);
+        match self.active_bytes >= self.shared.options.closes_at_bytes(closed) {
             true => self.rotate(),
             false => Ok(()),
         }
@@ -345,7 +346,10 @@ impl Writer {
         self.persist(|writer, batch| writer.put_directory(batch))?;
         Wait::new(&self.shared.space).for_files()?;
         let (db, now_ns) = (&self.shared.db, self.shared.options.env.clock.now_ns());
-        if let Some(pace) = self.pacer.segment_closed(now_ns, db.is_flushing()) {
+        if let Some(pace) = self
+            .pacer
+            .segment_closed(now_ns, self.active_bytes, db.is_flushing())
+        {
             self.shared.pace.store(pace);
             db.set_pace(false, pace);
         }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use mainstem_storage::{Clock, Env, Kept, Options, Storage};
 
@@ -89,7 +90,7 @@ fn the_room_of_a_dead_segment_is_given_back_in_pieces() {
     let log = &*storage.log;
     log.set_liveness(A, Needs::new([], ENTRY_BYTES as u64));
     let length = |file: &File| file.metadata().unwrap().len();
-    // So many that the first has long been flushed, and has left level 0.
+    // So many that the first has been flushed.
     append(log, A, 6 * SEGMENT, ENTRY_BYTES);
     let tables = files(&folder.path().join("log"), ".sst");
     // Those of notes are small, and come and go.
@@ -99,7 +100,12 @@ fn the_room_of_a_dead_segment_is_given_back_in_pieces() {
     let (first, path) = tables.find(|(file, _)| length(file) > 4 << 20).unwrap();
 
     wait(|done| log.purge(A, 6 * SEGMENT, "p".into(), done)).unwrap();
+    // It stays while it is on level 0, and while a later one is flushed.
+    let patience = Instant::now() + Duration::from_secs(60);
+    while path.exists() {
+        assert!(Instant::now() < patience, "it is never deleted");
+        clean(log);
+    }
     clean(log);
-    assert!(!path.exists());
     assert!(length(&first) <= 2 << 20, "{}", length(&first));
 }
