@@ -263,6 +263,16 @@ pub(crate) enum Mqtt {
         #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
         duration: Duration,
     },
+    /// Leave N sessions with three filters each, publish one message for all, and come back for it
+    Offline {
+        #[arg(value_name = "N", default_value_t = 1000)]
+        sessions: usize,
+        #[command(flatten)]
+        broker: MqttBroker,
+        /// How long their clients are away
+        #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
+        duration: Duration,
+    },
 }
 
 /// What all work in MQTT shares.

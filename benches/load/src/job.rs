@@ -20,7 +20,9 @@ use crate::stored::Stored;
 pub enum Job {
     Flow(Flow),
     Mqtt(mqtt::Flow),
+    MqttOffline(mqtt::Offline),
     Amqp(amqp::Flow),
+    AmqpBacklog(amqp::Backlog),
     AmqpSteps(amqp::Steps),
     AmqpQueues(amqp::Hold),
     Kafka(kafka::Flow),
@@ -40,7 +42,9 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.run(target, progress),
             Self::Mqtt(flow) => flow.run(target, progress),
+            Self::MqttOffline(offline) => offline.run(target, progress),
             Self::Amqp(flow) => flow.run(target, progress),
+            Self::AmqpBacklog(backlog) => backlog.run(target, progress),
             Self::AmqpSteps(steps) => steps.run(target, progress),
             Self::AmqpQueues(hold) => hold.run(target, progress),
             Self::Kafka(flow) => flow.run(target, progress),
@@ -58,7 +62,9 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.title(),
             Self::Mqtt(flow) => flow.title(),
+            Self::MqttOffline(offline) => offline.title(),
             Self::Amqp(flow) => flow.title(),
+            Self::AmqpBacklog(backlog) => backlog.title(),
             Self::AmqpSteps(steps) => steps.title(),
             Self::AmqpQueues(hold) => hold.title(),
             Self::Kafka(flow) => flow.title(),

@@ -64,6 +64,8 @@ pub enum Unit {
     Stream,
     /// A queue that is there.
     Queue,
+    /// A session that has got its message.
+    Session,
 }
 
 /// What the broker used during the run.
@@ -100,7 +102,7 @@ pub struct Latency {
     pub max_ns: u64,
 }
 
-/// Idle connections, or queues.
+/// Idle connections, queues or sessions, or messages that wait.
 #[derive(Clone, Debug, Serialize)]
 pub struct Idle {
     pub opened: u64,
@@ -151,7 +153,11 @@ impl Report {
     #[must_use]
     pub fn is_about_speed(&self) -> bool {
         let is_as_fast_as_can_be = self.send_delay.is_none() && self.gap.is_none();
-        is_as_fast_as_can_be && !matches!(self.unit, Unit::Connection | Unit::Stream | Unit::Queue)
+        is_as_fast_as_can_be
+            && !matches!(
+                self.unit,
+                Unit::Connection | Unit::Stream | Unit::Queue | Unit::Session
+            )
     }
 
     /// # Errors

@@ -7,6 +7,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start, start_cluster};
 use mainstem_tests::{amqp, watch};
 
+mod bench;
 #[allow(dead_code)] // it has more than these tests use
 #[path = "../common/mod.rs"]
 mod common;

@@ -6,7 +6,7 @@ use clap::Subcommand;
 
 use crate::Target;
 use crate::address::Address;
-use crate::amqp::{Flow, Hold, Kind, Steps, WINDOW};
+use crate::amqp::{Backlog, Flow, Hold, Kind, Steps, WINDOW};
 use crate::args::Volume;
 use crate::idle::Idle;
 use crate::job::Job;
@@ -57,6 +57,16 @@ pub(crate) enum Amqp {
         /// How long to hold them
         #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
         duration: Duration,
+    },
+    /// Publish N messages to a queue that nobody reads: how much memory does that take?
+    Backlog {
+        #[arg(value_name = "N", default_value_t = 1_000_000)]
+        messages: u64,
+        /// Payload
+        #[arg(long, value_name = "bytes", default_value = "128", value_parser = parse_bytes)]
+        size: usize,
+        #[command(flatten)]
+        broker: AmqpBroker,
     },
     /// Declare N queues and hold them
     Idle {
@@ -156,6 +166,18 @@ impl Amqp {
                     subject: String::new(),
                 };
                 (broker, Job::Idle(idle))
+            }
+            Self::Backlog {
+                messages,
+                size,
+                broker,
+            } => {
+                let backlog = Backlog {
+                    messages,
+                    kind: broker.kind(false),
+                    payload_bytes: size,
+                };
+                (broker, Job::AmqpBacklog(backlog))
             }
             Self::Idle {
                 queues,

@@ -3,6 +3,7 @@
 //! Publishers write prebuilt messages, many by one write. Consumers acknowledge all that one read brought by one frame.
 
 pub(crate) mod args;
+mod backlog;
 mod client;
 mod queues;
 mod send;
@@ -13,6 +14,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 
+pub use self::backlog::Backlog;
 pub use self::client::Client;
 pub use self::queues::{Hold, Kind};
 use self::send::Sender;

@@ -256,6 +256,18 @@ impl Mqtt {
                 };
                 (broker, Job::Idle(idle))
             }
+            Self::Offline {
+                sessions,
+                broker,
+                duration,
+            } => {
+                let offline = mqtt::Offline {
+                    sessions,
+                    duration,
+                    topic: broker.topic.clone(),
+                };
+                (broker, Job::MqttOffline(offline))
+            }
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::address::Address;
 use crate::connection::{INPUT_BYTES, dial};
 use crate::input::Input;
 use crate::keeper::Held;
-use crate::mqtt::packets::{self, Packet, Qos};
+use crate::mqtt::packets::{self, Packet, Qos, Session};
 
-/// A client whose session is gone with its connection.
+/// A client.
 #[derive(Debug)]
 pub struct Client {
     pub stream: TcpStream,
@@ -20,7 +20,7 @@ pub struct Client {
 }
 
 /// Connections that are opened at a time: a broker works on many.
-const AT_A_TIME: usize = 256;
+pub(super) const AT_A_TIME: usize = 256;
 
 impl Client {
     /// Connects and waits until the broker has taken it.
@@ -28,7 +28,7 @@ impl Client {
     /// # Errors
     /// The broker cannot be reached, or refuses.
     pub fn open(address: &Address, client_id: &str) -> Result<Self> {
-        let mut client = Self::greet(address, client_id)?;
+        let mut client = Self::greet(address, client_id, Session::Clean)?;
         client.await_connack()?;
         Ok(client)
     }
@@ -49,7 +49,7 @@ impl Client {
             let first = all.len();
             let last = count.min(first + AT_A_TIME);
             for index in first..last {
-                let client = Self::greet(target.address(index), &client_id("s", index));
+                let client = Self::greet(target.address(index), &client_id("s", index), Session::Clean);
                 all.push(client.with_context(|| format!("connection {} of {count}", index + 1))?);
             }
             for (index, client) in all.iter_mut().enumerate().skip(first) {
@@ -65,16 +65,16 @@ impl Client {
     }
 
     /// Dials and writes CONNECT.
-    fn greet(address: &Address, client_id: &str) -> Result<Self> {
+    pub(super) fn greet(address: &Address, client_id: &str, session: Session) -> Result<Self> {
         let client = Self {
             stream: dial(address)?,
             input: Input::with_capacity(INPUT_BYTES),
         };
-        client.write(&packets::connect(client_id, &address.login))?;
+        client.write(&packets::connect(client_id, &address.login, session))?;
         Ok(client)
     }
 
-    fn await_connack(&mut self) -> Result<()> {
+    pub(super) fn await_connack(&mut self) -> Result<()> {
         let code = self.await_packet("CONNACK", |packet| match packet {
             Packet::ConnAck(code) => Some(code),
             _ => None,
@@ -91,7 +91,7 @@ impl Client {
         bail!("the broker refused the connection: {reason} (CONNACK with code {code})")
     }
 
-    fn await_suback(&mut self, qos: Qos) -> Result<()> {
+    pub(super) fn await_suback(&mut self, qos: Qos) -> Result<()> {
         let code = self.await_packet("SUBACK", |packet| match packet {
             Packet::SubAck(code) => Some(code),
             _ => None,
@@ -105,17 +105,19 @@ impl Client {
         Ok(())
     }
 
-    /// Waits for the first packet that is `wanted`.
-    fn await_packet<T>(&mut self, name: &str, wanted: impl Fn(Packet) -> Option<T>) -> Result<T> {
-        let mut found = None;
-        while found.is_none() {
-            self.read(|packet| {
-                found = found.take().or_else(|| wanted(packet));
-                Ok(())
-            })
-            .with_context(|| format!("waiting for {name}"))?;
-        }
-        found.context("there is no packet")
+    /// Waits for the first packet that is `wanted`. Those behind it stay.
+    pub(super) fn await_packet<T>(&mut self, name: &str, wanted: impl Fn(Packet) -> Option<T>) -> Result<T> {
+        let mut next = || loop {
+            let Some((packet, len)) = packets::scan(self.input.unused())? else {
+                self.fill()?;
+                continue;
+            };
+            self.input.consume(len);
+            if let Some(found) = wanted(packet) {
+                return anyhow::Ok(found);
+            }
+        };
+        next().with_context(|| format!("waiting for {name}"))
     }
 
     /// Reads once and hands out all whole packets.
@@ -123,15 +125,7 @@ impl Client {
     /// # Errors
     /// The broker closed the connection, sends nothing in time, or something that is no packet; or `each` failed.
     pub fn read(&mut self, mut each: impl FnMut(Packet) -> Result<()>) -> Result<()> {
-        match self.input.fill(&self.stream) {
-            Ok(()) => {}
-            Err(error) => match error.kind() {
-                ErrorKind::Interrupted => return Ok(()),
-                ErrorKind::WouldBlock => bail!("the broker sends nothing any more"),
-                ErrorKind::UnexpectedEof => bail!("the broker closed the connection; its log may say why"),
-                _ => return Err(anyhow!(error).context("the connection broke")),
-            },
-        }
+        self.fill()?;
         let mut at = 0;
         while let Some((packet, len)) = packets::scan(&self.input.unused()[at..])? {
             each(packet)?;
@@ -139,6 +133,18 @@ impl Client {
         }
         self.input.consume(at);
         Ok(())
+    }
+
+    fn fill(&mut self) -> Result<()> {
+        let Err(error) = self.input.fill(&self.stream) else {
+            return Ok(());
+        };
+        match error.kind() {
+            ErrorKind::Interrupted => Ok(()),
+            ErrorKind::WouldBlock => bail!("the broker sends nothing any more"),
+            ErrorKind::UnexpectedEof => bail!("the broker closed the connection; its log may say why"),
+            _ => Err(anyhow!(error).context("the connection broke")),
+        }
     }
 
     /// # Errors

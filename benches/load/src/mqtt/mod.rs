@@ -4,6 +4,7 @@
 //! With QoS 1 and 2 each side acknowledges, several packets by one write.
 
 mod client;
+mod offline;
 mod packets;
 pub(crate) mod rest;
 mod send;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 pub use self::client::{Client, client_id};
+pub use self::offline::Offline;
 pub use self::packets::{Qos, parse_qos};
 use self::send::Sender;
 use crate::Target;

@@ -114,10 +114,19 @@ fn scan_publish(first: u8, body: &[u8]) -> Option<Packet> {
     Some(Packet::Publish(qos, u16::from_be_bytes(*id)))
 }
 
-/// CONNECT of a session that ends with its connection. Without a keepalive: nobody has to ask an idle connection.
+/// What becomes of a session with its connection: the flag of CONNECT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Session {
+    Kept = 0,
+    /// One that was kept is gone as well.
+    Clean = 0x02,
+}
+
+pub const DISCONNECT: [u8; 2] = [0xE0, 0];
+
+/// CONNECT, without a keepalive: nobody has to ask an idle connection.
 #[must_use]
-pub fn connect(client_id: &str, login: &Login) -> Vec<u8> {
-    const CLEAN_SESSION: u8 = 0x02;
+pub fn connect(client_id: &str, login: &Login, session: Session) -> Vec<u8> {
     const PASSWORD: u8 = 0x40;
     const USER: u8 = 0x80;
     let (flags, user, password) = match login {
@@ -126,7 +135,7 @@ pub fn connect(client_id: &str, login: &Login) -> Vec<u8> {
         Login::User { name, password } => (USER | PASSWORD, Some(name), Some(password)),
     };
     let mut body = b"\x00\x04MQTT\x04".to_vec();
-    body.push(CLEAN_SESSION | flags);
+    body.push(session as u8 | flags);
     body.extend_from_slice(&[0, 0]);
     put_text(&mut body, client_id);
     for text in [user, password].into_iter().flatten() {
@@ -257,7 +266,7 @@ mod tests {
     #[test]
     fn a_client_says_who_it_is() {
         assert_eq!(
-            connect("me", &Login::None),
+            connect("me", &Login::None, Session::Clean),
             b"\x10\x0E\x00\x04MQTT\x04\x02\x00\x00\x00\x02me"
         );
         let login = Login::User {
@@ -265,7 +274,7 @@ mod tests {
             password: "b".into(),
         };
         assert_eq!(
-            connect("", &login),
+            connect("", &login, Session::Clean),
             b"\x10\x12\x00\x04MQTT\x04\xC2\x00\x00\x00\x00\x00\x01a\x00\x01b"
         );
         assert_eq!(

@@ -14,6 +14,7 @@ impl Unit {
             Self::Connection => "connection",
             Self::Stream => "stream",
             Self::Queue => "queue",
+            Self::Session => "session",
         }
     }
 
@@ -25,6 +26,7 @@ impl Unit {
             Self::Connection => "connections",
             Self::Stream => "streams",
             Self::Queue => "queues",
+            Self::Session => "sessions",
         }
     }
 }
@@ -159,7 +161,11 @@ impl Display for Idle {
         )?;
         writeln!(f, "  held       {}", thousands(self.held))?;
         match self.resident_bytes_each {
-            Some(bytes) => writeln!(f, "  memory     {:.2} KiB each", bytes / 1024.0),
+            Some(bytes) => {
+                let kib = bytes / 1024.0;
+                let mib = kib * self.held as f64 / 1024.0;
+                writeln!(f, "  memory     {kib:.2} KiB each, {mib:.1} MiB in all")
+            }
             None => Ok(()),
         }
     }

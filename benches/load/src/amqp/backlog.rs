@@ -1,0 +1,84 @@
+//! A queue that nobody reads.
+
+use std::time::Instant;
+
+use anyhow::Result;
+
+use crate::amqp::client::Client;
+use crate::amqp::send::Sender;
+use crate::amqp::{Flow, Kind, WINDOW};
+use crate::gauge::Gauge;
+use crate::idle::{each, memory};
+use crate::meter::Meter;
+use crate::progress::Progress;
+use crate::publish::Stop;
+use crate::report::{self, Report, Unit};
+use crate::target::Target;
+use crate::threads::await_all;
+use crate::units::thousands;
+
+/// Messages that only wait. The broker's memory is read when the last one is confirmed.
+#[derive(Clone, Debug)]
+pub struct Backlog {
+    pub messages: u64,
+    pub kind: Kind,
+    pub payload_bytes: usize,
+}
+
+impl Backlog {
+    /// Runs it once.
+    ///
+    /// # Errors
+    /// The broker cannot be reached, refuses a message, or closes the connection.
+    pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
+        let flow = Flow {
+            queues: 1,
+            is_fanout: false,
+            kind: self.kind.clone(),
+            window: WINDOW,
+            is_auto_ack: false,
+            payload_bytes: self.payload_bytes,
+            stop: Stop::AfterMessages(self.messages),
+        };
+        flow.check()?;
+        flow.prepare(&mut Client::open(target.address(0))?)?;
+        let done = self.measure(&flow, target, progress);
+        let cleared = flow.clear(&mut Client::open(target.address(0))?);
+        done.and_then(|report| cleared.map(|()| report))
+    }
+
+    fn measure(&self, flow: &Flow, target: &Target, progress: &Progress) -> Result<Report> {
+        let mut sender = Sender::begin(target.address(0), flow, 0)?;
+        let mut report = Report {
+            work: self.title(),
+            payload_bytes: self.payload_bytes,
+            unit: Unit::Message,
+            published: self.messages,
+            ..Report::default()
+        };
+        progress.begin(&report.work, Some(self.messages));
+        let (before, gauge) = (memory(target)?, Gauge::new(1, u64::MAX));
+        let meter = Meter::start(&target.server_pids)?;
+        std::thread::scope(|scope| {
+            let publisher = scope.spawn(|| sender.run(flow.stop, &gauge));
+            await_all(vec![publisher], || progress.at(gauge.published()))
+        })?;
+        meter.stop(Instant::now(), self.messages, &mut report)?;
+        report.idle = Some(report::Idle {
+            opened: self.messages,
+            held: self.messages,
+            open_seconds: report.seconds,
+            resident_bytes_each: before
+                .zip(memory(target)?)
+                .map(|(before, after)| each(before, after, self.messages)),
+        });
+        Ok(report)
+    }
+
+    /// What is done, for people.
+    #[must_use]
+    pub fn title(&self) -> String {
+        let messages = thousands(self.messages);
+        format!("a backlog of {messages} x {} B", self.payload_bytes)
+    }
+}

@@ -1,0 +1,133 @@
+//! Sessions whose clients are away, and one message for all of them.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+
+use crate::Target;
+use crate::idle::{each, memory};
+use crate::meter::Meter;
+use crate::mqtt::check_topic;
+use crate::mqtt::client::{AT_A_TIME, Client, client_id};
+use crate::mqtt::packets::{self, Answer, DISCONNECT, Packet, Qos, Session};
+use crate::poll::nap_until;
+use crate::progress::Progress;
+use crate::report::{self, Report, Unit};
+use crate::units::thousands;
+
+const QOS: Qos = Qos::AtLeastOnce;
+const PAYLOAD_BYTES: usize = 64;
+
+/// Each has two filters of its own, and one that all have.
+#[derive(Clone, Debug)]
+pub struct Offline {
+    pub sessions: usize,
+    /// From when the message is published. The broker's memory is read at the end; then all clients come back.
+    pub duration: Duration,
+    /// What the topics begin with.
+    pub topic: String,
+}
+
+impl Offline {
+    /// Runs it once.
+    ///
+    /// # Errors
+    /// The broker refuses a client, or one does not get the message.
+    pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
+        check_topic(&self.topic)?;
+        let done = self.measure(target, progress);
+        progress.begin("removing sessions", Some(self.sessions as u64));
+        let removed = self.visit(target, progress, Session::Clean, |_, _| Ok(()), |_| Ok(()));
+        done.and_then(|report| removed.map(|()| report))
+    }
+
+    fn measure(&self, target: &Target, progress: &Progress) -> Result<Report> {
+        let (before, sessions) = (memory(target)?, self.sessions as u64);
+        let mut report = Report {
+            work: self.title(),
+            payload_bytes: PAYLOAD_BYTES,
+            unit: Unit::Session,
+            ..Report::default()
+        };
+        progress.begin(&report.work, Some(sessions));
+        let started = Instant::now();
+        let subscribe = |client: &mut Client, index| client.write(&self.subscriptions(index).concat());
+        let is_subscribed = |client: &mut Client| (0..3).try_for_each(|_| client.await_suback(QOS));
+        self.visit(target, progress, Session::Kept, subscribe, is_subscribed)?;
+        let open_seconds = started.elapsed().as_secs_f64();
+        self.publish(target)?;
+        progress.begin("holding", None);
+        nap_until(Instant::now() + self.duration);
+        report.idle = Some(report::Idle {
+            opened: sessions,
+            held: sessions,
+            open_seconds,
+            resident_bytes_each: before
+                .zip(memory(target)?)
+                .map(|(before, after)| each(before, after, sessions)),
+        });
+        progress.begin("coming back", Some(sessions));
+        let meter = Meter::start(&target.server_pids)?;
+        self.visit(target, progress, Session::Kept, |_, _| Ok(()), take)?;
+        meter.stop(Instant::now(), sessions, &mut report)?;
+        Ok(report)
+    }
+
+    fn subscriptions(&self, index: usize) -> [Vec<u8>; 3] {
+        let topic = &self.topic;
+        let filters = [
+            format!("{topic}/{index}/set"),
+            format!("{topic}/{index}/config/+"),
+            format!("{topic}/all/#"),
+        ];
+        filters.map(|filter| packets::subscribe(&filter, QOS))
+    }
+
+    fn publish(&self, target: &Target) -> Result<()> {
+        let mut client = Client::open(target.address(0), &client_id("p", 0))?;
+        let (mut message, id_at) = packets::publish(&format!("{}/all/news", self.topic), PAYLOAD_BYTES, QOS);
+        message[id_at.context("the message has no packet id")? + 1] = 1;
+        client.write(&message)?;
+        client.await_packet("PUBACK", |packet| (packet == Packet::PubAck(1)).then_some(()))
+    }
+
+    /// Each client connects, says something, hears what it waits for, and goes.
+    fn visit(
+        &self,
+        target: &Target,
+        progress: &Progress,
+        session: Session,
+        say: impl Fn(&mut Client, usize) -> Result<()>,
+        hear: impl Fn(&mut Client) -> Result<()>,
+    ) -> Result<()> {
+        for first in (0..self.sessions).step_by(AT_A_TIME) {
+            let some = first..self.sessions.min(first + AT_A_TIME);
+            let greet = |index| Client::greet(target.address(index), &client_id("o", index), session);
+            let mut clients = some.clone().map(greet).collect::<Result<Vec<_>>>()?;
+            for (client, index) in clients.iter_mut().zip(some.clone()) {
+                client.await_connack()?;
+                say(client, index)?;
+            }
+            for (client, index) in clients.iter_mut().zip(some.clone()) {
+                hear(client).with_context(|| format!("session {} of {}", index + 1, self.sessions))?;
+                client.write(&DISCONNECT)?;
+            }
+            progress.at(some.end as u64);
+        }
+        Ok(())
+    }
+
+    /// What is done, for people.
+    #[must_use]
+    pub fn title(&self) -> String {
+        format!("{} offline sessions", thousands(self.sessions as u64))
+    }
+}
+
+fn take(client: &mut Client) -> Result<()> {
+    let id = client.await_packet("the message", |packet| match packet {
+        Packet::Publish(QOS, id) => Some(id),
+        _ => None,
+    })?;
+    client.write(&packets::answer(Answer::Ack, id))
+}

@@ -1,0 +1,44 @@
+//! What `mainstem bench` leaves waiting in a broker, it takes away again.
+
+use std::process::Command;
+
+use mainstem_tests::binaries;
+use mainstem_tests::jetstream::Api;
+use serde_json::Value;
+
+use super::operate::listed;
+use super::*;
+
+fn bench(server: &Server, protocol: &str, work: &str) -> Result<Value> {
+    let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)
+        .args(["bench", protocol])
+        .args(work.split(' '))
+        .args(["--url", &format!("{protocol}://{}", server.address(protocol)?)])
+        .args(["--server-pid", &server.pid().to_string(), "--json"])
+        .output()?;
+    assert!(output.status.success(), "{output:?}");
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
+#[test]
+fn a_backlog_is_measured() -> Result<()> {
+    let server = start("")?;
+    let report = bench(&server, "amqp", "backlog 5000")?;
+    assert_eq!(report["count"], 5000);
+    assert!(report["idle"]["resident_bytes_each"].is_f64(), "{report}");
+    assert_eq!(listed(&server, "queue ls")?, Value::Array(Vec::new()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn offline_sessions_are_measured() -> Result<()> {
+    let server = start("")?;
+    let report = bench(&server, "mqtt", "offline 300 --duration 1ms")?;
+    assert_eq!(report["count"], 300);
+    assert!(report["idle"]["resident_bytes_each"].is_f64(), "{report}");
+    // What is left says that the node lives.
+    let mut api = Api::open(&server).await?;
+    api.until_state("$MQTT_sess", |state| state["messages"] == 1)
+        .await?;
+    Ok(())
+}
