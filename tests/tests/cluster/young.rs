@@ -4,6 +4,7 @@
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::{Api, texts};
+use mainstem_tests::watch;
 use serde_json::{Value, json};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -171,7 +172,11 @@ async fn who_pulls_and_acknowledges_while_nobody_leads_waits_for_the_next_leader
         let other = (dead + 1) % cluster.len();
         let request = json!({"expires": 20 * SECOND_NS});
         let (first, _) = clients[other].fetch("s", "c", request).await?;
+        let has_links = |count: u64| move |routez: &Value| routez["num_routes"] == count;
+        watch::until(cluster.node(other), "/routez", has_links(2)).await?;
         cluster.kill(dead)?;
+        // What a node passes on before it knows is lost with the leader, as the pulls that waited there.
+        watch::until(cluster.node(other), "/routez", has_links(1)).await?;
         let client = &mut clients[other];
         let confirmed = client.ask(&first[0].reply, &[], b"+ACK").await?;
         // What of both was delivered is known only as far as the dead leader had said.
