@@ -49,14 +49,21 @@ restart: build ## build, then have `make cluster` restart its nodes with that, o
 test: tests loom ## install what the tests need, then run all of them
 
 # Without micro benches: what they need of other crates has half of the workspace compiled once more.
-TESTS ?= --workspace --exclude mainstem-micro --tests
+WORKSPACE := --workspace --exclude mainstem-micro
+TESTS ?= $(WORKSPACE) --tests
 # They wait more than they work: for elections, for timers, for what comes again.
 TEST_THREADS ?= $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN))
+
+CARGO_TEST := cargo test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
+
+.PHONY: test-programs
+test-programs: build ## compile the tests, and run none
+	$(CARGO_TEST) --no-run $(TESTS)
 
 .PHONY: tests
 tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golden"
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) RUST_TEST_THREADS=$(TEST_THREADS) \
-	    cargo test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"' --no-fail-fast $(TESTS)
+	    $(CARGO_TEST) --no-fail-fast $(TESTS)
 
 LOOPS ?= 200
 SEED ?= 1
@@ -256,7 +263,7 @@ PROMTOOL := $(CACHE)/promtool
 test-package: package $(PROMTOOL) ## install and run the packages, in a machine of their own, and have each alert fire
 	@.ci/need man systemd-nspawn
 	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages PROMTOOL=$(PROMTOOL) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test package -- --ignored
+	    $(CARGO_TEST) $(WORKSPACE) --test package -- --ignored
 
 # Taken out of Debian's package: installed, that would start a server.
 $(PROMTOOL):

@@ -4,7 +4,10 @@ import os
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from io import StringIO
 from pathlib import Path
+from typing import TextIO
 
 from report import Failure, Report
 
@@ -14,12 +17,14 @@ DEADLINE = time.monotonic() + 80 * 60
 MAX_AGAIN = 10
 SLOWEST = 10
 WIDTH = 400
+# For who must not wait until cargo is free, only to hear that there is nothing to build.
+BUILT = "--assume-old=build"
 
 
-def make(report: Report, target: str, *variables: str) -> None:
+def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout, niceness: int = 0) -> None:
     """Shows what `make` prints, and has the report read it. A target that fails without a test is a failure itself."""
     begun = time.monotonic()
-    limit = ["timeout", "--kill-after=60", f"{max(1, DEADLINE - begun):.0f}"]
+    limit = ["timeout", "--kill-after=60", f"{max(1, DEADLINE - begun):.0f}", "nice", f"-n{niceness}"]
     command = [*limit, "make", "--no-print-directory", target, *variables]
     environment = {**os.environ, "CARGO_TERM_COLOR": "never"}
     known = len(report.failures)
@@ -28,12 +33,28 @@ def make(report: Report, target: str, *variables: str) -> None:
     ) as process:
         assert process.stdout
         for line in process.stdout:
-            print(line, end="", flush=True)
+            print(line, end="", file=out, flush=True)
             report.read(line.rstrip("\n"))
     report.end()
     if process.returncode != 0 and len(report.failures) == known:
         report.failures.append(Failure(f"make {target}"))
-    print(f"make {target} took {time.monotonic() - begun:.0f} s", flush=True)
+    print(f"make {target} took {time.monotonic() - begun:.0f} s", file=out, flush=True)
+
+
+def chart_while_compiling(report: Report) -> None:
+    """The chart's tests mostly wait. What only compiles gets the time that they leave."""
+    beside, out = Report(), StringIO()
+
+    def compile_all() -> None:
+        for target in ("lint", "loom", "test-programs"):
+            make(beside, target, BUILT, out=out, niceness=19)
+
+    with ThreadPoolExecutor() as pool:
+        compiled = pool.submit(compile_all)
+        make(report, "test-chart", BUILT)
+        compiled.result()
+    print(out.getvalue(), end="", flush=True)
+    report.add(beside)
 
 
 def passes_alone(failure: Failure) -> bool:
@@ -58,8 +79,11 @@ def note_passed() -> None:
 
 def main() -> int:
     report = Report()
-    for target in ("lint", "tests", "loom", "test-package", "test-chart"):
-        make(report, target)
+    begun = time.monotonic()
+    make(report, "build", "clients")
+    chart_while_compiling(report)
+    make(report, "tests")
+    make(report, "test-package")
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
@@ -71,6 +95,7 @@ def main() -> int:
     print("\nslowest test programs:")
     for seconds, program in sorted(report.times, reverse=True)[:SLOWEST]:
         print(f"{seconds:6.0f} s  {program}")
+    print(f"{time.monotonic() - begun:6.0f} s  in all")
     for failure in flaky:
         print(f"flaky: {failure.name}")
     for failure in failures:

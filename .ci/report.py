@@ -81,6 +81,12 @@ class Report:
         elif line and self._is_quoted and self._output_of in self._failed:
             self._failed[self._output_of].words.append(line)
 
+    def add(self, other: "Report") -> None:
+        """Takes the results of what ran beside."""
+        self.passed += other.passed
+        self.failures += other.failures
+        self.times += other.times
+
     def end(self) -> None:
         """No more lines of this program come. One that has not summed up has failed."""
         if not self._has_ended:
