@@ -248,6 +248,17 @@ impl Server {
         Ok(())
     }
 
+    /// Returns when the process stands still. [`Signal::CONT`] has it go on.
+    ///
+    /// # Errors
+    /// It is gone.
+    pub fn pause(&self) -> Result<()> {
+        use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+        self.signal(Signal::STOP)?;
+        waitid(WaitId::Pid(Pid::from_child(&self.child)), WaitIdOptions::STOPPED)?;
+        Ok(())
+    }
+
     /// Waits until the process has ended by itself.
     ///
     /// # Errors

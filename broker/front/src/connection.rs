@@ -164,6 +164,7 @@ impl<S: Session> Connection<S> {
         drop(waker);
         for _ in 0..READS_A_TURN {
             if self.is_closing() {
+                self.hear_out(conn, cx);
                 return Poll::Ready(());
             }
             if self.blocked_since.get().is_some() {
@@ -195,6 +196,26 @@ impl<S: Session> Connection<S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Handles what is in the socket of a connection that ends, for one turn and without waiting.
+    fn hear_out(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) {
+        if !self.close_reason().hears_out() {
+            return;
+        }
+        self.transport.borrow_mut().read_unprompted();
+        for _ in 0..READS_A_TURN {
+            if self.session.borrow().is_paused() {
+                break;
+            }
+            match self.poll_read(conn, cx) {
+                Poll::Ready(Ok(())) => continue,
+                Poll::Ready(Err(reason)) if reason.is_goodbye() => *self.closing.borrow_mut() = Some(reason),
+                Poll::Ready(Err(_)) | Poll::Pending => {}
+            }
+            break;
+        }
+        self.local.worker.finish_batch();
     }
 
     /// Its answers are not taken: no more questions are, either. The socket's next readiness, or the write deadline,

@@ -52,6 +52,16 @@ pub trait Close: Clone + Send + From<Ended> + 'static {
     /// The client did not keep up: it is told nothing more.
     fn is_slow_consumer(&self) -> bool;
 
+    /// What the client has sent until now is still handled: it may have said good-bye.
+    fn hears_out(&self) -> bool {
+        false
+    }
+
+    /// The client has said good-bye. That counts before a reason that hears it out.
+    fn is_goodbye(&self) -> bool {
+        false
+    }
+
     /// WebSocket's close code (RFC 6455, section 7.4.1), and the words that go with it.
     fn websocket(&self) -> (u16, &'static str);
 }

@@ -1,9 +1,10 @@
 //! A connection's socket with its layers, as a worker uses it: read what is there, write what fits, never wait.
 
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Read as _};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use socket2::SockRef;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -22,6 +23,7 @@ pub struct Transport {
     wrapped: Option<Box<Wrapped>>,
     /// Behind the socket: it is free again when that is closed.
     place: Option<Place>,
+    is_unprompted: bool,
 }
 
 /// TLS, WebSocket or both, and what they made for the socket.
@@ -55,6 +57,7 @@ impl Transport {
             stream: Some(TcpStream::from_std(stream)?),
             wrapped,
             place,
+            is_unprompted: false,
         })
     }
 
@@ -63,11 +66,19 @@ impl Transport {
         self.wrapped.is_some()
     }
 
+    /// For the last reads: they find what the runtime has not noticed yet, and fail with `WouldBlock` where there is nothing.
+    pub fn read_unprompted(&mut self) {
+        self.is_unprompted = true;
+    }
+
     /// Reads into `buffer`; 0: the peer is done.
     ///
     /// # Errors
     /// As the socket.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        if self.is_unprompted {
+            return Poll::Ready((&*SockRef::from(&*open(&mut self.stream)?)).read(buffer));
+        }
         let mut buffer = ReadBuf::new(buffer);
         ready!(Pin::new(open(&mut self.stream)?).poll_read(cx, &mut buffer))?;
         Poll::Ready(Ok(buffer.filled().len()))

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire, id};
+use mainstem_tests::server::Signal;
 
 /// A broker, and a client that sees all wills.
 async fn watched() -> Result<(Broker, Wire)> {
@@ -31,6 +32,33 @@ async fn a_lost_connection_has_a_will_and_a_goodbye_has_none() -> Result<()> {
         drop(with_will(version, "is lost").connect(broker.address()?).await?);
         assert_eq!(watcher.take().await?.said(), "is lost", "{version:?}");
     }
+    Ok(())
+}
+
+/// The broker finds first that the client takes nothing any more.
+#[tokio::test]
+async fn a_goodbye_counts_that_was_not_read_yet() -> Result<()> {
+    let broker = Broker::start_with("limits: { workers: 1 }")?;
+    let mut watcher = Login::v5("watcher").connect(broker.address()?).await?;
+    watcher.subscribe("will/#", 1).await?;
+    let mut leaves = with_will(Version::V5, "leaves")
+        .connect(broker.address()?)
+        .await?;
+    leaves.subscribe("a", 0).await?;
+    // Who closes with something unread resets the connection.
+    watcher.publish(&Publish::new("a", "unread")).await?;
+    watcher.round_trip().await?;
+    broker.server.pause()?;
+    watcher.send(Publish::new("a", "").encode(Version::V5)).await?;
+    leaves.send([0xE0, 0]).await?;
+    drop(leaves);
+    broker.server.signal(Signal::CONT)?;
+    drop(
+        with_will(Version::V5, "is lost")
+            .connect(broker.address()?)
+            .await?,
+    );
+    assert_eq!(watcher.take().await?.said(), "is lost");
     Ok(())
 }
 

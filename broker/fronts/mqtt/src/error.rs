@@ -71,6 +71,14 @@ impl Close for CloseReason {
         matches!(self, Self::Ended(Ended::Behind { .. }) | Self::WriteDeadline)
     }
 
+    fn hears_out(&self) -> bool {
+        matches!(self, Self::Ended(Ended::Write(_))) || *self == Self::code(ReasonCode::SESSION_TAKEN_OVER)
+    }
+
+    fn is_goodbye(&self) -> bool {
+        matches!(self, Self::Disconnected { .. })
+    }
+
     fn websocket(&self) -> (u16, &'static str) {
         match self {
             Self::Ended(_) | Self::Disconnected { .. } => (1000, ""),
