@@ -20,7 +20,7 @@ use tokio::time::Sleep;
 use self::read::Input;
 use self::write::Io;
 use crate::local::{Local, Pair};
-use crate::session::{Close, Ended, Front, Session};
+use crate::session::{Close, Ended, Front, Hearing, Session};
 
 /// Reads of one connection before others get their turn.
 const READS_A_TURN: usize = 4;
@@ -140,9 +140,16 @@ impl<S: Session> Connection<S> {
         self.conn.get().and_then(Weak::upgrade)
     }
 
-    /// Ends the connection, soon; the first reason counts.
+    /// Ends the connection, soon; the first reason counts, of those that [hear](Close::hearing) least.
     pub fn close(&self, reason: S::Close) {
-        self.closing.borrow_mut().get_or_insert(reason);
+        let mut closing = self.closing.borrow_mut();
+        if closing
+            .as_ref()
+            .is_none_or(|first| reason.hearing() < first.hearing())
+        {
+            *closing = Some(reason);
+        }
+        drop(closing);
         self.wake();
     }
 
@@ -164,7 +171,6 @@ impl<S: Session> Connection<S> {
         drop(waker);
         for _ in 0..READS_A_TURN {
             if self.is_closing() {
-                self.hear_out(conn, cx);
                 return Poll::Ready(());
             }
             if self.blocked_since.get().is_some() {
@@ -198,24 +204,27 @@ impl<S: Session> Connection<S> {
         Poll::Pending
     }
 
-    /// Handles what is in the socket of a connection that ends, for one turn and without waiting.
-    fn hear_out(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) {
-        if !self.close_reason().hears_out() {
-            return;
-        }
+    /// Handles a turn of what is in the socket of a connection that ends. It does not wait for more.
+    fn poll_hear_out(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
         self.transport.borrow_mut().read_unprompted();
         for _ in 0..READS_A_TURN {
-            if self.session.borrow().is_paused() {
-                break;
+            let is_paused = self.session.borrow().is_paused();
+            match (self.close_reason().hearing(), is_paused) {
+                (Hearing::Nothing, _) | (Hearing::AtOnce, true) => break,
+                (Hearing::Patiently, true) => {
+                    ready!(S::poll_resume(self, conn, cx));
+                    self.handle_rest(conn);
+                }
+                (_, false) => {
+                    let Poll::Ready(read) = self.poll_read(conn, cx) else {
+                        break;
+                    };
+                    self.local.worker.finish_batch();
+                    read.unwrap_or_else(|reason| self.close(reason));
+                }
             }
-            match self.poll_read(conn, cx) {
-                Poll::Ready(Ok(())) => continue,
-                Poll::Ready(Err(reason)) if reason.is_goodbye() => *self.closing.borrow_mut() = Some(reason),
-                Poll::Ready(Err(_)) | Poll::Pending => {}
-            }
-            break;
         }
-        self.local.worker.finish_batch();
+        Poll::Ready(())
     }
 
     /// Its answers are not taken: no more questions are, either. The socket's next readiness, or the write deadline,
@@ -308,6 +317,9 @@ async fn serve<S: Session>(conn: Rc<Conn>, connection: Rc<Connection<S>>) {
     connection.handle_rest(&conn);
     let mut stall = None;
     std::future::poll_fn(|cx| connection.poll(&conn, &mut stall, cx)).await;
+    let heard = std::future::poll_fn(|cx| connection.poll_hear_out(&conn, cx));
+    // What is not heard in that time counts as not said.
+    let _ = tokio::time::timeout(FAREWELL, heard).await;
     connection.explain(&conn);
     // A peer that does not read its farewell does not keep the connection.
     let _ = tokio::time::timeout(

@@ -19,5 +19,5 @@ mod timers;
 pub use accept::Accepting;
 pub use connection::{Connection, Facts};
 pub use local::{Local, Pair};
-pub use session::{Close, Ended, Front, Open, Progress, Session};
+pub use session::{Close, Ended, Front, Hearing, Open, Progress, Session};
 pub use timers::Timers;

@@ -52,18 +52,22 @@ pub trait Close: Clone + Send + From<Ended> + 'static {
     /// The client did not keep up: it is told nothing more.
     fn is_slow_consumer(&self) -> bool;
 
-    /// What the client has sent until now is still handled: it may have said good-bye.
-    fn hears_out(&self) -> bool {
-        false
-    }
-
-    /// The client has said good-bye. That counts before a reason that hears it out.
-    fn is_goodbye(&self) -> bool {
-        false
+    /// A later reason counts in the place of this one if it hears less.
+    fn hearing(&self) -> Hearing {
+        Hearing::Nothing
     }
 
     /// WebSocket's close code (RFC 6455, section 7.4.1), and the words that go with it.
     fn websocket(&self) -> (u16, &'static str);
+}
+
+/// What is still handled of that which a client has sent when its connection ends: it may have said good-bye.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Hearing {
+    Nothing,
+    /// As far as its session has to wait for nothing.
+    AtOnce,
+    Patiently,
 }
 
 /// Ends that every front knows.

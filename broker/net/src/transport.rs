@@ -66,7 +66,7 @@ impl Transport {
         self.wrapped.is_some()
     }
 
-    /// For the last reads: they find what the runtime has not noticed yet, and fail with `WouldBlock` where there is nothing.
+    /// For the last reads: they find what the runtime has not noticed yet, and wake nobody where there is nothing.
     pub fn read_unprompted(&mut self) {
         self.is_unprompted = true;
     }
@@ -77,7 +77,10 @@ impl Transport {
     /// As the socket.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         if self.is_unprompted {
-            return Poll::Ready((&*SockRef::from(&*open(&mut self.stream)?)).read(buffer));
+            return match (&*SockRef::from(&*open(&mut self.stream)?)).read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+                read => Poll::Ready(read),
+            };
         }
         let mut buffer = ReadBuf::new(buffer);
         ready!(Pin::new(open(&mut self.stream)?).poll_read(cx, &mut buffer))?;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use mainstem_front::{Close, Ended};
+use mainstem_front::{Close, Ended, Hearing};
 use mainstem_streams::Error;
 use wire_mqtt::{ProtocolError, ReasonCode};
 
@@ -71,12 +71,13 @@ impl Close for CloseReason {
         matches!(self, Self::Ended(Ended::Behind { .. }) | Self::WriteDeadline)
     }
 
-    fn hears_out(&self) -> bool {
-        matches!(self, Self::Ended(Ended::Write(_))) || *self == Self::code(ReasonCode::SESSION_TAKEN_OVER)
-    }
-
-    fn is_goodbye(&self) -> bool {
-        matches!(self, Self::Disconnected { .. })
+    fn hearing(&self) -> Hearing {
+        match self {
+            Self::Ended(Ended::Write(_)) => Hearing::Patiently,
+            // The next connection waits for this one's end.
+            told if *told == Self::code(ReasonCode::SESSION_TAKEN_OVER) => Hearing::AtOnce,
+            _ => Hearing::Nothing,
+        }
     }
 
     fn websocket(&self) -> (u16, &'static str) {
