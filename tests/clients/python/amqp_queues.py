@@ -150,6 +150,8 @@ def delays():
             got.append((body, delay))
             if len(got) == 4:
                 break
+        # Those that are due together have no order.
+        got[2:] = sorted(got[2:])
         expect_equal(got, [(b"a", 0), (b"b", 700), (b"c", 1500), (b"d", 1500)], "messages")
         channel.cancel()
         channel.exchange_delete("py.later")

@@ -7,6 +7,7 @@ use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Broker, Login, Packet, Publish, Version, Wire, id};
 use mainstem_tests::server::PATIENCE;
 use serde_json::json;
+use tokio::task::JoinSet;
 
 async fn publish(publisher: &mut Wire, topic: &str, payloads: &[&str], qos: u8) -> Result<()> {
     for payload in payloads {
@@ -338,6 +339,7 @@ async fn the_last_three_stay(config: &str) -> Result<()> {
 /// Whoever removes old messages goes through all sessions, of which one is replaced all the time.
 #[tokio::test]
 async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
+    const NO_RETAINED: u8 = 0x20;
     // Messages stay for four times as long.
     let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
     let login = Login::v5("busy").keeping();
@@ -349,16 +351,27 @@ async fn what_a_busy_session_waits_for_is_not_removed() -> Result<()> {
     publish(&mut other, "b", &["not needed"], 1).await?;
     busy.message().await?;
     other.take().await?;
-    for number in 0..2_000 {
-        let login = Login::v5(&format!("other-{number}")).keeping();
-        login.connect(broker.address()?).await?.disconnect().await?;
+    // So many that going through them takes longer than an fsync.
+    let (address, mut others) = (broker.address()?, JoinSet::new());
+    for first in 0..100 {
+        others.spawn(async move {
+            for second in 0..150 {
+                let login = Login::v5(&format!("other-{first}-{second}")).keeping();
+                login.connect(address).await?.disconnect().await?;
+            }
+            anyhow::Ok(())
+        });
     }
+    others.join_all().await.into_iter().collect::<Result<()>>()?;
     let mut api = Api::open(&broker.server).await?;
     let patience = Instant::now() + PATIENCE;
     while api.state("$MQTT_msgs").await?["messages"] == 2 {
         ensure!(Instant::now() < patience, "nothing is removed");
-        busy.subscribe("c", 1).await?;
-        busy.unsubscribe("c").await?;
+        // Each has the record written, and waits for nothing else.
+        for _ in 0..100 {
+            busy.subscribe("c", 1 | NO_RETAINED).await?;
+            busy.unsubscribe("c").await?;
+        }
     }
     assert_eq!(api.state("$MQTT_msgs").await?["messages"], 1);
     drop(busy);
