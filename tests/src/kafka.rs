@@ -202,6 +202,23 @@ impl Client {
         Ok((i16::from_be_bytes(code), i64::from_be_bytes(offset)))
     }
 
+    /// Fetches from partition 0 of a topic, and returns the bytes of the answer.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub fn fetch(&mut self, topic: &str, offset: i64, max_bytes: i32) -> Result<usize> {
+        // As no replica, without waiting, and what is not committed too.
+        let mut message = [-1, 0, 0, max_bytes].map(i32::to_be_bytes).concat();
+        message.extend_from_slice(&[0, 0, 0, 0, 1]);
+        message.extend_from_slice(&(topic.len() as i16).to_be_bytes());
+        message.extend_from_slice(topic.as_bytes());
+        message.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 0]);
+        message.extend_from_slice(&offset.to_be_bytes());
+        message.extend_from_slice(&max_bytes.to_be_bytes());
+        self.send(1, 4, &message)?;
+        Ok(self.answer()?.len())
+    }
+
     /// Who leads partition 0 of a topic that has no other one, and in which epoch.
     ///
     /// # Errors

@@ -28,10 +28,19 @@ pub(crate) struct Readers(Arc<Pool>);
 struct Pool {
     /// `None`: closed.
     reads: ArcSwapOption<Sender<Read>>,
-    /// Threads that are reading.
-    busy: Arc<AtomicUsize>,
+    /// Reads that wait, or are being done.
+    under_way: Arc<AtomicUsize>,
     /// Told when a thread has ended.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
+}
+
+/// Counts as a read until it is dropped.
+struct UnderWay(Arc<AtomicUsize>);
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl Readers {
@@ -39,16 +48,12 @@ impl Readers {
     /// The system has no thread left.
     pub(crate) fn start() -> io::Result<Self> {
         let (sender, receiver) = bounded::<Read>(MAX_WAITING);
-        let (mut all_ended, busy) = (Vec::new(), Arc::new(AtomicUsize::new(0)));
+        let mut all_ended = Vec::new();
         for _ in 0..THREADS {
             let (end, ended) = oneshot::channel();
-            let (receiver, busy) = (receiver.clone(), Arc::clone(&busy));
+            let receiver = receiver.clone();
             thread::Builder::new().name("reader".into()).spawn(move || {
-                for read in receiver {
-                    busy.fetch_add(1, Ordering::Relaxed);
-                    read();
-                    busy.fetch_sub(1, Ordering::Relaxed);
-                }
+                receiver.into_iter().for_each(|read| read());
                 // Nobody waits where the service was dropped.
                 let _ = end.send(());
             })?;
@@ -56,7 +61,7 @@ impl Readers {
         }
         Ok(Self(Arc::new(Pool {
             reads: ArcSwapOption::from_pointee(sender),
-            busy,
+            under_way: Arc::default(),
             ended: Mutex::new(all_ended),
         })))
     }
@@ -72,16 +77,31 @@ impl Readers {
 
     /// Nothing is being read, and nothing waits.
     pub(crate) fn are_idle(&self) -> bool {
-        let reads = self.0.reads.load();
-        self.0.busy.load(Ordering::Relaxed) == 0 && reads.as_ref().is_some_and(|reads| reads.is_empty())
+        self.0.under_way.load(Ordering::Relaxed) == 0
     }
 
     /// Has a thread read something. False: too many wait.
     pub(crate) fn read(&self, read: impl FnOnce() + Send + 'static) -> bool {
+        self.read_then(read, drop)
+    }
+
+    /// The read is over before `then` tells of it: who goes on at once does not take it for another's.
+    fn read_then<R>(
+        &self,
+        read: impl FnOnce() -> R + Send + 'static,
+        then: impl FnOnce(R) + Send + 'static,
+    ) -> bool {
+        self.0.under_way.fetch_add(1, Ordering::Relaxed);
+        let under_way = UnderWay(Arc::clone(&self.0.under_way));
+        let both = move || {
+            let found = read();
+            drop(under_way);
+            then(found);
+        };
         let reads = self.0.reads.load();
         reads
             .as_ref()
-            .is_some_and(|reads| reads.try_send(Box::new(read)).is_ok())
+            .is_some_and(|reads| reads.try_send(Box::new(both)).is_ok())
     }
 
     /// The same for whoever awaits what was read.
@@ -91,7 +111,7 @@ impl Readers {
     ) -> Result<R, Error> {
         let (tell, answer) = oneshot::channel();
         // Who asked may be gone.
-        match self.read(move || drop(tell.send(read()))) {
+        match self.read_then(read, move |found| drop(tell.send(found))) {
             true => answer.await.map_err(|_| Error::NotAvailable),
             false => Err(Error::TooManyRequests),
         }

@@ -1,9 +1,10 @@
 //! Records as kcat, and clients of NATS, see them.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use mainstem_tests::jetstream::{Api, texts};
-use mainstem_tests::kafka::{kcat, start};
+use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::Signal;
+use mainstem_tests::watch;
 use serde_json::json;
 
 const LINES: usize = 200;
@@ -59,6 +60,30 @@ fn what_several_readers_take_of_the_disk_comes_whole_and_in_order() -> Result<()
         let all = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-X", &most], "")?;
         assert!(all == sent, "{most}: {} bytes of {}", all.len(), sent.len());
     }
+    Ok(())
+}
+
+#[test]
+fn what_a_consumer_asks_for_next_is_read_before_it_does() -> Result<()> {
+    let mut server = start("")?;
+    let batch: String = (0..100).map(|number| format!("{number:01000}\n")).collect();
+    for _ in 0..30 {
+        kcat(&server, &["-t", "t", "-P"], &batch)?;
+    }
+    server.restart(Signal::TERM)?;
+    let mut client = Client::open(&server)?;
+    let mut disk_reads_after = |offset, max_bytes| -> Result<u64> {
+        assert!(client.fetch("t", offset, max_bytes)? > 1000);
+        // This is answered when all is done that the fetch has begun.
+        client.leader("t")?;
+        let metrics = watch::text(&server, "/metrics")?;
+        let mut lines = metrics.lines();
+        let reads = lines.find_map(|line| line.strip_prefix(r#"mainstem_log_reads_total{from="disk"} "#));
+        Ok(reads.context("no reads")?.parse()?)
+    };
+    let before = disk_reads_after(0, 1 << 20)?;
+    assert_eq!(disk_reads_after(1700, 1)?, before);
+    assert!(disk_reads_after(2700, 1)? > before);
     Ok(())
 }
 

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_core::auth::{Authenticator, Identity};
@@ -23,6 +24,7 @@ use wire_kafka::{Api, Request};
 
 use crate::desk::Desk;
 use crate::error::Ended;
+use crate::fetch::Rest;
 use crate::front::{Front, News, count};
 use crate::login::{Login, take_token};
 use crate::numbers::Numbers;
@@ -52,6 +54,8 @@ pub(crate) struct Client {
     /// Until it is in, it sends what SASL says, and no requests.
     pub(crate) sends_tokens: bool,
     pub(crate) numbers: Numbers,
+    /// What did not fit into the answer that goes out now.
+    pub(crate) rest: Option<Rest>,
 }
 
 type Answer = Pin<Box<dyn Future<Output = Vec<Bytes>> + Send>>;
@@ -71,6 +75,7 @@ pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
         login: Login::default(),
         sends_tokens: false,
         numbers: Numbers::default(),
+        rest: None,
         front: Arc::clone(&front),
     };
     let why = match Socket::new(accepted) {
@@ -172,7 +177,11 @@ impl Client {
                 answer = requests::answer(self, &request) => answer?,
                 () = stops(news) => return Err(Ended::Stopping),
             };
-            socket.write(answer, self.patience()).await?;
+            let written = socket.write(answer, self.patience());
+            match self.rest.take().zip(self.front.store()) {
+                Some((rest, store)) => Box::pin(join(rest.read_ahead(&store.streams), written)).await.1?,
+                None => written.await?,
+            }
             if self.login.has_failed() {
                 return Err(Ended::Refused);
             }

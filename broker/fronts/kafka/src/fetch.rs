@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::select_all;
 use mainstem_record::Origin;
-use mainstem_streams::{Ends, Error, Fetched, Growth, Kept, StreamRef};
+use mainstem_streams::{Ends, Error, Fetched, Growth, Kept, StreamRef, Streams};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use wire_kafka::messages::{FetchPartition, FetchRequest, FetchedPartition, FetchedTopic};
 use wire_kafka::{Batch, BatchBuilder, ErrorCode};
@@ -34,10 +34,28 @@ struct Look {
     isolation_level: i8,
     /// The streams that were read, and the last sequence of each.
     ends: Vec<(StreamRef, u64)>,
+    rest: Option<Rest>,
+}
+
+/// Records that an answer had no room for, of the first partition that has some: the client is likely to ask for them next.
+pub(crate) struct Rest {
+    stream: StreamRef,
+    from: u64,
+    bytes: u64,
+}
+
+impl Rest {
+    /// The disk is read while the client is busy with what it got.
+    pub(crate) async fn read_ahead(self, streams: &Streams) {
+        let Self { stream, from, bytes } = self;
+        streams
+            .read_ahead(stream.account(), stream.name(), from, bytes)
+            .await;
+    }
 }
 
 /// What was found. Waits, as long as the client says, until it is worth an answer.
-pub(crate) async fn answer(desk: &Desk<'_>, request: &FetchRequest) -> Vec<FetchedTopic> {
+pub(crate) async fn answer(desk: &Desk<'_>, request: &FetchRequest) -> (Vec<FetchedTopic>, Option<Rest>) {
     let (client, streams) = (desk.client, &desk.store.streams);
     let wait = Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
     let until = Instant::now() + wait;
@@ -45,13 +63,13 @@ pub(crate) async fn answer(desk: &Desk<'_>, request: &FetchRequest) -> Vec<Fetch
     loop {
         if !client.is_current() {
             // First it is to be seen who may read what now.
-            return Vec::new();
+            return (Vec::new(), None);
         }
         let found = look(desk, request).await;
         let is_enough = found.bytes as i64 >= i64::from(request.min_bytes) || found.has_error;
         if is_enough || Instant::now() >= until {
             count(&client.front.counts.bytes_out, found.bytes as u64);
-            return found.topics;
+            return (found.topics, found.rest);
         }
         if found.ends.is_empty() {
             sleep_until(until).await;
@@ -154,6 +172,10 @@ impl Look {
             next = end + 1;
         }
         records.close();
+        if let (None, Some(from)) = (&self.rest, records.left_out) {
+            let (stream, bytes) = (stream.clone(), records.room as u64);
+            self.rest = Some(Rest { stream, from, bytes });
+        }
         self.room = self.room.saturating_sub(records.bytes);
         self.bytes += records.bytes;
         self.ends.push((stream, ends.last_seq));
@@ -177,6 +199,8 @@ struct Records {
     /// The answer has none yet: one batch goes out, however large it is.
     is_first: bool,
     is_full: bool,
+    /// The sequence of the first record for which it had no room.
+    left_out: Option<u64>,
     /// Messages of others that are being put together.
     packed: Option<BatchBuilder>,
 }
@@ -194,14 +218,13 @@ impl Records {
             } => {
                 let len = subject.len() + headers.len() + payload.len();
                 let waiting = self.packed.as_ref().map_or(0, BatchBuilder::len);
-                if !self.has_room(waiting + len, waiting > 0) {
-                    return;
-                }
-                let offset = messages::offset_of(record.first_seq);
-                let packed = self.packed.get_or_insert_with(|| BatchBuilder::new(offset));
-                messages::pack(packed, &record, subject, headers, payload);
-                if packed.len() >= PACKED_BYTES {
-                    self.close();
+                if self.has_room(waiting + len, waiting > 0) {
+                    let offset = messages::offset_of(record.first_seq);
+                    let packed = self.packed.get_or_insert_with(|| BatchBuilder::new(offset));
+                    messages::pack(packed, &record, subject, headers, payload);
+                    if packed.len() >= PACKED_BYTES {
+                        self.close();
+                    }
                 }
             }
             Kept::Batch { origin, data, .. } if *origin == Origin::KAFKA => {
@@ -211,6 +234,7 @@ impl Records {
             // Nobody here can read it.
             Kept::Batch { .. } => {}
         }
+        self.left_out = self.is_full.then_some(record.first_seq);
     }
 
     fn add_batch(&mut self, record: &Fetched, data: &Bytes) {

@@ -42,11 +42,11 @@ pub(crate) async fn answer(client: &mut Client, request: &Request<'_>) -> Result
                 client_id: request.client_id,
             };
             match *api {
-                Api::FETCH => Ok(fetch_answer(
-                    version,
-                    request.correlation_id,
-                    &fetch::answer(&desk, &read(body)?).await,
-                )),
+                Api::FETCH => {
+                    let (topics, rest) = fetch::answer(&desk, &read(body)?).await;
+                    client.rest = rest;
+                    Ok(fetch_answer(version, request.correlation_id, &topics))
+                }
                 // A connection that waits keeps no room for all that it might ask.
                 _ => Box::pin(answer_at(&desk, &answers, body)).await,
             }

@@ -15,6 +15,9 @@ use crate::unpack::{Found, find};
 /// Records that are looked up at once.
 const MOST: usize = 1024;
 
+/// What is read before it is asked for, at most: a small part of the log's cache.
+const AHEAD_BYTES: u64 = 1 << 20;
+
 /// A record, as it was stored. Its parts are slices of the log's entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
@@ -89,6 +92,16 @@ impl Streams {
         }
         // To say that there are none would have the reader pass over them.
         Err(Error::NotAvailable)
+    }
+
+    /// Brings what such a [`fetch`](Streams::fetch) will need into the log's cache, unless others read the disk: they would push it out
+    /// again.
+    pub async fn read_ahead(&self, account: &str, stream: &str, from: u64, bytes: u64) {
+        let located = self.locate_whole(account, stream);
+        if located.is_ok_and(|(_, lane)| lane.readers.are_idle()) {
+            // Who asks for it is told what is wrong.
+            let _ = self.fetch(account, stream, from, bytes.min(AHEAD_BYTES)).await;
+        }
     }
 
     /// What this node's replica has of a stream.
