@@ -212,8 +212,7 @@ impl Queues {
         found: &mut Found,
     ) -> Option<Vec<Copy>> {
         let left = delays::left(&letter.headers);
-        if !delays::is_short(left) {
-            let left_ms = left.as_millis() as u64;
+        if let Some(left_ms) = delays::next_ms(&way.queue, &letter.headers, left) {
             let to = match self.known_delay(&way.account, left_ms) {
                 Some(known) => known,
                 None => self.delay(&way.account, left_ms).await.ok()?,

@@ -2,7 +2,7 @@
 //!
 //! They wait in queues of the broker's own, of which each keeps all that it has for the same time: so the first one in line is the
 //! first one that has to go, and nobody needs a timer a message. A queue has most of a message's time, and hands it on to one that has
-//! most of what is left.
+//! most of what is left. Messages of one delay take the same queues, and so keep their order.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,7 +21,9 @@ const DUE: &str = "AMQP-Due";
 const NAME: &str = "amq.delay.";
 
 /// What is left of a message's time and is less than this is waited for at once.
-const SHORT: Duration = Duration::from_millis(16);
+const SHORT_MS: u64 = 16;
+/// A message that has fallen further behind its time leaves the queues of its delay, and catches up.
+const MAX_LATE_MS: u64 = 1000;
 
 fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -51,14 +53,32 @@ pub fn delayed(block: &[u8], delay_ms: u64) -> Vec<u8> {
         .finish()
 }
 
-/// What is left of a message's time.
-pub(crate) fn left(block: &[u8]) -> Duration {
-    let due_ms = value(block, DUE).and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-    Duration::from_millis(due_ms.unwrap_or(0_u64).saturating_sub(now_ms()))
+fn number(block: &[u8], name: &str) -> Option<u64> {
+    std::str::from_utf8(value(block, name)?).ok()?.parse().ok()
 }
 
-pub(crate) fn is_short(left: Duration) -> bool {
-    left <= SHORT
+/// What is left of a message's time.
+pub(crate) fn left(block: &[u8]) -> Duration {
+    Duration::from_millis(number(block, DUE).unwrap_or(0).saturating_sub(now_ms()))
+}
+
+/// By what time the next queue is chosen for a message that leaves this one; `None`: it needs none.
+pub(crate) fn next_ms(queue: &str, block: &[u8], left: Duration) -> Option<u64> {
+    let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+    let waited_ms = queue.strip_prefix(NAME).and_then(|step| step.parse().ok());
+    let planned = number(block, DELAY).zip(waited_ms);
+    let planned = planned.map(|(delay_ms, waited_ms)| planned_ms(delay_ms, waited_ms));
+    let in_time = planned.filter(|planned| (left_ms..=left_ms.saturating_add(MAX_LATE_MS)).contains(planned));
+    Some(in_time.unwrap_or(left_ms)).filter(|next_ms| *next_ms > SHORT_MS)
+}
+
+/// What is left of a delay behind the queue of that time, if no time is lost between queues.
+fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
+    let mut left_ms = delay_ms;
+    while left_ms > 0 && step_ms(left_ms) >= waited_ms {
+        left_ms -= step_ms(left_ms);
+    }
+    left_ms
 }
 
 /// The headers of a message that has waited. As with RabbitMQ, its delay is below zero now: no exchange delays it again.
@@ -117,6 +137,24 @@ mod tests {
             steps += 1;
         }
         assert!(steps <= 10, "{steps}");
+    }
+
+    #[test]
+    fn messages_of_one_delay_take_the_same_queues_unless_they_are_far_behind() {
+        let next = |waited_ms, delay_ms: u64, left_ms| {
+            let block = Builder::from(b"").number(DELAY, delay_ms).finish();
+            next_ms(&name_of(waited_ms), &block, Duration::from_millis(left_ms))
+        };
+        for left_ms in [220, 191, 16, 0] {
+            assert_eq!(next(1280, 1500, left_ms), Some(220));
+        }
+        assert_eq!(next(192, 1500, 3), Some(28));
+        assert_eq!(next(28, 1500, 0), None);
+        // After a pause of the broker, and by a clock that is behind: neither much later than it is due, nor before.
+        assert_eq!(next(57_344, 60_000, 1700), Some(2656));
+        assert_eq!(next(57_344, 60_000, 1600), Some(1600));
+        assert_eq!(next(57_344, 60_000, 0), None);
+        assert_eq!(next(28, 1500, 500), Some(500));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 """Queues that do more than keep an order: priorities, logs, delays, limits."""
 
 import time
+from itertools import islice
 
 import pika
 from pika.exceptions import NackError
@@ -150,9 +151,13 @@ def delays():
             got.append((body, delay))
             if len(got) == 4:
                 break
-        # Those that are due together have no order.
-        got[2:] = sorted(got[2:])
         expect_equal(got, [(b"a", 0), (b"b", 700), (b"c", 1500), (b"d", 1500)], "messages")
+        # What is left of this delay behind its first queue is on the edge between two others.
+        in_order = [str(number).encode() for number in range(200)]
+        for body in in_order:
+            channel.basic_publish("py.later", "a.b", body, pika.BasicProperties(headers={"x-delay": 1280 + 226}))
+        came = islice(channel.consume(queue, auto_ack=True, inactivity_timeout=PATIENCE_S), len(in_order))
+        expect_equal([body for _, _, body in came], in_order, "messages of one delay")
         channel.cancel()
         channel.exchange_delete("py.later")
         refused(406, channel.exchange_declare, "py.wrong", "x-delayed-message")
