@@ -15,8 +15,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use self::node::{Node, alone_config, node_config, route, start_node};
-pub use self::ports::free_base;
-use self::ports::free_ports;
+pub use self::ports::{free_base, free_ports};
 use crate::binaries;
 use crate::jetstream::Api;
 use crate::server::{PATIENCE, Server, Signal};

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
-use std::net::{Ipv4Addr, TcpListener};
+use std::io;
+use std::net::Ipv4Addr;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, bail, ensure};
+use tokio::net::TcpSocket;
 
 /// Ports that nodes listen on for each other: below those that the system gives to outgoing connections, so that a
 /// node that is started again finds its port free.
@@ -14,23 +16,32 @@ const PORTS: std::ops::Range<u16> = 10_000..32_000;
 /// Ports that were given out: a node may not listen yet, or be down and come back.
 static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
 
+/// Binds, and does not listen. A process that another thread starts just now keeps the socket for a moment, and only one that
+/// listens would be in the way then.
+fn probe(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())?;
+    Ok(socket)
+}
+
 /// Ports that nobody listens on, others than before.
-pub(super) fn free_ports(count: usize) -> Result<Vec<u16>> {
+///
+/// # Errors
+/// There are not so many.
+pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (mut held, mut tries) = (Vec::new(), 0);
-    while held.len() < count {
+    let (mut ports, mut tries) = (Vec::new(), 0);
+    while ports.len() < count {
         tries += 1;
         ensure!(tries < 1000, "no ports are free");
         let chance = RandomState::new().hash_one(tries) % (PORTS.len() as u64);
         let port = PORTS.start + u16::try_from(chance)?;
-        if given.insert(port)
-            && let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        {
-            held.push(listener);
+        if given.insert(port) && probe(port).is_ok() {
+            ports.push(port);
         }
     }
-    let port = |listener: &TcpListener| Ok(listener.local_addr()?.port());
-    held.iter().map(port).collect()
+    Ok(ports)
 }
 
 /// A port so that nobody listens on those that are these distances above it.
@@ -42,7 +53,7 @@ pub fn free_base(distances: &[u16]) -> Result<u16> {
         let base = free_ports(1)?[0];
         let is_free = |distance: &u16| {
             let port = base.saturating_add(*distance);
-            port < PORTS.end && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+            port < PORTS.end && probe(port).is_ok()
         };
         if distances.iter().all(is_free) {
             return Ok(base);
@@ -54,7 +65,17 @@ pub fn free_base(distances: &[u16]) -> Result<u16> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn a_probe_is_in_nobodys_way_and_finds_who_listens() {
+        let port = free_ports(1).unwrap()[0];
+        let _kept = probe(port).unwrap();
+        let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        assert!(probe(port).is_err());
+    }
 
     #[test]
     fn ports_differ_and_are_free() {
