@@ -4,7 +4,9 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from io import StringIO
 from pathlib import Path
 from typing import TextIO
@@ -41,18 +43,19 @@ def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout,
     print(f"make {target} took {time.monotonic() - begun:.0f} s", file=out, flush=True)
 
 
-def chart_while_compiling(report: Report) -> None:
-    """The chart's tests mostly wait. What only compiles gets the time that they leave."""
+@contextmanager
+def meanwhile(report: Report, *targets: str) -> Iterator[None]:
+    """Tests wait much. What only compiles or packs gets the time that they leave, and is shown behind them."""
     beside, out = Report(), StringIO()
 
-    def compile_all() -> None:
-        for target in ("lint", "loom", "test-programs"):
+    def make_all() -> None:
+        for target in targets:
             make(beside, target, BUILT, out=out, niceness=19)
 
     with ThreadPoolExecutor() as pool:
-        compiled = pool.submit(compile_all)
-        make(report, "test-chart", BUILT)
-        compiled.result()
+        made = pool.submit(make_all)
+        yield
+        made.result()
     print(out.getvalue(), end="", flush=True)
     report.add(beside)
 
@@ -81,9 +84,12 @@ def main() -> int:
     report = Report()
     begun = time.monotonic()
     make(report, "build", "clients")
-    chart_while_compiling(report)
-    make(report, "tests")
-    make(report, "test-package")
+    with meanwhile(report, "test-programs"):
+        make(report, "test-chart", BUILT)
+    # Clippy comes last: it keeps cargo's lock, which the tests need to begin.
+    with meanwhile(report, "package", "loom", "lint"):
+        make(report, "tests", BUILT)
+    make(report, "test-package", BUILT, "--assume-old=package")
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []

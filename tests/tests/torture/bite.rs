@@ -135,8 +135,7 @@ async fn faults_do_what_they_say() -> Result<()> {
     let nodes = Nodes::start(Options {
         count: 3,
         with_power: true,
-    })
-    .await?;
+    })?;
     prepare(&nodes).await?;
     let (world, eyes) = (World::new(), Eyes::open(&nodes)?);
     // Somebody has to write, so that something is not synced yet.

@@ -50,7 +50,7 @@ fn faults() -> Vec<Fault> {
         .collect()
 }
 
-/// Tests that start a cluster wait for each other: these two take four minutes together.
+/// Runs wait for each other: these two take four minutes together.
 async fn loses_nothing(nodes: usize, minutes: f64) -> Result<()> {
     let plan = Plan {
         seed: variable("TORTURE_SEED", 1)?,

@@ -1,17 +1,17 @@
 //! The nodes of the cluster, as processes.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::cluster::free_ports;
 use mainstem_tests::faultfs::{Loss, Lost, Power};
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
-use tokio::sync::{Mutex, MutexGuard};
 
 use crate::damage::Damage;
 use crate::net::Network;
@@ -48,11 +48,7 @@ pub struct Nodes {
     pub network: Option<Network>,
     /// They say that they have synced, and have not.
     pub disks_lie: bool,
-    _alone: MutexGuard<'static, ()>,
 }
-
-/// One cluster at a time: others would slow it down.
-static ALONE: Mutex<()> = Mutex::const_new(());
 
 struct Node {
     server: Server,
@@ -64,20 +60,13 @@ struct Node {
 }
 
 impl Nodes {
-    pub async fn start(options: Options) -> Result<Nodes> {
-        let alone = ALONE.lock().await;
+    pub fn start(options: Options) -> Result<Nodes> {
         let network = Network::make(options.count);
-        let address = |node: usize, (place, (name, port))| match &network {
+        let address = |node: usize, (name, port)| match &network {
             Some(network) => Ok((name, (network.address(node), port).into())),
-            None => free_address(PORTS.len() * node + place).map(|free| (name, free)),
+            None => Ok((name, (Ipv4Addr::LOCALHOST, free_ports(1)?[0]).into())),
         };
-        let of_node = |node| {
-            PORTS
-                .into_iter()
-                .enumerate()
-                .map(|port| address(node, port))
-                .collect()
-        };
+        let of_node = |node| PORTS.into_iter().map(|port| address(node, port)).collect();
         let addresses: Vec<BTreeMap<_, SocketAddr>> =
             (0..options.count).map(of_node).collect::<Result<_>>()?;
         let peers: Vec<String> = addresses
@@ -113,7 +102,6 @@ impl Nodes {
             nodes,
             network,
             disks_lie: false,
-            _alone: alone,
         })
     }
 
@@ -326,13 +314,6 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
     }
     let program = std::fs::canonicalize(binaries::broker()?)?;
     Ok((launch.arg(program).arg("serve"), power))
-}
-
-/// A port that nobody listens on, below those of outgoing connections.
-fn free_address(which: usize) -> Result<SocketAddr> {
-    let first = 10_000 + (std::process::id() as u16 % 200) * 100 + which as u16 * 3;
-    let free = (first..first + 3).find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-    Ok((Ipv4Addr::LOCALHOST, free.context("a free port")?).into())
 }
 
 /// A group's number: how many vote stands before it.

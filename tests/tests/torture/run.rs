@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use mainstem_tests::random::Random;
 use serde_json::json;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 use crate::append::{Kind, Producer};
@@ -25,6 +26,9 @@ use crate::world::{World, Wrong, login, within};
 const END: Duration = Duration::from_secs(120);
 const START: Duration = Duration::from_secs(60);
 
+/// One cluster under load at a time: another would slow it down.
+static ALONE: Mutex<()> = Mutex::const_new(());
+
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
@@ -37,11 +41,12 @@ pub struct Plan {
 
 /// Runs it, and returns what came of it.
 pub async fn run(plan: &Plan) -> Result<Report> {
+    let alone = ALONE.lock().await;
     let world = World::new();
     let mut random = Random::new(plan.seed);
-    let nodes = Nodes::start(plan.options).await?;
+    let nodes = Nodes::start(plan.options)?;
     let mut nemesis = Nemesis::new(nodes, &plan.faults, random.split(), &world);
-    let result = torture(plan, &world, &mut nemesis, &mut random).await;
+    let result = torture(plan, &world, &mut nemesis, &mut random, alone).await;
     let mut logs = None;
     let is_wrong = world.findings.count() > 0 && !plan.disks_lie;
     if result.is_err() || is_wrong {
@@ -59,6 +64,7 @@ async fn torture(
     world: &Arc<World>,
     nemesis: &mut Nemesis,
     random: &mut Random,
+    alone: MutexGuard<'_, ()>,
 ) -> Result<Report> {
     prepare(&nemesis.nodes).await.context("no cluster")?;
     if plan.disks_lie {
@@ -87,6 +93,8 @@ async fn torture(
         nemesis.strike().await?;
     }
     world.end();
+    // Waiting in vain for what lying disks have lost holds up no other run.
+    let _alone = is_honest.then_some(alone);
     let producers = clients.end(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
