@@ -340,10 +340,9 @@ async fn consume(consumer: PullConsumer, stop: Arc<AtomicBool>) -> Result<BTreeS
 /// So many messages that a move takes a while.
 async fn fill(context: &Context, subject: &str, count: usize) -> Result<()> {
     let payload = vec![b'x'; 1024];
-    let (mut missing, deadline) = (count, Instant::now() + PATIENCE);
-    while missing > 0 {
+    for _ in 0..count / 500 {
         let mut acks = Vec::new();
-        for _ in 0..missing.min(500) {
+        for _ in 0..500 {
             acks.push(
                 context
                     .publish(subject.to_owned(), payload.clone().into())
@@ -351,12 +350,7 @@ async fn fill(context: &Context, subject: &str, count: usize) -> Result<()> {
             );
         }
         for ack in acks {
-            match ack.await {
-                Ok(_) => missing -= 1,
-                // The lead went to another node, and later ones got there first.
-                Err(error) if error.to_string().contains("10008") && Instant::now() < deadline => {}
-                Err(error) => return Err(error.into()),
-            }
+            ack.await?;
         }
     }
     Ok(())

@@ -1,16 +1,25 @@
 //! What was answered holds for the next request, through any node: also in a cluster that has just begun, and while another
 //! node takes the lead.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
+use futures_util::future::{try_join, try_join_all};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::{Api, texts};
 use mainstem_tests::watch;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
 /// Clusters that are used in their first moments, one after the other.
 const STARTS: usize = 3;
+
+/// Few of them meet publishes at a bad moment.
+const HAND_OVERS: usize = 60;
+/// After that time no answer is expected any more.
+const SILENCE: Duration = Duration::from_secs(3);
 
 async fn clients(cluster: &Cluster) -> Result<Vec<Api>> {
     let mut clients = Vec::new();
@@ -120,6 +129,45 @@ async fn pulls_that_wait_go_on_with_the_next_leader() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn publishes_under_way_go_on_with_the_next_leader() -> Result<()> {
+    Cluster::run(3, async |cluster| {
+        let config = json!({"num_replicas": 3, "max_msgs": 1000});
+        cluster.create_stream(0, "s", config).await?;
+        let (mut clients, mut operator) = (clients(cluster).await?, Api::open(cluster.node(0)).await?);
+        let mut whole = 0;
+        for _ in 0..HAND_OVERS {
+            let bursts = try_join_all(clients.iter_mut().map(burst));
+            let hand_over = operator.done("STREAM.LEADER.STEPDOWN.s", &Value::Null);
+            // Behind one of which nobody knows what became of it, others may be refused.
+            for answers in try_join(bursts, hand_over).await?.0.into_iter().flatten() {
+                let seqs: Option<Vec<u64>> = answers.iter().map(|answer| answer["seq"].as_u64()).collect();
+                let is_stored = seqs.is_some_and(|seqs| seqs[0] > 0 && seqs.is_sorted());
+                ensure!(is_stored, "{}", Value::from(answers));
+                whole += 1;
+            }
+        }
+        ensure!(whole > HAND_OVERS, "{whole} bursts were answered");
+        Ok(())
+    })
+    .await
+}
+
+/// Publishes many entries' worth at once. `None`: not all of it is answered, as when the old leader is too slow to tell.
+async fn burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
+    let (mut asked, mut answers) = (Vec::new(), Vec::new());
+    for _ in 0..48 {
+        asked.push(client.ask("s.a", &[], &[b'x'; 20_000]).await?);
+    }
+    for reply in asked {
+        let Ok(answer) = timeout(SILENCE, client.answer(&reply)).await else {
+            return Ok(None);
+        };
+        answers.push(serde_json::from_slice(&answer?.payload)?);
+    }
+    Ok(Some(answers))
 }
 
 #[tokio::test]

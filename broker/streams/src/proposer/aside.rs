@@ -92,6 +92,15 @@ impl Aside {
         }
     }
 
+    /// Publishes to these streams were not turned away: those that are next have all their time to wait.
+    pub(super) fn went_on(&mut self, streams: impl Iterator<Item = StreamId>) {
+        if !self.tried.is_empty() {
+            for stream in streams {
+                self.tried.remove(&stream);
+            }
+        }
+    }
+
     /// Keeps what comes behind what is kept of the stream already.
     pub(super) fn keep_later(&mut self, stream: StreamId, chunk: Chunk) {
         if let Some(kept) = self.streams.get_mut(&stream) {

@@ -133,6 +133,7 @@ impl Proposer {
         let Waiters::Publishers(publishers) = waiters else {
             return;
         };
+        self.aside.went_on(publishers.streams());
         if self.aside.is_empty() {
             return;
         }

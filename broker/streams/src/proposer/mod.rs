@@ -13,6 +13,7 @@ mod chunk;
 mod delay;
 mod door;
 mod follow;
+mod lead;
 mod run;
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ use super::chunk::{Chunk, Waiters};
 use super::delay::Delay;
 use super::door::Door;
 use super::follow::is_moving;
+use super::lead::Leads;
 use super::way::{self, Failure, Landing, Leader, Sent, Way};
 use super::{ENTRY_BYTES, WORTH_BYTES};
 use crate::clock::Clock;
@@ -71,6 +72,7 @@ pub(crate) struct Proposer {
     /// When to look at these again.
     pub(super) aside_look: Option<Pin<Box<tokio::time::Sleep>>>,
     flights: FuturesOrdered<Flight>,
+    leads: Leads,
     delay: Delay,
     /// Flights up to now, and how many of them have landed.
     pub(super) begun_flights: u64,
@@ -96,6 +98,7 @@ impl Proposer {
             aside_bytes: 0,
             aside_look: None,
             flights: FuturesOrdered::new(),
+            leads: Leads::default(),
             begun_flights: 0,
             landed_flights: 0,
             held: None,
@@ -190,7 +193,7 @@ impl Proposer {
             .is_none_or(|(chunk, _)| chunk.may_be_forwarded());
         if leader != Leader::Nobody || self.queue.is_closed() || !may_be_held {
             self.held = None;
-            return Poll::Ready(leader);
+            return self.poll_turn(leader);
         }
         let held = self.held.get_or_insert_with(|| {
             let way = Arc::clone(&self.way);
@@ -204,7 +207,16 @@ impl Proposer {
         });
         std::task::ready!(held.as_mut().poll(cx));
         self.held = None;
-        Poll::Ready(self.way.leader())
+        self.poll_turn(self.way.leader())
+    }
+
+    /// Pending until a flight lands, where the next one may not follow it.
+    fn poll_turn(&mut self, leader: Leader) -> Poll<Leader> {
+        let is_flying = !self.flights.is_empty();
+        match leader == Leader::Nobody || self.leads.turn_to((leader, self.way.term()), is_flying) {
+            true => Poll::Ready(leader),
+            false => Poll::Pending,
+        }
     }
 
     /// Sends what waits to whoever leads the group.
@@ -366,6 +378,9 @@ impl Proposer {
         let (chunks, waiting) = (flight.waiters.len(), self.queue.len());
         let outlet = Arc::clone(&self.outlet);
         let mut published = Answers::new(&*outlet);
+        if !is_mark {
+            self.leads.landed(flight.outcome.is_ok());
+        }
         match flight.outcome {
             Ok(outcomes) if outcomes.iter().any(is_moving) => {
                 let mut outcomes = outcomes.into_iter();
