@@ -128,8 +128,9 @@ impl Proposer {
         }
     }
 
-    /// What was sent behind publishes that are kept aside has had its turn, or may have: they would come behind it.
-    pub(super) fn overtaken_by(&mut self, answers: &mut Answers<'_>, waiters: &Waiters) {
+    /// These have had their turn, or may have. What is kept aside of their streams would come behind them, and is refused; what is
+    /// turned away from now on has all its time to wait.
+    pub(super) fn had_turn(&mut self, answers: &mut Answers<'_>, waiters: &Waiters) {
         let Waiters::Publishers(publishers) = waiters else {
             return;
         };
@@ -170,7 +171,7 @@ impl Proposer {
                 self.keep_refused(answers, &some, (sent, first));
             } else {
                 let waiters = Waiters::Publishers(some);
-                self.overtaken_by(answers, &waiters);
+                self.had_turn(answers, &waiters);
                 answers.answer(waiters, same.into_iter());
             }
             first += count;

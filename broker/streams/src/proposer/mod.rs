@@ -12,6 +12,7 @@ mod batch;
 mod chunk;
 mod delay;
 mod door;
+mod flying;
 mod follow;
 mod lead;
 mod run;

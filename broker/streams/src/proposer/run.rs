@@ -9,25 +9,20 @@ use std::task::{Context, Poll};
 use futures_util::stream::{FuturesOrdered, Stream};
 use mainstem_record::EntryBuilder;
 
+use super::ENTRY_BYTES;
 use super::answers::Answers;
 use super::aside::Aside;
 use super::chunk::{Chunk, Waiters};
 use super::delay::Delay;
 use super::door::Door;
+use super::flying::Next;
 use super::follow::is_moving;
 use super::lead::Leads;
 use super::way::{self, Failure, Landing, Leader, Sent, Way};
-use super::{ENTRY_BYTES, WORTH_BYTES};
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::outlet::Outlet;
 use crate::queue::Queue;
-
-/// Entries in flight while less than a full entry waits.
-const FLYING: usize = 2;
-
-/// Entries in flight while full entries wait.
-const FLYING_FULL: usize = 8;
 
 /// Entries that are finished in one turn of the task.
 const TURN: usize = 16;
@@ -160,14 +155,14 @@ impl Proposer {
     }
 
     fn may_start(&mut self, cx: &mut Context<'_>) -> bool {
-        let waiting_bytes = self.queue.waiting_bytes();
-        match self.flights.len() {
-            0 => self.delay.poll(cx, &self.queue).is_ready(),
-            flying if flying < FLYING => {
-                waiting_bytes >= WORTH_BYTES || self.begun.is_some() || !self.ready.is_empty()
-            }
-            flying => flying < FLYING_FULL && waiting_bytes >= ENTRY_BYTES,
+        if self.flights.is_empty() {
+            return self.delay.poll(cx, &self.queue).is_ready();
         }
+        let next = Next {
+            waiting_bytes: self.queue.waiting_bytes(),
+            is_begun: self.begun.is_some() || !self.ready.is_empty(),
+        };
+        next.may_follow(self.flights.len(), self.way.has_peers())
     }
 
     /// Sees to it that a chunk is begun; false: closed, and nothing waits.
@@ -401,13 +396,13 @@ impl Proposer {
                         published.refuse(waiters, &Error::NotAvailable);
                         continue;
                     }
-                    self.overtaken_by(&mut published, &waiters);
+                    self.had_turn(&mut published, &waiters);
                     published.answer(waiters, outcomes.by_ref().take(count));
                 }
             }
             Err(Failure::Unknown) => {
                 for waiters in flight.waiters {
-                    self.overtaken_by(&mut published, &waiters);
+                    self.had_turn(&mut published, &waiters);
                     published.let_go(waiters);
                 }
             }

@@ -97,6 +97,10 @@ impl Way {
         self.number
     }
 
+    pub(super) fn has_peers(&self) -> bool {
+        self.peers.is_some()
+    }
+
     fn replica(&self) -> Option<Arc<Group>> {
         self.replica.load_full()
     }
