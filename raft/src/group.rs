@@ -185,6 +185,7 @@ impl Group {
     }
 
     /// Waits until this replica has applied all that was acknowledged, by whichever node, before the call.
+    #[crate::boxed]
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let running = self.running.as_ref().ok_or(ReadError::Stopped)?;
         if self.shared.failure().is_some() {
@@ -271,11 +272,13 @@ impl Group {
     }
 
     /// Writes the machine's changed rows to the state store. They are durable after the store's next flush.
+    #[crate::boxed]
     pub async fn checkpoint(&self) -> Result<(), StorageError> {
         self.with_applier(|applier| Box::pin(applier.checkpoint())).await
     }
 
     /// Makes all that is applied durable in the state store, and purges what of it all replicas have from the log.
+    #[crate::boxed]
     pub async fn snapshot(&self) -> Result<(), StorageError> {
         let Some(raft) = self.raft() else { return Ok(()) };
         let applied = self.shared.applied();
@@ -306,6 +309,7 @@ impl Group {
     }
 
     /// Makes all that is applied durable, and ends the group. Proposals after this are refused.
+    #[crate::boxed]
     pub async fn shutdown(&self) {
         let Some(running) = &self.running else { return };
         let raft = &running.raft;

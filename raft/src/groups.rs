@@ -160,6 +160,7 @@ impl Opening {
     /// leads it, and all that was ever committed is applied.
     ///
     /// In a read-only store, the group applies what its log has and takes no proposals.
+    #[crate::boxed]
     pub async fn start(self, machine: Arc<dyn Machine>) -> Result<Arc<Group>, StartError> {
         let prepared = self.prepare(machine)?;
         if prepared.is_read_only() {

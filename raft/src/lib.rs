@@ -40,6 +40,8 @@ mod types;
 mod voice;
 mod wire;
 
+use async_recursion::async_recursion as boxed;
+
 pub use codec::{ROOM, payload, replace_payload};
 pub use error::{ProposeError, StartError};
 pub use group::{Group, GroupMetrics};

@@ -19,6 +19,7 @@ use crate::types::{Data, Membership, StoredMembership};
 
 /// Gives up what a log lost: its rows stay as they are, and its log goes on behind what they stand on. What they point
 /// to in the lost part stays missing.
+#[crate::boxed]
 pub async fn accept_loss(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,
@@ -79,6 +80,7 @@ pub async fn is_complete(
 }
 
 /// Applies a log that is [complete](is_complete) from its begin, to a machine without any rows.
+#[crate::boxed]
 pub async fn rebuild(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,

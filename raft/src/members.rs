@@ -76,6 +76,7 @@ impl Group {
     }
 
     /// Somebody has begun the group, as far as this replica knows. True also where that can not be said.
+    #[crate::boxed]
     pub async fn is_begun(&self) -> bool {
         match self.raft() {
             Some(raft) => raft.is_initialized().await.unwrap_or(true),
@@ -84,6 +85,7 @@ impl Group {
     }
 
     /// Begins a group that nobody has begun, with these voters. Nothing, if it was begun already.
+    #[crate::boxed]
     pub async fn begin(&self, members: Members) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
         if raft.is_initialized().await.map_err(|_| MemberError::Stopped)? {
@@ -102,6 +104,7 @@ impl Group {
 
     /// Has a node get all entries, without a say. Returns when that stands in the log; how far the node is shows in
     /// [`lag`](Group::lag).
+    #[crate::boxed]
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), MemberError> {
         let raft = self.replicated()?;
         let added = raft.add_learner(id, BasicNode::new(address), false).await;
@@ -110,6 +113,7 @@ impl Group {
 
     /// Makes these nodes the voters. Each must be a voter or a learner already; who is left out gets no entries any more.
     /// Returns when the new ones decide alone.
+    #[crate::boxed]
     pub async fn set_members(&self, voters: BTreeSet<NodeId>) -> Result<(), MemberError> {
         let raft = self.replicated()?;
         let changed = raft.change_membership(voters, false).await;
@@ -144,6 +148,7 @@ impl Group {
     }
 
     /// Sends these nodes no entries any more. None of them may be a voter.
+    #[crate::boxed]
     pub async fn remove_learners(&self, ids: BTreeSet<NodeId>) -> Result<(), MemberError> {
         let raft = self.replicated()?;
         let removed = raft
@@ -153,6 +158,7 @@ impl Group {
     }
 
     /// Has a voter take the lead. Returns when this node knows that it does.
+    #[crate::boxed]
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
         if !raft.is_leader() {

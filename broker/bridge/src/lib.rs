@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_recursion::async_recursion as boxed;
 use front_mqtt::Front;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -95,6 +96,7 @@ impl Bridges {
     }
 
     /// Has these bridges, and no others. Those that stay as they are go on undisturbed, unless they were given up.
+    #[crate::boxed]
     pub async fn set(&self, configs: &[BridgeConfig]) {
         let is_kept = |running: &Running| {
             let bridge = &running.bridge;

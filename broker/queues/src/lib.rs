@@ -26,6 +26,8 @@ mod routes;
 mod tickets;
 mod unconfirmed;
 
+use async_recursion::async_recursion as boxed;
+
 pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
 pub use counts::Counts;
 pub use deaths::{DEATHS, Death, Deaths};

@@ -127,6 +127,7 @@ impl Queues {
         }
     }
 
+    #[crate::boxed]
     async fn queue_once(&self, account: &str, name: &str, wish: &Wish) -> Result<StreamRef, QueueError> {
         let streams = self.streams()?;
         let stream = match streams.look_up(account, name).await {
@@ -233,6 +234,7 @@ impl Queues {
     }
 
     /// The same with what the order needs to know. No order does harm when it is carried out twice.
+    #[crate::boxed]
     pub(crate) async fn ask_with(
         &self,
         stream: &StreamRef,
@@ -279,7 +281,8 @@ impl Queues {
         }
     }
 
-    async fn obey(&self, asked: Question<'_>) -> Result<Bytes, Error> {
+    #[crate::boxed]
+    async fn obey<'a>(&'a self, asked: Question<'a>) -> Result<Bytes, Error> {
         let (account, stream) = (asked.account, asked.stream);
         match asked.order {
             Order::MakeConsumer if self.is_log_here(account, stream) => {}

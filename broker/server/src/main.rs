@@ -2,10 +2,8 @@
 
 mod checksums;
 mod cli;
-mod client;
 mod config;
 mod doctor;
-mod exit;
 mod logging;
 mod manual;
 mod nats_server;
@@ -14,7 +12,6 @@ mod options;
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod samples;
-mod secret;
 mod start;
 mod users;
 
@@ -22,6 +19,8 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
+
+use mainstem_client::{self as client, exit, secret};
 
 use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};
@@ -50,7 +49,7 @@ fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
         Action::Bench(args) => mainstem_load::cli::run(*args)
             .map(|()| Exit::Ok.into())
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
-        Action::Client(command) => client::run(*command).map(Into::into),
+        Action::Client(command) => client::run(*command, start::recover::order).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),
         Action::User(args) => users::run(&args).map(Into::into),

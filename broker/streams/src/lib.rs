@@ -28,6 +28,8 @@ mod service;
 mod types;
 mod unpack;
 
+use async_recursion::async_recursion as boxed;
+
 pub use clock::{Clock, Sleep, SystemClock};
 pub use config::CAPTURES_KEY;
 pub use engine::OWNED_KEY;

@@ -37,6 +37,7 @@ pub use tls::{Tls, TlsError};
 pub use transport::{Options, Transport};
 pub use unmet::MeetError;
 
+use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 
 /// A node's number. Never used again for another node.

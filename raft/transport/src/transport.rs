@@ -265,8 +265,9 @@ impl Transport {
     }
 
     /// Takes connections by TCP until `stop` is true, then ends them all.
+    #[crate::boxed]
     pub async fn listen(
-        self: &Arc<Self>,
+        &self,
         listener: std::net::TcpListener,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
@@ -278,7 +279,7 @@ impl Transport {
 
     /// Takes connections from wherever they come until `stop` is true, then ends them all.
     pub async fn accept<W: Wire + Connected>(
-        self: &Arc<Self>,
+        &self,
         connections: impl Stream<Item = io::Result<W>>,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {

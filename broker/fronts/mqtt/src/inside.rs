@@ -99,6 +99,7 @@ impl Front {
     }
 
     /// Where the sessions of an account are looked after. Its streams are made if they are not there yet.
+    #[crate::boxed]
     pub async fn keeper(&self, account: &str) -> Keeper {
         // A node that is alone and stores nothing.
         let Some(store) = self.store() else {
@@ -118,6 +119,7 @@ impl Front {
     }
 
     /// A number that only this cluster has, the same on all of its nodes and after each start. `None`: nothing is stored.
+    #[crate::boxed]
     pub async fn origin(&self, account: &str) -> Option<u64> {
         let store = self.store()?;
         let options = InfoOptions::default();
@@ -149,6 +151,7 @@ impl Front {
         }
     }
 
+    #[crate::boxed]
     async fn behind(&self, account: &str, record: &Record) -> Result<u64, Error> {
         let Some(store) = self.store() else { return Ok(0) };
         let filters: Vec<Vec<u8>> = record.stored_filters().collect();
@@ -156,6 +159,7 @@ impl Front {
     }
 
     /// A session as it stands: that of a connected client from its connection, else as it was stored.
+    #[crate::boxed]
     async fn record(&self, account: &str, client_id: &str) -> Option<Record> {
         let key = (self.node.accounts.get_or_create(account).id, client_id.into());
         let look = move |_: &_| {
@@ -178,6 +182,7 @@ impl Front {
     ///
     /// # Errors
     /// They can not be read.
+    #[crate::boxed]
     pub async fn retained(
         &self,
         account: &str,

@@ -52,6 +52,8 @@ mod waiting;
 mod wanted;
 mod will;
 
+use async_recursion::async_recursion as boxed;
+
 pub use connection::Local;
 pub use elsewhere::is_question;
 pub use error::CloseReason;

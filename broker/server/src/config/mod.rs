@@ -14,7 +14,6 @@ mod suggest;
 mod table;
 #[cfg(test)]
 mod tests;
-pub mod units;
 mod yaml;
 
 use std::fs::File;
@@ -22,6 +21,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::string::FromUtf16Error;
 
+pub use mainstem_client::units;
 use mainstem_core::config::AuthConfig;
 
 use self::leaves::{env_name, leaves};

@@ -180,6 +180,7 @@ impl Way {
     }
 
     /// Returns when somebody leads.
+    #[crate::boxed]
     pub(crate) async fn wait_for_leader(&self) {
         while self.leader() == Leader::Nobody {
             let replica = self.replica();

@@ -148,6 +148,7 @@ impl Streams {
     }
 
     /// Asks the same front of another node, where [`Outlet::asked`] answers. `None`: it does not, and nothing took effect.
+    #[crate::boxed]
     pub async fn ask_front(&self, node: u64, question: Bytes) -> Result<Option<Bytes>, Error> {
         let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
         match peers.ask(node, &Question::Front(question)).await {
@@ -166,6 +167,7 @@ impl Streams {
     }
 
     /// Whatever was changed about names before this call is known here when it returns.
+    #[crate::boxed]
     pub(super) async fn barrier(&self) -> Result<(), Error> {
         if self.peers.is_some() {
             let read = self.meta_group.read_barrier().await;
@@ -270,6 +272,7 @@ impl Streams {
     }
 
     /// What a stream is and holds, as the node that leads its group says.
+    #[crate::boxed]
     pub(super) async fn describe_at_leader(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
         let (Leader::There(node), Some(peers)) = (self.lanes.leader(placed.group), &self.peers) else {
             return self.describe(placed, &InfoOptions::default());

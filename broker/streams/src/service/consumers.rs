@@ -29,6 +29,7 @@ const PURGED_AT_ONCE: u64 = 2_048;
 
 impl Streams {
     /// Creates a consumer, or changes the one that has its name.
+    #[crate::boxed]
     pub async fn create_consumer(
         &self,
         account: &str,
@@ -161,6 +162,7 @@ impl Streams {
         Ok(())
     }
 
+    #[crate::boxed]
     pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
         let _turn = self.turns.of(account, stream).await;
         let (placed, lane) = self.locate(account, stream)?;
@@ -185,6 +187,7 @@ impl Streams {
     }
 
     /// Where a consumer is. The acknowledgements that it counts are committed: no later answer, of whatever leader, is behind it.
+    #[crate::boxed]
     pub async fn consumer_info(
         &self,
         account: &str,

@@ -24,6 +24,7 @@ enum Named {
 
 impl Streams {
     /// Creates a stream. One that exists with the same configuration is what was asked for.
+    #[crate::boxed]
     pub async fn create_stream(
         &self,
         account: &str,
@@ -113,6 +114,7 @@ impl Streams {
     ///
     /// # Errors
     /// There is none, and none can be made; or nobody can say.
+    #[crate::boxed]
     pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
         match self.look_up(account, &config.name).await {
             Err(Error::StreamNotFound) => {}

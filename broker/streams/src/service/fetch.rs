@@ -68,6 +68,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::StreamNotFound`]. [`Error::NotAvailable`]: this node has no whole replica.
+    #[crate::boxed]
     pub async fn fetch(
         &self,
         account: &str,

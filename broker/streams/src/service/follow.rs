@@ -21,6 +21,7 @@ const MOST_CAPTURES: usize = 1024;
 impl Streams {
     /// Returns when the other nodes know what was changed of a stream: whoever is answered then may use it through any of them.
     /// One that does not say so in time learns it later.
+    #[crate::boxed]
     pub(super) async fn spread(&self, stream: StreamId) {
         let Some(peers) = &self.peers else { return };
         let others = peers.transport().peers();

@@ -85,6 +85,7 @@ impl Lane {
 
     /// Reads the first of these messages, at least one: it ends with the entries of [`READ_BYTES`], or where the disk has to be
     /// read for the next one.
+    #[crate::boxed]
     pub(super) async fn load(&self, positions: &[Position]) -> Result<Vec<Loaded>, Error> {
         let indexes = positions.iter().map(|position| position.index).collect();
         let mut entries = self.entries(indexes).await?.into_iter().peekable();

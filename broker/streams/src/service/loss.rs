@@ -22,6 +22,7 @@ const OF_MESSAGES: [Kind; 4] = [Kind::Runs, Kind::Subject, Kind::Posting, Kind::
 ///
 /// # Errors
 /// The store cannot be read or written.
+#[crate::boxed]
 pub async fn accept_loss(
     log: &Arc<dyn LogStore>,
     state: &Arc<dyn StateStore>,

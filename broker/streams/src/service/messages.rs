@@ -22,6 +22,7 @@ const SUBJECTS_A_LOOK: usize = 2048;
 pub(super) const LOOKS: usize = 3;
 
 impl Streams {
+    #[crate::boxed]
     pub async fn get_message(
         &self,
         account: &str,
@@ -58,6 +59,7 @@ impl Streams {
     }
 
     /// Several messages, read as they are asked for.
+    #[crate::boxed]
     pub async fn get_batch(&self, account: &str, stream: &str, get: &GetBatch) -> Result<Batch, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
         let begin = |view: &mut View| Batch::begin(Arc::clone(&lane), view, placed.id, get);
@@ -225,6 +227,7 @@ impl Batch {
     }
 
     /// The next messages; none: this was all. Whoever stops waiting for them loses them.
+    #[crate::boxed]
     pub async fn read(&mut self) -> Result<Vec<StoredMessage>, Error> {
         let mut messages = Vec::new();
         while messages.is_empty() && self.messages_left > 0 && self.bytes_left > 0 {
@@ -312,6 +315,7 @@ impl Batch {
     }
 
     /// What to say behind the last message.
+    #[crate::boxed]
     pub async fn end(&self) -> Result<BatchEnd, Error> {
         let mut pending = self.pending;
         let (stream, from) = (self.stream, self.unread);

@@ -125,6 +125,7 @@ impl Streams {
 
     /// Returns when what came in here for a stream before has its outcome, or after [`SETTLING`]: who publishes without waiting
     /// for answers, and then asks what there is, counts on it.
+    #[crate::boxed]
     pub async fn settle(&self, account: &str, stream: &str) {
         let Some(stream) = self.registry.find(account, stream) else {
             return;
@@ -242,6 +243,7 @@ impl Streams {
 
     /// Ends the service: what was taken in is stored and answered, where each consumer is gets noted exactly, and the
     /// state is made durable.
+    #[crate::boxed]
     pub async fn shutdown(&self) {
         self.hand_all_over().await;
         self.stopping.send_replace(true);
@@ -324,6 +326,7 @@ impl Streams {
     }
 
     /// Changes a stream's name or what stands with it.
+    #[crate::boxed]
     async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<Placed>, Error> {
         match self.change_names(command).await? {
             Changed::Stream(placed) => Ok(placed),
@@ -332,6 +335,7 @@ impl Streams {
     }
 
     /// Has the node that leads the group of names take a command.
+    #[crate::boxed]
     async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {

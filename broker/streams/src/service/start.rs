@@ -149,6 +149,7 @@ impl Streams {
     /// Starts the service on an open store, on the current tokio runtime. Streams are told to the outlet before it
     /// returns. A node that is alone has everything then that was ever acknowledged; one of a cluster has what it knew
     /// when it stopped, and learns the rest from the others.
+    #[crate::boxed]
     pub async fn start(parts: Parts) -> Result<Arc<Self>, StartError> {
         let Parts {
             log,

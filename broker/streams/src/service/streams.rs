@@ -24,6 +24,7 @@ const MAX_DELETED: usize = 1 << 20;
 
 impl Streams {
     /// Changes a stream's configuration.
+    #[crate::boxed]
     pub async fn update_stream(
         &self,
         account: &str,
@@ -88,6 +89,7 @@ impl Streams {
     }
 
     /// Deletes a stream. Where nobody leads its group, what it held is removed when somebody does.
+    #[crate::boxed]
     pub async fn delete_stream(&self, account: &str, name: &str) -> Result<(), Error> {
         let turn = self.turns.of(account, name).await;
         let placed = self.meta.with(|names| names.find(account, name));
@@ -171,6 +173,7 @@ impl Streams {
     }
 
     /// Removes one message.
+    #[crate::boxed]
     pub async fn delete_message(
         &self,
         account: &str,
@@ -207,6 +210,7 @@ impl Streams {
         self.describe_all(&placed).await
     }
 
+    #[crate::boxed]
     pub async fn stream_info(
         &self,
         account: &str,

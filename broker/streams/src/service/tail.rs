@@ -61,6 +61,7 @@ impl Tail {
     /// [`Error::NotAvailable`]: the stream has left this replica (it moved, the replica was given up, the node stops): begin anew
     /// at [`position`](Tail::position). [`Error::StreamNotFound`]: it was deleted. [`Error::TooManyRequests`]: too many wait for old
     /// messages; it can be called again.
+    #[crate::boxed]
     pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
         let mut tries = 0;
         loop {

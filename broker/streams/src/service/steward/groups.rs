@@ -225,6 +225,7 @@ impl Streams {
         self.hand_over(&self.meta_group, placement).await
     }
 
+    #[crate::boxed]
     async fn hand_over(&self, group: &Group, placement: &Placement) -> Result<(), StepDownError> {
         let Some(peers) = &self.peers else {
             return Err(Error::NotAvailable.into());

@@ -133,6 +133,7 @@ impl Streams {
     ///
     /// # Errors
     /// Nothing was changed, as far as is known.
+    #[crate::boxed]
     pub async fn order(&self, node: &str, order: NodeOrder) -> Result<(), NodeError> {
         self.refresh().await?;
         let id = self.meta.with_members(|members| find(members, node))?;

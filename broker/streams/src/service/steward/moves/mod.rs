@@ -101,6 +101,7 @@ impl Streams {
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: it moves for too long, and nothing took effect.
+    #[crate::boxed]
     pub(in crate::service) async fn command(
         &self,
         stream: StreamId,

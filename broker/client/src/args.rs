@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::config::units;
-use crate::secret;
+use crate::{secret, units};
 
 /// How to reach the server, and how to print.
 #[derive(Clone, Debug, Args)]

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::client::args::Client;
+use crate::args::Client;
 
 /// `mainstem mqtt`.
 #[derive(Clone, Debug, Args)]

@@ -9,8 +9,8 @@ use futures_util::StreamExt as _;
 use serde_json::Value;
 
 use super::{PREFIX, node_name};
-use crate::client::desk::read_answer;
-use crate::client::{Server, tame};
+use crate::desk::read_answer;
+use crate::{Server, tame};
 
 /// Nodes that came later are told this often what is wanted.
 const AGAIN: Duration = Duration::from_secs(5);

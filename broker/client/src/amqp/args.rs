@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::client::args::Client;
+use crate::args::Client;
 
 /// Whose queues and exchanges.
 #[derive(Clone, Debug, Args)]

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use crate::OrderRecovery;
 use crate::exit::{Exit, Failure};
-use crate::start::recover;
 
 const WARNING: &str = "\
 This node goes on alone with what it has, at its next start. What others acknowledged and this node does not have is lost, and
@@ -12,7 +12,7 @@ only. Keep their old ones: they may hold what this node has not. Take the node t
 can be brought back, do that instead.";
 
 /// Orders it, if that is meant.
-pub(super) fn order(folder: &Path, is_forced: bool) -> Result<Exit, Failure> {
+pub(super) fn order(folder: &Path, is_forced: bool, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
     if !folder.join("node").is_file() {
         let what = format!("{} is no folder of a node of a cluster", folder.display());
         return Err(Failure::new(Exit::NoInput, what));
@@ -21,7 +21,7 @@ pub(super) fn order(folder: &Path, is_forced: bool) -> Result<Exit, Failure> {
         let what = format!("{WARNING}\nNothing was done: --force does it");
         return Err(Failure::new(Exit::General, what));
     }
-    recover::order(folder)
+    order_recovery(folder)
         .map_err(|error| Failure::new(Exit::IoError, format!("{}: {error}", folder.display())))?;
     eprintln!("{WARNING}\nIt is ordered: start the node now");
     Ok(Exit::Ok)

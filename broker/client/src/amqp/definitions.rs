@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
-use crate::client::{Server, tame};
+use crate::{Server, tame};
 
 /// The virtual host that each broker has. Here it is the user's own account.
 const OWN: &str = "/";
@@ -23,7 +23,7 @@ const KINDS: [(&str, &str); 4] = [
 ];
 
 impl Server {
-    pub(in crate::client) async fn definitions(&self, command: Definitions) -> Result<()> {
+    pub(crate) async fn definitions(&self, command: Definitions) -> Result<()> {
         let account = command.reach.account.as_deref();
         match command.verb {
             DefinitionsVerb::Import { file, vhost } => {
@@ -73,7 +73,7 @@ impl Server {
             let done = json!({
                 "policies": policies, "exchanges": exchanges, "queues": queues, "bindings": bindings, "failed": failed,
             });
-            crate::client::desk::print_json(&done)?;
+            crate::desk::print_json(&done)?;
         } else {
             eprintln!(
                 "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies are there"

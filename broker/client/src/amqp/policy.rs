@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 
 use super::args::{Policy, PolicyVerb};
 use super::{cell, table};
-use crate::client::desk::print_json;
-use crate::client::{Server, print, tame};
+use crate::desk::print_json;
+use crate::{Server, print, tame};
 
 impl Server {
-    pub(in crate::client) async fn policy(&self, command: Policy) -> Result<()> {
+    pub(crate) async fn policy(&self, command: Policy) -> Result<()> {
         let account = command.reach.account.as_deref();
         match command.verb {
             PolicyVerb::Ls => {

@@ -1,22 +1,28 @@
 //! `mainstem stream`, `mainstem kv` and `mainstem cluster`: clients of any NATS server with streams; the other commands: of ours. Data
 //! goes to standard output, everything else to standard error.
+//!
+//! What the broker itself has in common with them stands here too: [`exit`], [`secret`] and [`units`].
 
 pub mod amqp;
 pub mod args;
 mod bridge;
 mod cluster;
 mod desk;
+pub mod exit;
 pub mod kafka;
 mod kv;
 pub mod mqtt;
 mod nodes;
 mod print;
 mod recover;
+pub mod secret;
 mod status;
 mod stream;
 mod tame;
+pub mod units;
 
 use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -24,10 +30,9 @@ use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, Context};
 use serde_json::Value;
 
-use crate::exit::{Exit, Failure};
-use crate::secret;
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
 use args::{Bridge, Client, Cluster, ClusterVerb, Kv, Stream};
+use exit::{Exit, Failure};
 use kafka::Kafka;
 use mqtt::args::Mqtt;
 
@@ -46,14 +51,17 @@ pub enum Command {
     Kafka(Kafka),
 }
 
+/// Leaves the order to go on alone in a node's data folder.
+pub type OrderRecovery = fn(&Path) -> std::io::Result<()>;
+
 /// Does it, and ends with 0, with 69 where the server cannot be reached, else with 1.
-pub fn run(command: Command) -> Result<Exit, Failure> {
+pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
     if let Command::Cluster(Cluster {
         verb: ClusterVerb::Recover { folder, force },
         ..
     }) = &command
     {
-        return recover::order(folder, *force);
+        return recover::order(folder, *force, order_recovery);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use super::args::{Binding, Exchange, ExchangeVerb};
 use super::{cell, flags, table};
-use crate::client::desk::print_json;
-use crate::client::{Server, confirm, print, tame};
+use crate::desk::print_json;
+use crate::{Server, confirm, print, tame};
 
 impl Server {
-    pub(in crate::client) async fn exchange(&self, command: Exchange) -> Result<()> {
+    pub(crate) async fn exchange(&self, command: Exchange) -> Result<()> {
         let account = command.reach.account.as_deref();
         match command.verb {
             ExchangeVerb::Ls => {

@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 
 use super::args::{Queue, QueueVerb};
 use super::{cell, flags, table};
-use crate::client::desk::print_json;
-use crate::client::{Server, confirm, print, tame};
+use crate::desk::print_json;
+use crate::{Server, confirm, print, tame};
 
 /// How long it may take until a queue that has messages hands some out.
 const SILENCE: Duration = Duration::from_secs(1);
 
 impl Server {
-    pub(in crate::client) async fn queue(&self, command: Queue) -> Result<()> {
+    pub(crate) async fn queue(&self, command: Queue) -> Result<()> {
         let account = command.reach.account.as_deref();
         match command.verb {
             QueueVerb::Ls => {
