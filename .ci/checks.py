@@ -1,10 +1,11 @@
 """Runs lints and all tests, and what failed once more; see `run`."""
 
+import json
 import os
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from io import StringIO
@@ -20,7 +21,9 @@ MAX_AGAIN = 10
 SLOWEST = 10
 WIDTH = 400
 # For who must not wait until cargo is free, only to hear that there is nothing to build.
-BUILT = "--assume-old=build"
+BUILT = ("--assume-old=build", "--assume-old=clients")
+# Their package has no part of the broker: they start it.
+BLACK_BOX = "mainstem-tests"
 
 
 def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout, niceness: int = 0) -> None:
@@ -44,13 +47,13 @@ def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout,
 
 
 @contextmanager
-def meanwhile(report: Report, *targets: str) -> Iterator[None]:
-    """Tests wait much. What only compiles or packs gets the time that they leave, and is shown behind them."""
+def meanwhile(report: Report, *targets: str, variables: Sequence[str] = (), niceness: int = 19) -> Iterator[None]:
+    """Tests wait much. These targets get the time that they leave, and are shown behind them."""
     beside, out = Report(), StringIO()
 
     def make_all() -> None:
         for target in targets:
-            make(beside, target, BUILT, out=out, niceness=19)
+            make(beside, target, *BUILT, *variables, out=out, niceness=niceness)
 
     with ThreadPoolExecutor() as pool:
         made = pool.submit(make_all)
@@ -58,6 +61,21 @@ def meanwhile(report: Report, *targets: str) -> Iterator[None]:
         made.result()
     print(out.getvalue(), end="", flush=True)
     report.add(beside)
+
+
+def test_programs() -> tuple[str, str]:
+    """`TESTS` for those that start brokers, and for all others. They are picked by name, as other packages would be built anew."""
+    command = ["cargo", "metadata", "--no-deps", "--locked", "--format-version=1"]
+    packages = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)["packages"]
+    tests = [
+        (package["name"], f"--test {target['name']}")
+        for package in packages
+        for target in package["targets"]
+        if target["kind"] == ["test"]
+    ]
+    black_box = {test for package, test in tests if package == BLACK_BOX}
+    others = {"--lib", "--bins", *(test for _, test in tests)} - black_box
+    return " ".join(["TESTS=$(WORKSPACE)", *sorted(black_box)]), " ".join(["TESTS=$(WORKSPACE)", *sorted(others)])
 
 
 def passes_alone(failure: Failure) -> bool:
@@ -85,11 +103,15 @@ def main() -> int:
     begun = time.monotonic()
     make(report, "build", "clients")
     with meanwhile(report, "test-programs"):
-        make(report, "test-chart", BUILT)
+        make(report, "test-chart", *BUILT)
+    black_box, others = test_programs()
     # Clippy comes last: it keeps cargo's lock, which the tests need to begin.
-    with meanwhile(report, "package", "loom", "lint"):
-        make(report, "tests", BUILT)
-    make(report, "test-package", BUILT, "--assume-old=package")
+    with (
+        meanwhile(report, "package", "loom", "lint"),
+        meanwhile(report, "tests", variables=[others, "TEST_THREADS=3"], niceness=0),
+    ):
+        make(report, "tests", *BUILT, black_box)
+    make(report, "test-package", *BUILT, "--assume-old=package")
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
