@@ -1,6 +1,7 @@
 //! What was answered holds for the next request, through any node: also in a cluster that has just begun, and while another
 //! node takes the lead.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -168,6 +169,66 @@ async fn burst(client: &mut Api) -> Result<Option<Vec<Value>>> {
         answers.push(serde_json::from_slice(&answer?.payload)?);
     }
     Ok(Some(answers))
+}
+
+#[tokio::test]
+async fn changes_under_way_are_answered_while_the_lead_is_handed_over() -> Result<()> {
+    Cluster::run(3, async |cluster| {
+        cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
+        let (mut clients, mut operator) = (clients(cluster).await?, Api::open(cluster.node(0)).await?);
+        for round in 0..HAND_OVERS {
+            let client = &mut clients[round % cluster.len()];
+            let is_over = Cell::new(false);
+            let changes = async {
+                let mut number = round * 1000;
+                while !is_over.get() {
+                    number += 1;
+                    change(client, round / cluster.len(), number).await?;
+                }
+                Ok(())
+            };
+            let hand_over = async {
+                let done = operator.done("STREAM.LEADER.STEPDOWN.s", &Value::Null).await;
+                is_over.set(true);
+                done
+            };
+            try_join(changes, hand_over).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Makes a change of some kind, and sees that it is made once.
+async fn change(client: &mut Api, kind: usize, number: usize) -> Result<()> {
+    match kind % 3 {
+        0 => {
+            let config = json!({"name": "s", "subjects": ["s.>"], "num_replicas": 3, "max_msgs": number});
+            let info = client.done("STREAM.UPDATE.s", &config).await?;
+            ensure!(info["config"]["max_msgs"] == number, "{info}");
+        }
+        1 => {
+            let unnamed = json!({"stream_name": "s", "config": {"inactive_threshold": 600 * SECOND_NS}});
+            let made = client.done("CONSUMER.CREATE.s", &unnamed).await?;
+            let names = client.done("CONSUMER.NAMES.s", &Value::Null).await?;
+            ensure!(
+                names["consumers"] == json!([made["name"]]),
+                "{names} after {made}"
+            );
+            let name = made["name"].as_str().context("no name")?;
+            client
+                .done(&format!("CONSUMER.DELETE.s.{name}"), &Value::Null)
+                .await?;
+        }
+        _ => {
+            client
+                .consumer("s", "c", json!({"ack_policy": "explicit"}))
+                .await?;
+            client.done("STREAM.PURGE.s", &Value::Null).await?;
+            client.done("CONSUMER.DELETE.s.c", &Value::Null).await?;
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -146,6 +146,10 @@ impl Engine {
                 self.serve(key);
             }
         }
+        // Who asked for that may have done so at another node, which led the group before.
+        if change.configured {
+            self.stream_reconfigured(id);
+        }
     }
 
     fn exists(&self, (stream, consumer): Key) -> bool {

@@ -82,7 +82,7 @@ impl Engine {
     }
 
     /// A stream's configuration changed.
-    pub(crate) fn stream_reconfigured(&mut self, stream: StreamId) {
+    pub(super) fn stream_reconfigured(&mut self, stream: StreamId) {
         let machine = Arc::clone(&self.parts.machine);
         let retention = machine.with(|view| Some(view.stream(stream)?.config.retention));
         for key in self.by_stream.get(&stream).cloned().unwrap_or_default() {

@@ -51,6 +51,11 @@ impl Streams {
             true => self.existing(&lane, placed.id, &config.name),
             false => None,
         };
+        config.is_unnamed = !is_named;
+        if config.is_unnamed {
+            config.name = self.made_up_name(&lane, placed.id);
+        }
+        let name = config.name.clone();
         let key = match existing {
             Some(_) if action == Action::Create && !is_as_before => {
                 return Err(Error::ConsumerAlreadyExists);
@@ -63,15 +68,21 @@ impl Streams {
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
             None => self.new_consumer(account, &lane, &placed, config).await?,
         };
-        // The consumer is there, whether that can be said or not. Its stream may have moved meanwhile.
-        let (_, lane) = self.locate(account, stream).map_err(|_| Error::OutcomeUnknown)?;
-        let info = ask_for(&lane, move |engine| engine.take_into_use(key)).await;
-        // Another node leads since. It finds a consumer that has a name when it is asked for the same.
-        let info = info.map_err(|_| match is_named {
-            true => Error::NotAvailable,
-            false => Error::OutcomeUnknown,
-        })?;
-        self.placed_info(&lane, info)
+        // Its stream may have moved meanwhile.
+        if let Ok((_, lane)) = self.locate(account, stream)
+            && let Ok(info) = ask_for(&lane, move |engine| engine.take_into_use(key)).await
+        {
+            return self.placed_info(&lane, info);
+        }
+        // Another node leads since. Asked for the same, it finds a consumer that has a name, and makes another one that has none.
+        if !is_named {
+            let (stream, consumer) = key;
+            let command = Command::DeleteConsumer { stream, consumer };
+            let deleted = self.until_led(|| self.command(stream, &command)).await;
+            deleted.map_err(|_| Error::OutcomeUnknown)?;
+            self.tell_deleted(account, &placed.config.name, &name);
+        }
+        Err(Error::NotAvailable)
     }
 
     /// A consumer that is created a second time may be the one that there is. As with nats-server it is another one at a node that is
@@ -93,12 +104,8 @@ impl Streams {
         account: &str,
         lane: &Lane,
         placed: &Placed,
-        mut config: ConsumerConfig,
+        config: ConsumerConfig,
     ) -> Result<(StreamId, ConsumerId), Error> {
-        config.is_unnamed = config.name.is_empty();
-        if config.is_unnamed {
-            config.name = self.made_up_name(lane, placed.id);
-        }
         self.check_count(account, lane, placed)?;
         let handle = self.registry.by_id(placed.id).ok_or(Error::StreamNotFound)?;
         let look = |view: &mut View| {
@@ -176,14 +183,14 @@ impl Streams {
         done(self.command(placed.id, &command).await?)?;
         // Who is answered finds nobody there. Where another node leads by now, its engine begins without the consumer.
         let _ = ask(&lane, Engine::take_changes).await;
-        self.outlet.advisory(
-            account,
-            Advisory::ConsumerDeleted {
-                stream: Arc::from(stream),
-                consumer: Arc::from(name),
-            },
-        );
+        self.tell_deleted(account, stream, name);
         Ok(())
+    }
+
+    pub(super) fn tell_deleted(&self, account: &str, stream: &str, consumer: &str) {
+        let (stream, consumer) = (stream.into(), consumer.into());
+        self.outlet
+            .advisory(account, Advisory::ConsumerDeleted { stream, consumer });
     }
 
     /// Where a consumer is. The acknowledgements that it counts are committed: no later answer, of whatever leader, is behind it.

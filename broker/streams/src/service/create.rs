@@ -180,15 +180,7 @@ impl Streams {
 
     /// Sees to it that a stream's group has it, also while another node takes the lead.
     async fn make_missing(&self, placed: &Placed) -> Result<(), Error> {
-        let until = Instant::now() + LEADER_PATIENCE;
-        loop {
-            match self.create_missing(placed).await {
-                Err(Error::NotAvailable | Error::OutcomeUnknown) if Instant::now() < until => {
-                    tokio::time::sleep(HANDED_OVER).await;
-                }
-                made => return made,
-            }
-        }
+        self.until_led(|| self.create_missing(placed)).await
     }
 
     /// A stream that was made just now, also where another node takes the lead of its group meanwhile.

@@ -1,5 +1,6 @@
 //! The service: what fronts call, and what they are told.
 
+mod again;
 mod cleaner;
 mod cluster;
 mod consumers;

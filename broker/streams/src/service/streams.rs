@@ -8,6 +8,7 @@ use super::lane::Lane;
 use super::reconcile::{captured, done};
 use crate::command::{Command, StreamId};
 use crate::config::{Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
+use crate::engine::Engine;
 use crate::error::Error;
 use crate::machine::View;
 use crate::matching::{self, Filters};
@@ -52,10 +53,9 @@ impl Streams {
                 config,
             })
             .await?;
-        if let Err(error) = self.apply_new_config(&placed).await {
+        if let Err(error) = self.apply_newest_config(Arc::clone(&placed)).await {
             if self.peers.is_some() {
-                // Another node may have changed it again, and that is not undone here. What stands with the name takes effect:
-                // whoever leads the group sees to it.
+                // What stands with the name takes effect: whoever leads the group next sees to it.
                 let is_there = self.meta.with(|names| names.get(placed.id)).is_some();
                 return Err(if is_there { Error::OutcomeUnknown } else { error });
             }
@@ -69,8 +69,6 @@ impl Streams {
                 .await;
             return Err(error);
         }
-        // What another node changed since is newer than this: the names know.
-        self.barrier().await.map_err(|_| Error::OutcomeUnknown)?;
         if let Some(stream) = self.registry.by_id(placed.id) {
             if self.peers.is_none() {
                 stream.reconfigure(&placed.config);
@@ -82,7 +80,7 @@ impl Streams {
                 .advisory(account, Advisory::StreamUpdated { stream: name });
         }
         let id = placed.id;
-        lane.desk.run(move |engine| engine.stream_reconfigured(id));
+        lane.desk.run(Engine::take_changes);
         drop(turn);
         self.spread(id).await;
         self.describe(&placed, &InfoOptions::default())
@@ -142,9 +140,7 @@ impl Streams {
             self.registry.remove(&stream);
             let name = Arc::clone(stream.name());
             for (consumer, _) in consumers.into_iter().flatten() {
-                let stream = Arc::clone(&name);
-                self.outlet
-                    .advisory(account, Advisory::ConsumerDeleted { stream, consumer });
+                self.tell_deleted(account, &name, &consumer);
             }
             self.outlet
                 .advisory(account, Advisory::StreamDeleted { stream: name });
