@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -80,8 +81,10 @@ def test_programs() -> tuple[str, str]:
 
 def passes_alone(failure: Failure) -> bool:
     report = Report()
-    make(report, "tests", f"TESTS={failure.target} -- --exact {failure.test}")
-    return report.passed == 1 and not report.failures
+    # Not by its package, which would be built anew with other features.
+    program = re.sub(r"^-p \S+", "$(WORKSPACE)", failure.target)
+    make(report, "tests", *BUILT, f"TESTS={program} -- --exact {failure.test}")
+    return report.passed > 0 and not report.failures
 
 
 def note_passed() -> None:
