@@ -155,8 +155,9 @@ pub(crate) fn process(
         used += len;
         // Who only answers PING is asked again: else every second one would be left out.
         is_active |= !matches!(command, Command::Pong);
+        // What is seldom called gets copies: a command whose address is taken is not kept in registers.
         if mode.trace {
-            trace::incoming(connection, conn, &command, &data[used - len..used]);
+            trace::incoming(connection, conn, command, &data[used - len..used]);
         }
         match command {
             Command::Publish(message) => publish(connection, conn, &mut publisher, &mode, &message),
@@ -245,7 +246,7 @@ fn publish<'a>(
     }
     if message.header_len > 0
         && journey::is_wanted(&message.body[..message.header_len])
-        && journey::publish(connection, conn, publisher, message)
+        && journey::publish(connection, conn, publisher, *message)
     {
         return;
     }

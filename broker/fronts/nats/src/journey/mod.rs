@@ -31,7 +31,7 @@ pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,
     publisher: &mut Publisher<'_>,
-    message: &Publish<'_>,
+    message: Publish<'_>,
 ) -> bool {
     let Some(request) = Request::read(&message.body[..message.header_len]) else {
         return false;
@@ -72,7 +72,7 @@ pub(crate) fn publish(
         header_len,
         body,
         ..
-    } = *message;
+    } = message;
     match publisher.publish_watched(subject, reply, header_len, body, &witness) {
         Ok(()) => {
             hop::ask_peers(&report, conn.id());

@@ -25,7 +25,8 @@ pub(crate) fn is_on() -> bool {
 }
 
 /// Logs a command; `bytes` is all of it, as it came.
-pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: &Command<'_>, bytes: &[u8]) {
+#[cold]
+pub(crate) fn incoming(connection: &Connection, conn: &Conn, command: Command<'_>, bytes: &[u8]) {
     let log = |line: &dyn Display| tracing::trace!("{} - <<- {line}", connection.label(conn));
     match command {
         Command::Publish(message) => {
