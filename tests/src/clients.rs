@@ -92,7 +92,7 @@ const AMQP_CHECKS: [&str; 8] = [
     "replies",
 ];
 
-const AMQP_QUEUE_CHECKS: [&str; 15] = [
+const AMQP_QUEUE_CHECKS: [&str; 16] = [
     "priorities",
     "consumer_priorities",
     "logs",
@@ -105,6 +105,7 @@ const AMQP_QUEUE_CHECKS: [&str; 15] = [
     "name_of_a_deleted_exclusive_queue",
     "cancelled_with_a_message",
     "prefetch_of_a_channel",
+    "deliveries_that_nobody_got",
     "delivery_counts",
     "transaction_of_a_consumer_with_a_priority",
     "kept_by_a_consumer_without_room",

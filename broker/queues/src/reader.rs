@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstem_core::Node;
-use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams};
+use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams, Window};
 use tokio::runtime::Handle;
 
 use crate::delivery::Held;
@@ -17,9 +17,9 @@ use crate::queues::CONSUMER;
 
 /// Messages that are asked for at once.
 pub const MAX_ASKED: u32 = 256;
-/// How long a request for messages stands; then it is made anew.
+/// How long a request for messages stands; then it is made again, as it may be lost.
 const STANDS: Duration = Duration::from_secs(10);
-/// A new request comes so soon after that.
+/// It ends only so long after that: a reader without a request is no consumer.
 const OVERLAP: Duration = Duration::from_secs(1);
 
 pub struct Reader {
@@ -29,8 +29,10 @@ pub struct Reader {
     prefetch: u32,
     /// Which node leads the queue, as far as it was told what is here.
     place: Place,
-    /// Messages that were asked for and did not come. After a change of the leader more may come than that.
+    /// Messages that were asked for and did not come. 0 where that is not known: the leader counts no request twice.
     asked: u32,
+    /// The consumer's sequence of the last delivery that came.
+    seen: u64,
     since: Instant,
     last: u64,
     /// The queue was told that what has numbers up to this came; up to the second one it is told next.
@@ -54,6 +56,7 @@ impl Reader {
             inbox,
             prefetch,
             asked: 0,
+            seen: 0,
             since: Instant::now(),
             last: 0,
             told: 0,
@@ -112,24 +115,29 @@ impl Reader {
         if !self.fence.admits(held.lead, Instant::now) {
             // Who has handed over has named this client as its owner.
             if self.open.values().all(|known| known.seq != held.seq) {
-                self.passed.push((held, AckKind::Nak { delay_ns: 0 }));
+                self.passed.push((held, AckKind::Unseen));
             }
         } else if is_done {
             self.pass(held, AckKind::Ack);
         } else if held.delivered > 1 && self.has(held) {
             // The client is at work on it, and the leader before this one did not tell.
-            self.asked = self.asked.saturating_sub(1);
+            self.came(held);
         } else if is_wanted && self.open.len() < self.prefetch as usize {
             return Some(self.take(held));
         } else {
-            // Two leaders may have sent what one was asked for.
-            self.pass(held, AckKind::Nak { delay_ns: 0 });
+            // The client takes less than it did, or two leaders have sent what one was asked for.
+            self.pass(held, AckKind::Unseen);
         }
         None
     }
 
-    fn take(&mut self, held: Held) -> u64 {
+    fn came(&mut self, held: Held) {
         self.asked = self.asked.saturating_sub(1);
+        self.seen = held.consumer_seq;
+    }
+
+    fn take(&mut self, held: Held) -> u64 {
+        self.came(held);
         self.last += 1;
         self.open.insert(self.last, held);
         self.last
@@ -137,7 +145,7 @@ impl Reader {
 
     /// A message came that the client does not get.
     pub fn pass(&mut self, held: Held, kind: AckKind) {
-        self.asked = self.asked.saturating_sub(1);
+        self.came(held);
         self.passed.push((held, kind));
     }
 
@@ -226,6 +234,10 @@ impl Reader {
             batch: u64::from(room - self.asked),
             expires_ns: (STANDS + OVERLAP).as_nanos() as u64,
             reply: self.inbox.clone(),
+            window: Some(Window {
+                seen: self.seen,
+                room: room.into(),
+            }),
             ..PullRequest::default()
         };
         (self.asked, self.since) = (room, Instant::now());

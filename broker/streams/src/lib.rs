@@ -53,5 +53,5 @@ pub use service::{
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, GetBatch, GetMessage,
     InfoOptions, Page, PullRequest, PurgeOptions, Replica, Said, SeqInfo, StoredMessage, StreamInfo,
-    StreamSummary,
+    StreamSummary, Window,
 };

@@ -255,6 +255,18 @@ pub struct PullRequest {
     pub reply: Bytes,
     /// Who asks, in the front's own form: it comes back where there is no such consumer.
     pub asker: Bytes,
+    /// Counts where deliveries have [owners](crate::OWNED_KEY).
+    pub window: Option<Window>,
+}
+
+/// How much a reader takes in all. Its request adds to the one that stands for its inbox, up to this: who does not know what
+/// became of earlier ones may ask again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// The consumer's sequence of the last delivery that came to it.
+    pub seen: u64,
+    /// Messages that it takes behind that one.
+    pub room: u64,
 }
 
 /// What a client says about a message that it got.
@@ -267,6 +279,8 @@ pub enum AckKind {
     Nak {
         delay_ns: u64,
     },
+    /// Deliver it again: it has reached no client. Where deliveries have [owners](crate::OWNED_KEY), this one does not count.
+    Unseen,
     /// Still at work: the time to acknowledge begins anew.
     Progress,
     /// Never deliver it again.

@@ -309,6 +309,39 @@ def prefetch_of_a_channel():
         expect_equal(got, [(number, False) for number in range(6)], "messages, and whether they came before")
 
 
+def deliveries_that_nobody_got():
+    """Queues that let no message come back lose none to a channel without room, or to a consumer that is cancelled."""
+    with connect() as connection:
+        channel, names, got = connection.channel(), ["py.once.a", "py.once.b"], []
+
+        def note(_, method, __, body):
+            got.append((method.delivery_tag, int(body), method.redelivered))
+
+        channel.basic_qos(prefetch_count=1, global_qos=True)
+        for name in names:
+            channel.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+            channel.basic_consume(name, note)
+        for number, name in enumerate(names):
+            publish(channel, name, [number])
+        for count in (1, 2):
+            collect(connection, got, count)
+            channel.basic_ack(got[-1][0])
+        channel.close()
+
+        channel = connection.channel()
+        channel.confirm_delivery()
+        tag = channel.basic_consume(names[0], note)
+        publish(channel, names[0], [2])
+        collect(connection, got, 3)
+        channel.basic_cancel(tag)
+        publish(channel, names[0], [3])
+        channel.basic_consume(names[0], note)
+        collect(connection, got, 4)
+        expect_equal(sorted(one[1:] for one in got), [(number, False) for number in range(4)], "messages")
+        for name in names:
+            channel.queue_delete(name)
+
+
 def delivery_counts():
     with connect() as connection:
         channel = connection.channel()
@@ -376,6 +409,7 @@ CHECKS = [
     name_of_a_deleted_exclusive_queue,
     cancelled_with_a_message,
     prefetch_of_a_channel,
+    deliveries_that_nobody_got,
     delivery_counts,
     transaction_of_a_consumer_with_a_priority,
     kept_by_a_consumer_without_room,

@@ -8,8 +8,10 @@ use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::jetstream::Api;
 use mainstem_tests::server::{PATIENCE, Server, Signal};
 use mainstem_tests::stomp::{Client, address, start_cluster};
+use serde_json::Value;
 
 #[test]
 fn a_queue_is_at_every_node() -> Result<()> {
@@ -211,5 +213,30 @@ fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Res
     assert_eq!(reader.bodies(3)?, ["end"; 3]);
     load.connect(2)?.put("/queue/load", "last")?;
     assert_eq!(reader.message()?.body, "last");
+    Ok(())
+}
+
+/// Readers look twice a second who leads. By then they have asked the new one for messages.
+const LOOKED: Duration = Duration::from_millis(600);
+
+#[tokio::test]
+async fn who_waits_while_the_lead_is_handed_over_gets_each_message_for_the_first_time() -> Result<()> {
+    let nodes = start_cluster()?;
+    let mut client = Client::connect(address(&nodes[0])?)?;
+    client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "1")])?;
+    let mut operator = Api::open(&nodes[0]).await?;
+    for _ in 0..4 {
+        operator
+            .done("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
+            .await?;
+        client.stays_silent(LOOKED)?;
+        let bodies = ["a", "b", "c"];
+        bodies.iter().try_for_each(|body| client.put("/queue/q", body))?;
+        for body in bodies {
+            let message = client.message()?;
+            assert_eq!((&*message.body, message.header("redelivered")), (body, ""));
+            client.ask("ACK", &[("id", message.header("ack"))], "")?;
+        }
+    }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Queues keep their messages until somebody has acknowledged them.
 
+use std::time::Duration;
+
 use anyhow::Result;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::{Client, address, start};
@@ -172,6 +174,24 @@ fn a_queue_stays_when_its_readers_leave() -> Result<()> {
         assert_eq!(client.bodies(2)?, bodies(1..=2));
         // Only the queue of a subscription to a topic ends with it.
         client.ask("UNSUBSCRIBE", &[("id", "0"), ("durable", "true")], "")?;
+    }
+    Ok(())
+}
+
+/// A reader's request for messages has been made again by then, and the first one would be over.
+const IDLE: Duration = Duration::from_secs(12);
+
+#[test]
+fn what_comes_after_a_quiet_time_comes_for_the_first_time() -> Result<()> {
+    let server = start("")?;
+    let mut client = connect(&server)?;
+    client.subscribe("0", "/queue/q", "client-individual", &[("prefetch-count", "4")])?;
+    client.stays_silent(IDLE)?;
+    fill(&server, "/queue/q", 12)?;
+    for body in bodies(1..=12) {
+        let message = client.message()?;
+        assert_eq!((&message.body, message.header("redelivered")), (&body, ""));
+        client.send("ACK", &[("id", message.header("ack"))], "")?;
     }
     Ok(())
 }

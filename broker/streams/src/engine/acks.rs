@@ -33,7 +33,14 @@ impl Engine {
             AckKind::Ack | AckKind::Term { .. } | AckKind::Next(_) if self.is_anothers(key, &ack) => {}
             AckKind::Ack => self.acknowledge(key, ack.stream_seq, ack.reply),
             AckKind::Unknown => self.confirm_at_once(key, ack.reply),
-            AckKind::Nak { .. } if !self.is_of_owner(key, &ack) => self.confirm_at_once(key, ack.reply),
+            AckKind::Nak { .. } | AckKind::Unseen if !self.is_of_owner(key, &ack) => {
+                self.confirm_at_once(key, ack.reply);
+            }
+            AckKind::Unseen => {
+                self.uncount(key, ack.stream_seq);
+                self.nak(key, &ack, 0);
+                self.confirm_at_once(key, ack.reply);
+            }
             AckKind::Nak { delay_ns } => {
                 self.nak(key, &ack, delay_ns);
                 self.confirm_at_once(key, ack.reply);

@@ -276,6 +276,7 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, 
         owners.await_claims(now_ns);
     }
     for pending in state.pending.values() {
+        // What came back unseen may have been delivered since.
         let count = u64::from(pending.count).max(1);
         let end_ns = pending.delivered_ns.saturating_add(consumer.ack_wait_ns(count));
         let left_ns = end_ns.saturating_sub(wall_ns);

@@ -14,7 +14,7 @@ use super::pending::Pending;
 use crate::command::ConsumerId;
 use crate::config::{ConsumerConfig, Retention};
 use crate::machine::StreamState;
-use crate::types::{Ack, AckKind};
+use crate::types::{Ack, AckKind, Window};
 
 /// Consumers whose deliveries have owners say so by this key of their metadata. An owner waits for confirmations at subjects below its
 /// inbox, as different leaders may number their deliveries alike.
@@ -51,7 +51,8 @@ pub(super) fn queue_of(stream: &StreamState) -> Option<ConsumerId> {
 /// The owners of one consumer's deliveries.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    held: HashMap<Bytes, BTreeSet<u64>, FixedState>,
+    /// What each has, in the order in which it was sent: the consumer's sequence and the stream's.
+    held: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
     of: HashMap<u64, Owner, FixedState>,
     /// Deliveries that nobody may have got, with their times.
     unheard: VecDeque<(u64, u64)>,
@@ -64,6 +65,7 @@ pub(super) struct Owners {
 #[derive(Debug)]
 struct Owner {
     inbox: Bytes,
+    consumer_seq: u64,
     took_ns: u64,
     /// It has said that it got the message.
     is_heard: bool,
@@ -81,30 +83,41 @@ impl Owners {
     }
 
     /// Who listens at `inbox` has the message now.
-    pub(super) fn took(&mut self, seq: u64, inbox: &Bytes, now_ns: u64) {
+    pub(super) fn took(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
         self.let_go(seq);
         let owner = Owner {
             inbox: inbox.clone(),
+            consumer_seq,
             took_ns: now_ns,
             is_heard: false,
         };
         self.of.insert(seq, owner);
         self.unheard.push_back((now_ns, seq));
+        let sent = (consumer_seq, seq);
         match self.held.get_mut(inbox) {
-            Some(held) => drop(held.insert(seq)),
-            None => drop(self.held.insert(inbox.clone(), BTreeSet::from([seq]))),
+            Some(held) => drop(held.insert(sent)),
+            None => drop(self.held.insert(inbox.clone(), BTreeSet::from([sent]))),
         }
+    }
+
+    /// Messages that a reader takes beyond those that are on their way to it.
+    pub(super) fn room_of(&self, inbox: &Bytes, window: Window) -> u64 {
+        let held = self.held.get(inbox).into_iter().flatten();
+        let coming = held
+            .rev()
+            .take_while(|(consumer_seq, _)| *consumer_seq > window.seen);
+        window.room.saturating_sub(coming.count() as u64)
     }
 
     /// The message is acknowledged, or to be somebody else's.
     pub(super) fn let_go(&mut self, seq: u64) {
-        let Some(Owner { inbox, .. }) = self.of.remove(&seq) else {
+        let Some(owner) = self.of.remove(&seq) else {
             return;
         };
-        if let Some(held) = self.held.get_mut(&inbox) {
-            held.remove(&seq);
+        if let Some(held) = self.held.get_mut(&owner.inbox) {
+            held.remove(&(owner.consumer_seq, seq));
             if held.is_empty() {
-                self.held.remove(&inbox);
+                self.held.remove(&owner.inbox);
             }
         }
     }
@@ -116,7 +129,7 @@ impl Owners {
             Some(Ack {
                 kind: AckKind::Progress,
                 stream_seq: seq,
-                consumer_seq: unacked.consumer_seq,
+                consumer_seq: owner.consumer_seq,
                 delivered: unacked.count,
                 reply: Some(owner.inbox.clone()),
                 asker: Bytes::new(),
@@ -185,7 +198,7 @@ impl Owners {
             .cloned()
             .collect();
         let mut abandoned = Vec::new();
-        for seq in gone.iter().filter_map(|inbox| self.held.remove(inbox)).flatten() {
+        for (_, seq) in gone.iter().filter_map(|inbox| self.held.remove(inbox)).flatten() {
             self.of.remove(&seq);
             abandoned.push(seq);
         }
@@ -253,6 +266,15 @@ impl Engine {
             && !self.is_anothers(key, ack)
     }
 
+    /// The last delivery of a message has reached no client.
+    pub(super) fn uncount(&mut self, key: Key, seq: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.owners.is_some()
+        {
+            consumer.pending.uncount(seq);
+        }
+    }
+
     /// The message is under way to somebody else: it is done when that one says so. Whoever wants to know asks again.
     pub(super) fn is_anothers(&self, key: Key, ack: &Ack) -> bool {
         let is_anothers = || {
@@ -279,7 +301,7 @@ impl Engine {
         let is_current =
             unacked.is_some_and(|unacked| unacked.count == ack.delivered && !unacked.is_queued());
         if is_current && !owners.has_owner(ack.stream_seq) {
-            owners.took(ack.stream_seq, inbox, self.now_ns);
+            owners.took((ack.stream_seq, ack.consumer_seq), inbox, self.now_ns);
             if let Some(single) = &mut consumer.single {
                 single.has_some(inbox, self.parts.outlet.urgency(inbox));
             }
@@ -299,7 +321,7 @@ mod tests {
         let (mut owners, mut pending) = (Owners::default(), Pending::default());
         for (seq, inbox) in [(1, &a), (2, &b), (3, &a), (4, &a)] {
             pending.delivered(seq, seq, 1, u64::MAX);
-            owners.took(seq, inbox, 0);
+            owners.took((seq, seq), inbox, 0);
         }
         owners.let_go(3);
         assert_eq!(owners.abandoned(0, &pending, |inbox| *inbox == b), [1, 4]);
@@ -315,7 +337,7 @@ mod tests {
             pending.delivered(seq, seq, 1, u64::MAX);
         }
         owners.await_claims(0);
-        owners.took(2, &inbox, 0);
+        owners.took((2, 2), &inbox, 0);
         owners.heard(2, &inbox);
         assert!(owners.abandoned(CLAIMS_NS - 1, &pending, |_| true).is_empty());
         assert_eq!(owners.abandoned(CLAIMS_NS, &pending, |_| true), [1, 3]);
@@ -328,7 +350,7 @@ mod tests {
         let (mut owners, mut pending) = (Owners::default(), Pending::default());
         for seq in 1..=2 {
             pending.delivered(seq, seq, 1, u64::MAX);
-            owners.took(seq, &inbox, 7);
+            owners.took((seq, seq), &inbox, 7);
         }
         owners.heard(1, &inbox);
         assert!(owners.abandoned(6 + HEARD_NS, &pending, |_| true).is_empty());
@@ -340,7 +362,7 @@ mod tests {
     fn what_was_settled_otherwise_is_not_remembered_for_ever() {
         let inbox = Bytes::from_static(b"a");
         let (mut owners, pending) = (Owners::default(), Pending::default());
-        (0..=STALE as u64).for_each(|seq| owners.took(seq, &inbox, 0));
+        (0..=STALE as u64).for_each(|seq| owners.took((seq, seq), &inbox, 0));
         owners.abandoned(0, &pending, |_| true);
         assert!(owners.of.is_empty() && owners.held.is_empty());
     }

@@ -104,6 +104,14 @@ impl Pending {
         self.set_deadline(seq, deadline_ns);
     }
 
+    /// Its last delivery does not count.
+    pub(super) fn uncount(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            self.redelivered -= usize::from(unacked.count == 2);
+            unacked.count = unacked.count.saturating_sub(1);
+        }
+    }
+
     /// Changes when the message is delivered again; it no longer waits for that now.
     pub(super) fn set_deadline(&mut self, seq: u64, deadline_ns: u64) {
         let Some(unacked) = self.unacked.get_mut(&seq) else {

@@ -1,6 +1,11 @@
 //! Pull requests as they come in.
 
+use std::hash::BuildHasher;
+
+use foldhash::fast::FixedState;
+
 use super::Engine;
+use super::consumer::Consumer;
 use super::input::Key;
 use super::waiting::Waiting;
 use crate::config::ConsumerConfig;
@@ -41,7 +46,9 @@ impl Engine {
             Some(_) => self.parts.outlet.urgency(&request.reply),
             None => 0,
         };
+        let hashed = |window| (window, FixedState::default().hash_one(&request.reply));
         let mut waiting = Waiting {
+            window: request.window.map(hashed),
             urgency,
             selector,
             to: Target {
@@ -57,14 +64,7 @@ impl Engine {
             next_heartbeat_ns: None,
         };
         waiting.beat(now_ns);
-        let awaits_claims = consumer.awaits_claims();
-        let waiting = match &mut consumer.single {
-            Some(single) => single.admit(waiting, awaits_claims),
-            None => Some(waiting),
-        };
-        if let Some(waiting) = waiting {
-            consumer.waiting.push(waiting);
-        }
+        consumer.admit(waiting);
         self.make_ready(key);
         self.arm(key);
     }
@@ -119,6 +119,32 @@ impl Engine {
             subject: request.reply,
         };
         self.parts.outlet.status(&to, &consumer.handle, status);
+    }
+}
+
+impl Consumer {
+    /// Lets a request wait. A reader with a window has one at a time.
+    fn admit(&mut self, mut request: Waiting) {
+        if let (Some(owners), Some((window, _))) = (&self.owners, request.window) {
+            let room = owners.room_of(&request.to.subject, window);
+            let standby = self.single.iter_mut().flat_map(|single| &mut single.standby);
+            let mut standing = self.waiting.requests.iter_mut().chain(standby);
+            if let Some(standing) = standing.find(|of| of.is_of_same(&request)) {
+                return standing.add(&request, room);
+            }
+            request.left = request.left.min(room);
+            if request.left == 0 {
+                return;
+            }
+        }
+        let awaits_claims = self.awaits_claims();
+        let admitted = match &mut self.single {
+            Some(single) => single.admit(request, awaits_claims),
+            None => Some(request),
+        };
+        if let Some(request) = admitted {
+            self.waiting.push(request);
+        }
     }
 }
 

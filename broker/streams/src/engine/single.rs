@@ -159,6 +159,7 @@ mod tests {
             expires_ns: None,
             heartbeat_ns: 0,
             next_heartbeat_ns: None,
+            window: None,
         }
     }
 

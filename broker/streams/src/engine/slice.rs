@@ -235,7 +235,8 @@ impl<'a> Slice<'a> {
         }
         consumer.note(pick, self.now_ns, self.wall_ns);
         if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front()) {
-            owners.took(pick.position.seq, &request.to.subject, self.now_ns);
+            let seqs = (pick.position.seq, consumer.delivered.consumer);
+            owners.took(seqs, &request.to.subject, self.now_ns);
         }
         self.deliveries.push(delivery);
         if let Some(request) = consumer

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::outlet::{Outlet, Selector, Status, Target};
-use crate::types::PullRequest;
+use crate::types::{PullRequest, Window};
 
 /// One request.
 #[derive(Debug)]
@@ -26,6 +26,8 @@ pub(super) struct Waiting {
     pub(super) heartbeat_ns: u64,
     /// When its next heartbeat is due; `None`: it wants none.
     pub(super) next_heartbeat_ns: Option<u64>,
+    /// That of a reader, with a hash of its inbox: it is looked for among all that wait, with each request.
+    pub(super) window: Option<(Window, u64)>,
 }
 
 impl Waiting {
@@ -66,6 +68,19 @@ impl Waiting {
         }
     }
 
+    /// Both are of the same reader.
+    pub(super) fn is_of_same(&self, other: &Self) -> bool {
+        let hash = |request: &Self| request.window.map(|(_, hash)| hash);
+        hash(self) == hash(other) && self.to.subject == other.to.subject
+    }
+
+    /// Takes in another request of its reader, who has `room` for both together.
+    pub(super) fn add(&mut self, other: &Self, room: u64) {
+        self.left += other.left.min(room.saturating_sub(self.left));
+        self.expires_ns = self.expires_ns.max(other.expires_ns);
+        self.window = other.window;
+    }
+
     /// What to say when it ends before it got all.
     pub(super) fn timeout(&self) -> Status {
         Status::RequestTimeout {
@@ -99,6 +114,7 @@ impl Waiting {
             reply: self.to.subject.clone(),
             // Its consumer was there: who asks needs not be known.
             asker: Bytes::new(),
+            window: self.window.map(|(window, _)| window),
         }
     }
 
@@ -228,6 +244,7 @@ mod tests {
             expires_ns: Some(expires_ns),
             heartbeat_ns: 0,
             next_heartbeat_ns: heartbeat_ns,
+            window: None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::common::{Bench, Got};
 use mainstem_streams::config::Retention;
-use mainstem_streams::{AckKind, OWNED_KEY};
+use mainstem_streams::{AckKind, OWNED_KEY, Window};
 
 /// A queue with five messages.
 async fn queue() -> Bench {
@@ -92,4 +92,56 @@ async fn behind_a_crash_a_message_stays_with_those_who_say_that_they_have_it() {
     bench.clock.advance(Duration::from_millis(200));
     bench.consumer_info("Q", "c").await;
     assert_eq!(seqs(&take(&bench, "c", 2).await), [(1, 2), (2, 2)]);
+}
+
+/// Asks as a reader does that has room for so many behind what it has seen.
+fn ask(bench: &Bench, inbox: &str, batch: u64, (seen, room): (u64, u64)) {
+    bench.pull_with("Q", "c", inbox, |request| {
+        request.batch = batch;
+        request.expires_ns = Duration::from_secs(10).as_nanos() as u64;
+        request.window = Some(Window { seen, room });
+    });
+}
+
+#[tokio::test]
+async fn who_asks_again_does_not_get_twice_what_is_on_its_way() {
+    let bench = queue().await;
+    ask(&bench, "a", 2, (0, 2));
+    let of_a = bench.outlet.take(2).await;
+    ask(&bench, "a", 2, (0, 2));
+    ask(&bench, "a", 2, (of_a[0].consumer_seq, 2));
+    assert_eq!(seqs(&bench.outlet.take(1).await), [(3, 1)]);
+    assert_eq!(seqs(&take(&bench, "b", 2).await), [(4, 1), (5, 1)]);
+}
+
+#[tokio::test]
+async fn a_reader_has_one_request_which_stands_as_long_as_it_asks() {
+    let bench = queue().await;
+    for got in take(&bench, "b", 5).await {
+        done(&bench, &got).await;
+    }
+    for (batch, room) in [(1, 1), (1, 2), (2, 2), (2, 2)] {
+        ask(&bench, "a", batch, (0, room));
+        assert_eq!(bench.consumer_info("Q", "c").await.num_waiting, 1);
+        bench.clock.advance(Duration::from_secs(9));
+    }
+    bench.fill("Q", "Q.a", 3).await;
+    assert_eq!(seqs(&bench.outlet.take(2).await), [(6, 1), (7, 1)]);
+    assert_eq!(seqs(&take(&bench, "b", 1).await), [(8, 1)]);
+}
+
+#[tokio::test]
+async fn a_delivery_that_reached_no_client_does_not_count() {
+    let bench = queue().await;
+    for (kind, count) in [
+        (AckKind::Unseen, 1),
+        (AckKind::Nak { delay_ns: 0 }, 1),
+        (AckKind::Unseen, 2),
+    ] {
+        let got = take(&bench, "a", 1).await;
+        assert_eq!(seqs(&got), [(1, count)]);
+        bench.ack("Q", "c", &got[0], kind);
+    }
+    assert_eq!(seqs(&take(&bench, "a", 2).await), [(1, 2), (2, 1)]);
+    assert_eq!(bench.consumer_info("Q", "c").await.num_redelivered, 1);
 }

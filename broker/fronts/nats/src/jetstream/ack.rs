@@ -12,6 +12,8 @@ use super::pull;
 
 pub(crate) const PREFIX: &str = "$JS.ACK.";
 pub(crate) const FILTER: &str = "$JS.ACK.>";
+/// Said between nodes. Those of an older version take it for any `-NAK`.
+const UNSEEN: &str = "-NAK unseen";
 /// Tokens of the two forms behind the prefix.
 const TOKENS: usize = 7;
 const TOKENS_WITH_DOMAIN: usize = 9;
@@ -119,6 +121,7 @@ pub(crate) fn payload(kind: &AckKind) -> String {
         AckKind::Unknown => "?".to_owned(),
         AckKind::Progress => "+WPI".to_owned(),
         AckKind::Nak { delay_ns } => format!("-NAK {{\"delay\":{delay_ns}}}"),
+        AckKind::Unseen => UNSEEN.to_owned(),
         AckKind::Term { reason } => format!("+TERM {reason}"),
         AckKind::Next(request) => format!("+NXT {}", pull::write(request)),
     }
@@ -136,6 +139,7 @@ pub(crate) fn kind(payload: &[u8], reply: &Bytes) -> AckKind {
                 Err(_) => AckKind::Ack,
             }
         }
+        _ if payload == UNSEEN.as_bytes() => AckKind::Unseen,
         _ if payload.starts_with(b"-NAK") => AckKind::Nak {
             delay_ns: nak_delay(&payload[4..]),
         },
@@ -234,6 +238,7 @@ mod tests {
             idle_heartbeat_ns: 4,
             reply: reply.clone(),
             asker: Bytes::new(),
+            window: Some(mainstem_streams::Window { seen: 8, room: 9 }),
         };
         let reason = "bad data".to_owned();
         for said in [
@@ -242,6 +247,7 @@ mod tests {
             AckKind::Progress,
             AckKind::Nak { delay_ns: 0 },
             AckKind::Nak { delay_ns: 5 },
+            AckKind::Unseen,
             AckKind::Term { reason },
             AckKind::Next(request),
         ] {

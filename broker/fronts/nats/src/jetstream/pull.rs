@@ -1,7 +1,7 @@
 //! Pull requests: nothing, a number, or JSON.
 
 use bytes::Bytes;
-use mainstem_streams::PullRequest;
+use mainstem_streams::{PullRequest, Window};
 
 use super::json::{self, request::Next};
 
@@ -36,9 +36,13 @@ pub(crate) fn write(request: &PullRequest) -> String {
         idle_heartbeat_ns,
         reply: _,
         asker: _,
+        window,
     } = request;
+    let window = window.map_or_else(String::new, |Window { seen, room }| {
+        format!(r#","mainstem_window":[{seen},{room}]"#)
+    });
     format!(
-        r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait},"max_bytes":{max_bytes},"idle_heartbeat":{idle_heartbeat_ns}}}"#
+        r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait},"max_bytes":{max_bytes},"idle_heartbeat":{idle_heartbeat_ns}{window}}}"#
     )
 }
 
@@ -71,6 +75,7 @@ fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
         no_wait: next.no_wait,
         max_bytes: positive(next.max_bytes),
         idle_heartbeat_ns: positive(next.idle_heartbeat),
+        window: next.mainstem_window.map(|(seen, room)| Window { seen, room }),
         ..request
     })
 }
@@ -95,6 +100,7 @@ mod tests {
             idle_heartbeat_ns: 4,
             reply: Bytes::from_static(b"r"),
             asker: Bytes::new(),
+            window: None,
         };
         assert_eq!(full, Ok(expected));
         assert_eq!(parse(r#"{"expires":-5}"#).unwrap().expires_ns, 1);
