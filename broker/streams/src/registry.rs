@@ -12,7 +12,7 @@ use crate::command::StreamId;
 use crate::engine::Awaited;
 use crate::entrance::Gate;
 use crate::handle::StreamRef;
-use crate::machine::Grown;
+use crate::machine::{Grown, View};
 use crate::service::Options;
 use crate::types::AccountLimits;
 
@@ -81,8 +81,18 @@ impl Registry {
         self.numbers[id.0 as usize % SHARDS].load().get(&id).cloned()
     }
 
-    /// Counts what accounts hold more or less now.
-    pub(crate) fn count(&self, grown: Vec<Grown>) {
+    /// Counts what accounts hold more or less now. That is done under the machine's lock, so that whoever finds nothing to count
+    /// there knows that all is counted.
+    pub(crate) fn count(&self, view: &mut View) {
+        self.add(view.take_grown());
+    }
+
+    /// A machine's state is about to go: nothing of it counts any more.
+    pub(crate) fn give_up(&self, view: &mut View) {
+        self.add(view.give_up_held());
+    }
+
+    fn add(&self, grown: Vec<Grown>) {
         for Grown {
             account,
             storage,

@@ -69,14 +69,13 @@ impl Engine {
     /// Takes what the machine changed since the last time.
     pub(crate) fn take_changes(&mut self) {
         let machine = Arc::clone(&self.parts.machine);
-        let (changed, grown) = machine.with(|view| {
-            let changed = view.take_changes(|id, stream| {
+        let changed = machine.with(|view| {
+            self.parts.registry.count(view);
+            view.take_changes(|id, stream| {
                 let now = stream.map(|(stream, change)| (Extent::of(stream, &change), change));
                 (id, now)
-            });
-            (changed, view.take_grown())
+            })
         });
-        self.parts.registry.count(grown);
         for (stream, now) in changed {
             match now {
                 Some((extent, change)) => self.stream_changed(stream, change, &extent),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::cluster::LEADER_PATIENCE;
@@ -185,14 +186,7 @@ impl Streams {
 
     /// A stream that was made just now, also where another node takes the lead of its group meanwhile.
     async fn describe_new(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
-        let until = Instant::now() + LEADER_PATIENCE;
-        loop {
-            match self.describe_at_leader(placed).await {
-                Err(_) if self.peers.is_some() && Instant::now() < until => {
-                    tokio::time::sleep(HANDED_OVER).await;
-                }
-                described => return described.map_err(|_| Error::OutcomeUnknown),
-            }
-        }
+        let describe = || self.describe_at_leader(placed).map_err(|_| Error::OutcomeUnknown);
+        self.until_led(describe).await
     }
 }

@@ -9,6 +9,7 @@ mod epoch;
 pub mod fetch;
 mod follow;
 mod heights;
+mod inquiries;
 mod lane;
 mod lanes;
 mod ledger;

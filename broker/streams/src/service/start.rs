@@ -22,7 +22,7 @@ use super::steward::before;
 use super::turns::Turns;
 use crate::clock::Clock;
 use crate::engine::Desk;
-use crate::machine::{GroupMachine, View};
+use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, Start};
 use crate::outlet::Outlet;
 use crate::peers::Peers;
@@ -347,7 +347,7 @@ impl Streams {
             None => opening.start(of_group).await?,
             Some(circle) => opening.join(of_group, circle).await?,
         };
-        self.registry.count(machine.with(View::take_grown));
+        machine.with(|view| self.registry.count(view));
         entrance.way.set_replica(Some(Arc::clone(&group)));
         entrance.desk.reopen();
         Ok(Arc::new(Lane {

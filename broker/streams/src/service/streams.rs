@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::Streams;
-use super::consumers::{check_consumers, consumers_of};
+use super::consumers::check_consumers;
+use super::inquiries::consumers_of;
 use super::lane::Lane;
 use super::reconcile::{captured, done};
 use crate::command::{Command, StreamId};
@@ -80,6 +81,7 @@ impl Streams {
                 .advisory(account, Advisory::StreamUpdated { stream: name });
         }
         let id = placed.id;
+        lane.machine.with(|view| self.registry.count(view));
         lane.desk.run(Engine::take_changes);
         drop(turn);
         self.spread(id).await;
@@ -134,7 +136,7 @@ impl Streams {
         }
         if let Some(lane) = self.lanes.get(placed.group) {
             // Who is answered may use the room.
-            self.registry.count(lane.machine.with(View::take_grown));
+            lane.machine.with(|view| self.registry.count(view));
         }
         if let Some(stream) = stream {
             self.registry.remove(&stream);
@@ -191,6 +193,8 @@ impl Streams {
             _ => None,
         };
         let removed = self.by_steps(id, command).await?;
+        // Who is answered may use the room.
+        lane.machine.with(|view| self.registry.count(view));
         lane.desk.run(move |engine| match deleted {
             Some(seq) => engine.deleted(id, seq),
             None => engine.purged(id),
@@ -296,16 +300,12 @@ impl Streams {
                 Storage::File => info.reserved_store_bytes += reserved,
             }
             if let Some(lane) = self.lane_of(&placed) {
-                let (consumers, grown) = lane.machine.with(|view| {
+                info.consumers += lane.machine.with(|view| {
+                    // What was stored and answered a moment ago counts.
+                    self.registry.count(view);
                     let stream = view.stream(placed.id);
-                    (
-                        stream.map_or(0, |stream| stream.consumers().len()),
-                        view.take_grown(),
-                    )
+                    stream.map_or(0, |stream| stream.consumers().len())
                 });
-                // What was stored and answered a moment ago counts.
-                self.registry.count(grown);
-                info.consumers += consumers;
             }
         }
         let usage = self.registry.usage(account);

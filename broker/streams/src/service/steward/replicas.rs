@@ -8,7 +8,6 @@ use std::time::Duration;
 use mainstem_raft::Circle;
 use mainstem_storage::{GroupId, Kept, StorageError};
 
-use crate::machine::View;
 use crate::meta::{GroupRecord, Members};
 use crate::peers::{Answered, Question};
 use crate::proposer::Leader;
@@ -70,7 +69,7 @@ impl Streams {
     /// Nothing is applied to the replica any more, and what it holds does not count.
     async fn end(&self, lane: &Lane) {
         lane.group.shutdown().await;
-        self.registry.count(lane.machine.with(View::give_up_held));
+        lane.machine.with(|view| self.registry.give_up(view));
     }
 
     /// Memory groups that no replica has any more begin anew when all of their replicas have forgotten them.

@@ -94,11 +94,10 @@ async fn idle(lane: &Lane, registry: &Registry, onward: &Onward) {
     std::future::poll_fn(|cx| {
         lane.desk.queue().register(cx);
         onward.clear(lane, registry);
-        let grown = lane.machine.with(|view| {
+        lane.machine.with(|view| {
             view.take_changes(|_, _| ());
-            view.take_grown()
+            registry.count(view);
         });
-        registry.count(grown);
         match lane.desk.is_closed() {
             true => Poll::Ready(()),
             false => Poll::Pending,
