@@ -88,6 +88,7 @@ NODES ?= 3
 
 .PHONY: torture
 torture: build clients-python ## kill, pause and cut off NODES (3) nodes of a cluster for MINUTES (30), with what SEED (1) makes of it
+	@.ci/need ip
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test torture -- --nocapture a_cluster_loses_nothing
 
@@ -276,12 +277,17 @@ CLIENT_SOURCES := tests/clients
 
 .PHONY: clients
 clients: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
+	@.ci/need ip
 
-.PHONY: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat
+# A copy that is as old as what it says: in a new checkout all files are new.
+$(CLIENTS)/wanted/%: $(CLIENT_SOURCES)/% always
+	@install -D --compare -m 644 $< $@
+
+.PHONY: always clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat
 clients-python: $(CLIENTS)/python/installed
 	@install -m 644 $(CLIENT_SOURCES)/python/*.py $(CLIENTS)/python/
 
-$(CLIENTS)/python/installed: $(CLIENT_SOURCES)/python/requirements.txt
+$(CLIENTS)/python/installed: $(CLIENTS)/wanted/python/requirements.txt
 	@.ci/need python3
 	@mkdir -p $(@D)
 	python3 -m venv --clear $(@D)/venv
@@ -291,7 +297,7 @@ $(CLIENTS)/python/installed: $(CLIENT_SOURCES)/python/requirements.txt
 clients-node: $(CLIENTS)/node/installed
 	@install -m 644 $(CLIENT_SOURCES)/node/*.mjs $(CLIENTS)/node/
 
-$(CLIENTS)/node/installed: $(CLIENT_SOURCES)/node/package.json $(CLIENT_SOURCES)/node/package-lock.json
+$(CLIENTS)/node/installed: $(CLIENTS)/wanted/node/package.json $(CLIENTS)/wanted/node/package-lock.json
 	@.ci/need node npm
 	@mkdir -p $(@D)
 	@install -m 644 $^ $(@D)/

@@ -25,6 +25,8 @@ WIDTH = 400
 BUILT = ("--assume-old=build", "--assume-old=clients")
 # Their package has no part of the broker: they start it.
 BLACK_BOX = "mainstem-tests"
+# It takes its time however fast the machine is, and leaves a core to the compiler.
+TORTURE = "--test torture"
 
 
 def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout, niceness: int = 0) -> None:
@@ -64,8 +66,13 @@ def meanwhile(report: Report, *targets: str, variables: Sequence[str] = (), nice
     report.add(beside)
 
 
+def picked(*programs: str) -> str:
+    """`TESTS` for some programs. They are picked by name: by package they would be built anew, with other features."""
+    return " ".join(["TESTS=$(WORKSPACE)", *programs])
+
+
 def test_programs() -> tuple[str, str]:
-    """`TESTS` for those that start brokers, and for all others. They are picked by name, as other packages would be built anew."""
+    """`TESTS` for those that start brokers, without torture, and for all others."""
     command = ["cargo", "metadata", "--no-deps", "--locked", "--format-version=1"]
     packages = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)["packages"]
     tests = [
@@ -76,15 +83,14 @@ def test_programs() -> tuple[str, str]:
     ]
     black_box = {test for package, test in tests if package == BLACK_BOX}
     others = {"--lib", "--bins", *(test for _, test in tests)} - black_box
-    return " ".join(["TESTS=$(WORKSPACE)", *sorted(black_box)]), " ".join(["TESTS=$(WORKSPACE)", *sorted(others)])
+    return picked(*sorted(black_box - {TORTURE})), picked(*sorted(others))
 
 
 def passes_alone(failure: Failure) -> bool:
     report = Report()
-    # Not by its package, which would be built anew with other features.
-    program = re.sub(r"^-p \S+", "$(WORKSPACE)", failure.target)
-    make(report, "tests", *BUILT, f"TESTS={program} -- --exact {failure.test}")
-    return report.passed > 0 and not report.failures
+    program = re.sub(r"^-p \S+ ", "", failure.target)
+    make(report, "tests", *BUILT, picked(program, "--", "--exact", failure.test))
+    return report.passed_in[failure.running] == 1 and not report.failures
 
 
 def note_passed() -> None:
@@ -105,14 +111,12 @@ def main() -> int:
     report = Report()
     begun = time.monotonic()
     make(report, "build", "clients")
-    with meanwhile(report, "test-programs"):
+    # The packages come first: the others keep cargo's lock, which torture needs to begin.
+    with meanwhile(report, "package", "test-programs", "lint"):
+        make(report, "tests", *BUILT, picked(TORTURE))
         make(report, "test-chart", *BUILT)
     black_box, others = test_programs()
-    # Clippy comes last: it keeps cargo's lock, which the tests need to begin.
-    with (
-        meanwhile(report, "package", "loom", "lint"),
-        meanwhile(report, "tests", variables=[others, "TEST_THREADS=3"], niceness=0),
-    ):
+    with meanwhile(report, "loom"), meanwhile(report, "tests", variables=[others, "TEST_THREADS=3"], niceness=0):
         make(report, "tests", *BUILT, black_box)
     make(report, "test-package", *BUILT, "--assume-old=package")
 

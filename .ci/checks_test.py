@@ -43,6 +43,7 @@ def run(
                 *lint*) exit {lint_status} ;;
                 *--exact*) cat {folder}/again ;;
                 *--lib*) echo "$*"; cat {folder}/units ;;
+                *"--test torture") echo "$*" ;;
                 *tests*) echo "$*"; cat {folder}/tests; ! grep -q FAILED {folder}/tests ;;
             esac"""
         )
@@ -70,6 +71,12 @@ class ChecksTest(unittest.TestCase):
         status, lines, has_passed = run(failing("tls", "a::b"), failing("tls", "a::b"))
         self.assertEqual((status, lines[-1], has_passed), (1, "4 passed, 1 failed", False))
 
+    def test_a_namesake_does_not_pass_for_it(self) -> None:
+        namesake = PROGRAM.format("tls").replace("0123", "3210")
+        again = [PROGRAM.format("tls"), SUMMARY.format(0, 0), namesake, SUMMARY.format(1, 0)]
+        status, lines, _ = run(failing("tls", "a::b"), again)
+        self.assertEqual((status, lines[-2:]), (1, ["failed: tls a::b", "4 passed, 1 failed"]))
+
     def test_torture_gets_no_second_chance(self) -> None:
         status, lines, _ = run(failing("torture", "a"), [PROGRAM.format("torture"), SUMMARY.format(1, 0)])
         self.assertEqual((status, lines[-2:]), (1, ["failed: torture a", "4 passed, 1 failed"]))
@@ -84,7 +91,7 @@ class ChecksTest(unittest.TestCase):
     def test_each_program_runs_once(self) -> None:
         _, lines, _ = run([], [])
         picked = [line.split("$(WORKSPACE) ")[1] for line in lines if "TESTS=" in line]
-        self.assertEqual(picked, ["--test tls --test torture", "--bins --lib --test layers TEST_THREADS=3"])
+        self.assertEqual(picked, ["--test torture", "--test tls", "--bins --lib --test layers TEST_THREADS=3"])
 
     def test_what_runs_beside_counts(self) -> None:
         status, lines, _ = run([PROGRAM.format("tls"), SUMMARY.format(5, 0)], [], units=failing("layers", "a"))

@@ -1,7 +1,7 @@
 """Results of tests, from the lines that cargo and its test programs print."""
 
 import re
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass, field
 
 # `     Running tests/golden.rs (/folder/release/deps/golden-0123456789abcdef)`, `   Doc-tests wire_nats`, `     Running tests/chart`
@@ -27,6 +27,8 @@ class Failure:
     test: str = ""
     # What tells cargo which program it is.
     target: str = ""
+    # The line that began its program: other packages have programs of the same name.
+    running: str = field(default="", compare=False)
     is_property: bool = False
     words: deque[str] = field(default_factory=lambda: deque(maxlen=WORDS), compare=False)
 
@@ -42,23 +44,29 @@ class Failure:
 
 @dataclass
 class Report:
-    passed: int = 0
+    # Tests that passed, by the line that began their program.
+    passed_in: Counter[str] = field(default_factory=Counter)
     failures: list[Failure] = field(default_factory=list)
     # Seconds that each program took.
     times: list[tuple[float, str]] = field(default_factory=list)
     # The program whose lines come, and those of its tests that have failed.
     _program: str = ""
+    _running: str = ""
     _failed: dict[str, Failure] = field(default_factory=dict)
     _has_ended: bool = True
     _output_of: str = ""
     _is_quoted: bool = False
+
+    @property
+    def passed(self) -> int:
+        return sum(self.passed_in.values())
 
     def read(self, line: str) -> None:
         """Takes the next line, without its end."""
         if found := PROGRAM.match(line):
             self.end()
             self._program = found[1] or found[3] or f"{found[2]} (documentation)"
-            self._failed, self._has_ended = {}, False
+            self._running, self._failed, self._has_ended = line, {}, False
         elif found := FAILED.match(line):
             self._fail(found[1])
         elif found := OUTPUT_OF.match(line):
@@ -67,7 +75,7 @@ class Report:
             self._failed[self._output_of].is_property = True
         elif found := SUMMARY.match(line):
             self._has_ended = True
-            self.passed += int(found[1])
+            self.passed_in[self._running] += int(found[1])
             self.times.append((float(found[3]), self._program))
             if int(found[2]) > len(self._failed):
                 # A line was not whole, as when something else was printed in it.
@@ -83,7 +91,7 @@ class Report:
 
     def add(self, other: "Report") -> None:
         """Takes the results of what ran beside."""
-        self.passed += other.passed
+        self.passed_in += other.passed_in
         self.failures += other.failures
         self.times += other.times
 
@@ -94,6 +102,6 @@ class Report:
             self._fail("")
 
     def _fail(self, test: str) -> None:
-        failure = Failure(self._program, test)
+        failure = Failure(self._program, test, running=self._running)
         self._failed[test] = failure
         self.failures.append(failure)
