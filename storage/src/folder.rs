@@ -18,7 +18,14 @@ pub struct Folder(PathBuf);
 
 /// Keeps other processes out until it is dropped.
 #[derive(Debug)]
-pub struct Lock(#[allow(dead_code, reason = "closing it unlocks")] File);
+pub struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing is not enough: a process that is being started has the file open too, until it runs its own program.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
 
 /// A store was made in the folder, or of what was, something is left.
 pub fn has_store(path: &Path) -> bool {
@@ -169,6 +176,7 @@ mod tests {
         let folder = Folder::open(folder.path()).unwrap();
         let lock = folder.lock().unwrap();
         assert!(matches!(folder.lock(), Err(StorageError::Locked(_))));
+        let _of_a_child = lock.0.try_clone().unwrap();
         drop(lock);
         folder.lock().unwrap();
     }
