@@ -157,7 +157,7 @@ impl Group {
         removed.map(drop).map_err(|error| refused(&error))
     }
 
-    /// Has a voter take the lead. Returns when this node knows that it does.
+    /// Has a voter take the lead. Returns when this node knows that it does, or that a third one was faster.
     #[crate::boxed]
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MemberError> {
         let raft = self.raft().ok_or(MemberError::Stopped)?;
@@ -169,13 +169,18 @@ impl Group {
                 "node {to} is not a voter of the group"
             )));
         }
-        let mut role = self.role();
+        let (mut role, own) = (self.role(), *raft.node_id());
+        let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
         for _ in 0..TRANSFERS {
             let begun = raft.trigger().transfer_leader(to).await;
             begun.map_err(|_| MemberError::Stopped)?;
-            let taken = role.wait_for(|role| role.leader == Some(to));
+            let taken = role.wait_for(|role| {
+                let is_next = |leader| leader != own && role.term > term;
+                role.leader.is_some_and(|leader| leader == to || is_next(leader))
+            });
             match tokio::time::timeout(TRANSFER, taken).await {
-                Ok(Ok(_)) => return Ok(()),
+                Ok(Ok(role)) if role.leader == Some(to) => return Ok(()),
+                Ok(Ok(_)) => return Err(MemberError::Unknown),
                 Ok(Err(_)) => return Err(MemberError::Stopped),
                 // It did not win: if this node leads again, it tries again.
                 Err(_) if self.is_leader() => {}

@@ -60,6 +60,22 @@ async fn nodes_may_be_far_apart() {
     assert_eq!(cluster.settled().await, (0..20).collect::<Vec<_>>());
 }
 
+/// An operator asks for one node while the cluster hands the lead to another one by itself.
+#[tokio::test(start_paused = true)]
+async fn a_transfer_ends_when_another_node_has_taken_the_lead() {
+    let cluster = three_nodes(1, MS).await;
+    cluster.propose(0..10).await;
+    cluster.settled().await;
+    let leader = cluster.leader().await;
+    let (group, begun) = (&cluster.nodes[&leader].group, Instant::now());
+    let (first, second) = tokio::join!(group.transfer_leader(leader % 3 + 1), async {
+        tokio::time::sleep(MS).await;
+        group.transfer_leader((leader + 1) % 3 + 1).await
+    });
+    assert!(first.is_ok() || second.is_ok(), "{first:?}, {second:?}");
+    assert!(begun.elapsed() < 100 * MS, "{:?}", begun.elapsed());
+}
+
 /// Its followers hear it all the time, but what they answer comes too late to count.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_becomes_slow_to_reach_does_not_stop_the_others() {

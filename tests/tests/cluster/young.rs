@@ -85,10 +85,10 @@ async fn use_young(cluster: &Cluster, first: usize) -> Result<()> {
 }
 
 /// Three nodes with a stream `s` and its consumer `c`, and a client of each.
-async fn with_consumer(cluster: &Cluster) -> Result<Vec<Api>> {
+async fn with_consumer(cluster: &Cluster, ack_wait_ns: u64) -> Result<Vec<Api>> {
     cluster.create_stream(0, "s", json!({"num_replicas": 3})).await?;
     let mut clients = clients(cluster).await?;
-    let config = json!({"ack_policy": "explicit", "ack_wait": 2 * SECOND_NS});
+    let config = json!({"ack_policy": "explicit", "ack_wait": ack_wait_ns});
     clients[0].consumer("s", "c", config).await?;
     Ok(clients)
 }
@@ -102,7 +102,7 @@ async fn leader(api: &mut Api) -> Result<usize> {
 #[tokio::test]
 async fn pulls_that_wait_go_on_with_the_next_leader() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut clients = with_consumer(cluster).await?;
+        let mut clients = with_consumer(cluster, 600 * SECOND_NS).await?;
         let mut waiting = Vec::new();
         for client in &mut clients {
             let request = json!({"batch": 2, "expires": 20 * SECOND_NS, "idle_heartbeat": 9 * SECOND_NS});
@@ -274,7 +274,7 @@ async fn replicas(api: &mut Api) -> Result<usize> {
 #[tokio::test]
 async fn who_pulls_and_acknowledges_while_nobody_leads_waits_for_the_next_leader() -> Result<()> {
     Cluster::run(3, async |cluster| {
-        let mut clients = with_consumer(cluster).await?;
+        let mut clients = with_consumer(cluster, 2 * SECOND_NS).await?;
         clients[0].stored("s.a", "a").await?;
         clients[0].stored("s.a", "b").await?;
         let dead = leader(&mut clients[0]).await?;
