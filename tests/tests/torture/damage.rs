@@ -20,7 +20,7 @@ pub enum Damage {
 impl Damage {
     /// Hurts some file below the folder, and says how.
     pub fn strike(self, folder: &Path, random: &mut Random) -> Result<String> {
-        remove_aside(folder)?;
+        folder.ancestors().take(2).try_for_each(remove_aside)?;
         let mut files = Vec::new();
         collect(folder, &mut files)?;
         files.sort();
@@ -51,7 +51,7 @@ impl Damage {
     }
 }
 
-/// Folders that were set aside are taken away, as an operator does.
+/// Folders that were set aside are taken away, as an operator does. They stand beside a store, or below it.
 fn remove_aside(folder: &Path) -> Result<()> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
@@ -75,5 +75,17 @@ fn collect(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
             files.push(entry.path());
         }
     }
+    Ok(())
+}
+
+#[test]
+fn what_was_set_aside_does_not_pile_up() -> Result<()> {
+    let node = tempfile::tempdir()?;
+    let store = node.path().join("store");
+    let aside = [node.path().join("store.damaged-1"), store.join("damaged-2")];
+    aside.iter().try_for_each(fs::create_dir_all)?;
+    fs::write(store.join("file"), "a")?;
+    Damage::Lose.strike(&store, &mut Random::new(1))?;
+    assert!(!aside.iter().any(|folder| folder.exists()));
     Ok(())
 }
