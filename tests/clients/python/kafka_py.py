@@ -6,6 +6,7 @@ import json
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, KafkaAdminClient
@@ -106,6 +107,25 @@ def times():
     reader.close()
 
 
+def poll_together(members: list[KafkaConsumer]) -> list[bytes]:
+    """The values that members get in a second, each in a thread of its own.
+
+    kafka-python 3 forgets a join that ends while its member is not in `poll`, and joins again. Members that take turns in one thread
+    may so rebalance for ever, with Kafka 4.3.1 as well.
+    """
+    until = time.monotonic() + 1
+
+    def poll(member: KafkaConsumer) -> list[bytes]:
+        values: list[bytes] = []
+        while (left_s := until - time.monotonic()) > 0:
+            for of_partition in member.poll(timeout_ms=1000 * left_s).values():
+                values.extend(record.value for record in of_partition)
+        return values
+
+    with ThreadPoolExecutor(len(members)) as threads:
+        return [value for values in threads.map(poll, members) for value in values]
+
+
 def group():
     keeper = admin()
     keeper.create_topics({"py.group": {"num_partitions": 4}})
@@ -114,9 +134,7 @@ def group():
     members = [consumer("py.group", **options) for _ in range(2)]
     got, until = set(), time.monotonic() + 2 * PATIENCE_S
     while time.monotonic() < until:
-        for member in members:
-            for of_partition in member.poll(timeout_ms=100).values():
-                got.update(record.value for record in of_partition)
+        got.update(poll_together(members))
         shares = [len(member.assignment()) for member in members]
         if len(got) == 200 and shares == [2, 2]:
             try:
