@@ -5,7 +5,7 @@ use nats_conf::Node;
 
 use super::draft::Draft;
 use super::permissions::permissions;
-use super::reading::{Read, Report, complaint, map, seconds, switch, text};
+use super::reading::{Complaint, Read, Report, complaint, empty_secret, map, seconds, switch, text};
 use super::users::{apply_default_permissions, duplicate, users};
 
 /// Above this, a timeout is taken for a duration without quotes.
@@ -17,12 +17,31 @@ pub(super) struct Authorization {
     pub user: String,
     pub password: String,
     pub token: String,
-    /// A token or password is given and empty, as a variable that is not set leaves it.
-    pub has_empty_secret: bool,
+    /// What is to be said of a token or password that is given and empty, as templates write a variable that is not set.
+    empty_secret: Option<Complaint>,
     pub timeout_seconds: f64,
     /// Some as soon as there is a `users` key.
     pub users: Option<Vec<UserConfig>>,
     pub default_permissions: Option<Permissions>,
+}
+
+impl Authorization {
+    /// An empty secret may only stand beside something else that keeps strangers out.
+    pub fn check_secret(&self) -> Read<()> {
+        let is_guarded = !self.password.is_empty() || !self.token.is_empty() || self.users.is_some();
+        match &self.empty_secret {
+            Some(complaint) if !is_guarded => Err(complaint.clone()),
+            _ => Ok(()),
+        }
+    }
+
+    fn secret(&mut self, what: &str, node: &Node) -> Read<String> {
+        let secret = text(node)?;
+        if secret.is_empty() {
+            self.empty_secret = Some(empty_secret(what, node));
+        }
+        Ok(secret.to_owned())
+    }
 }
 
 pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
@@ -30,14 +49,8 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
     report.each_key(map(node)?, |report, key, written, node| {
         match key {
             "user" | "username" => auth.user = text(node)?.to_owned(),
-            "pass" | "password" => {
-                auth.password = text(node)?.to_owned();
-                auth.has_empty_secret |= auth.password.is_empty();
-            }
-            "token" => {
-                auth.token = text(node)?.to_owned();
-                auth.has_empty_secret |= auth.token.is_empty();
-            }
+            "pass" | "password" => auth.password = auth.secret("password", node)?,
+            "token" => auth.token = auth.secret("token", node)?,
             "timeout" => auth.timeout_seconds = timeout(written, node, report)?,
             "users" => auth.users = Some(users(node, report)?),
             "default_permission" | "default_permissions" | "permissions" => {
@@ -75,6 +88,7 @@ fn timeout(key: &str, node: &Node, report: &mut Report) -> Read<f64> {
 /// The block at the top of the file.
 pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> Read<()> {
     let auth = block(node, report)?;
+    auth.check_secret()?;
     draft.has_authorization = true;
     draft.user.clone_from(&auth.user);
     draft.password.clone_from(&auth.password);
@@ -85,12 +99,6 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
         return Err(complaint(node, "Cannot have a user/pass and token"));
     }
     if auth.users.is_none() && draft.users.is_empty() {
-        if auth.has_empty_secret && !has_user && auth.token.is_empty() {
-            report.unbuilt.push(format!(
-                "{}: the token or password of authorization is empty: everyone may connect",
-                node.at
-            ));
-        }
         return Ok(());
     }
     if !auth.user.is_empty() {

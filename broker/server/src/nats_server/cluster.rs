@@ -128,6 +128,7 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
 /// One user. Without a name there is none, as in nats-server.
 fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
     let auth = authorization::block(node, &mut Report::default())?;
+    auth.check_secret()?;
     if auth.default_permissions.is_some() {
         report.refuse(node, "permissions between servers");
     }
@@ -212,7 +213,7 @@ impl Cluster {
             return Ok(());
         }
         // The flag says all of it.
-        self.login = login_of(flag);
+        self.login = login_of(flag).filter(|login| !login.password.is_empty());
         if flag.contains('@') && self.login.is_none() {
             return Err("expected cluster password to be set".into());
         }

@@ -8,7 +8,8 @@
 //! Where this deviates from nats-server 2.14.5:
 //! - Complaints come in the order of the file, and all of a block's are shown (there: any order, the first of some).
 //! - A complaint about a permission's subject always has its place.
-//! - A password without a user is refused, and so is an empty `--auth` or `--pass`; there they let everyone in.
+//! - A password without a user is refused, and so is an empty token or password; there they let everyone in. Only
+//!   one of `users` may have `""`, where no variable stands for it.
 //! - `--signal` takes no process id below 1; there `stop=-1` kills every process.
 //! - Problems found after the file was read (a port that does not exist, monitoring without its TLS) end the start
 //!   before any port is bound.

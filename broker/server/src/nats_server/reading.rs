@@ -20,6 +20,14 @@ pub(super) fn complaint(node: &Node, reason: impl Display) -> Complaint {
     Complaint(format!("{}: {reason}", node.at))
 }
 
+/// Complains about a token or password that is given and empty.
+pub(super) fn empty_secret(what: &str, node: &Node) -> Complaint {
+    complaint(
+        node,
+        format_args!("the {what} is empty: set it, or leave the key out"),
+    )
+}
+
 /// Everything wrong with a file: nats-server tells it all at once.
 #[derive(Debug, Default)]
 pub(super) struct Report {

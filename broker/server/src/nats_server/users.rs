@@ -7,7 +7,7 @@ use mainstem_core::config::{Credential, GLOBAL_ACCOUNT, Permissions, UserConfig}
 use nats_conf::{Map, Node, Value};
 
 use super::permissions::{permissions, shown};
-use super::reading::{Read, Report, complaint, switch, text, texts};
+use super::reading::{Read, Report, complaint, empty_secret, switch, text, texts};
 use crate::nkey;
 
 /// Kinds of connection that a user may be limited to.
@@ -62,7 +62,7 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
         match key {
             "nkey" => entry.nkey = text(node)?.to_owned(),
             "user" | "username" => entry.name = text(node)?.to_owned(),
-            "pass" | "password" => entry.password = text(node)?.to_owned(),
+            "pass" | "password" => entry.password = password(node, report)?,
             "permission" | "permissions" | "authorization" => {
                 entry.permissions = Some(Arc::new(permissions(node, report)?));
             }
@@ -84,6 +84,21 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
         permissions: entry.permissions,
         allowed_connection_types: entry.connection_types,
     })
+}
+
+/// An empty one that is written out is taken: files for nats-server make guests so.
+fn password(node: &Node, report: &mut Report) -> Read<String> {
+    match text(node)? {
+        "" if node.is_from_variable => Err(empty_secret("password", node)),
+        "" => {
+            report.unbuilt.push(format!(
+                "{}: the password is empty: everyone who knows this user's name may connect",
+                node.at
+            ));
+            Ok(String::new())
+        }
+        password => Ok(password.to_owned()),
+    }
 }
 
 impl Entry {

@@ -146,6 +146,7 @@ impl<'a, 's> Parser<'a, 's> {
             at: at.clone(),
             reason,
         };
+        let is_from_variable = matches!(item.kind, ItemKind::Variable);
         let value = match item.kind {
             ItemKind::Key => {
                 self.keys.push(Key { name: item.text, at });
@@ -176,6 +177,7 @@ impl<'a, 's> Parser<'a, 's> {
             value,
             at,
             is_variable: false,
+            is_from_variable,
         })
     }
 

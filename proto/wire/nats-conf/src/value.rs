@@ -26,6 +26,8 @@ pub struct Node {
     pub at: Position,
     /// The key was used as a `$variable`, so it need not be a key that anyone knows.
     pub is_variable: bool,
+    /// The value is that of a `$variable`.
+    pub is_from_variable: bool,
 }
 
 /// A value as the grammar tells them apart.

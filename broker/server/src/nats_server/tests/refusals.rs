@@ -145,6 +145,53 @@ fn jetstream_is_not_left_open_or_given_to_the_system_account() {
 }
 
 #[test]
+fn an_empty_secret_ends_the_start() {
+    for (config, place, what) in [
+        ("authorization { token: '' }", "1:16", "token"),
+        ("UNSET: ''\nauthorization { token: $UNSET }", "2:17", "token"),
+        ("authorization { user: a, pass: '' }", "1:25", "password"),
+        (
+            "UNSET: ''\nauthorization { users: [{user: a, pass: $UNSET}] }",
+            "2:35",
+            "password",
+        ),
+        (
+            "UNSET: ''\naccounts { A { users: [{user: a, pass: $UNSET}] } }",
+            "2:34",
+            "password",
+        ),
+        (
+            "cluster { port: 1, authorization { user: a, pass: '' } }",
+            "1:44",
+            "password",
+        ),
+    ] {
+        assert_eq!(
+            refusal(config),
+            format!("c.conf:{place}: the {what} is empty: set it, or leave the key out"),
+            "{config}"
+        );
+    }
+    let in_url = run("port: 1", &["--cluster", "nats://a:@127.0.0.1:2"]).unwrap_err();
+    assert_eq!(in_url.message, "nats-server: expected cluster password to be set");
+}
+
+#[test]
+fn an_empty_secret_is_taken_beside_another_and_for_a_guest() {
+    let both = options("authorization { token: '', user: a, pass: b }", &[]);
+    assert_eq!(both.auth.users.len(), 1);
+    // As the tests of nats.go have it.
+    let guest = options(
+        "no_auth_user: guest, accounts { A { users: [{user: guest, password: ''}] } }",
+        &[],
+    );
+    assert!(
+        guest.warnings[0].ends_with("everyone who knows this user's name may connect"),
+        "{guest:?}"
+    );
+}
+
+#[test]
 fn no_setting_lets_everyone_in_by_mistake() {
     let password_only = run("authorization { password: x }", &[]).unwrap_err();
     assert_eq!(
@@ -162,11 +209,6 @@ fn no_setting_lets_everyone_in_by_mistake() {
         );
     }
     // As there, but not without a word.
-    let empty = options("authorization { token: \"\" }", &[]);
-    assert!(
-        empty.warnings[0].ends_with("is empty: everyone may connect"),
-        "{empty:?}"
-    );
     let padded = options("authorization { token: \"s3cret \" }", &[]);
     assert!(
         padded.warnings[0].starts_with("the token begins or ends with"),

@@ -190,6 +190,8 @@ fn variables_are_looked_up_in_the_open_blocks() {
     assert_eq!(at(&map, &["bar"]).value, Value::Integer(22));
     assert!(at(&map, &["index"]).is_variable);
     assert!(!at(&map, &["bar"]).is_variable);
+    assert!(at(&map, &["bar"]).is_from_variable);
+    assert!(!at(&map, &["index"]).is_from_variable);
     assert_eq!(
         json("P = {publish: a}\nusers = [{user: x, permissions: $P}]"),
         concat!(
