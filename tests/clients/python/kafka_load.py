@@ -30,7 +30,12 @@ def show(what: str, message: Message) -> None:
 
 
 def stored(problem: KafkaError | None, message: Message) -> None:
-    if problem is None:
+    if problem is not None:
+        return
+    if message.offset() is None:
+        # Its answer was lost, and librdkafka concludes from that to a later batch that it is stored.
+        say("placed", message.partition(), int(message.value()))
+    else:
         show("stored", message)
 
 

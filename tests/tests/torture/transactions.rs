@@ -55,6 +55,8 @@ type Log = BTreeMap<(u64, u64), u64>;
 #[derive(Default)]
 struct History {
     stored: Log,
+    /// Partitions and numbers of what was stored at an offset that the client was not told.
+    placed: BTreeSet<(u64, u64)>,
     read: Log,
     kept: Log,
     /// Transactions that were to be committed, with their writers; and those that were answered.
@@ -95,6 +97,7 @@ impl History {
                     || format!("Kafka: {line}"),
                 );
             }
+            ("placed", &[partition, number]) => _ = self.placed.insert((partition, number)),
             ("commits", &[writer, number]) => drop(self.commits.insert(number, writer)),
             ("committed" | "offset", &[writer, number]) => {
                 let before = self.floors.insert(writer, number).unwrap_or(0);
@@ -175,6 +178,15 @@ impl History {
                 number,
             );
         }
+        // Transactions are whole or not there, as seen above; a plain number has its own offset.
+        for (_, number) in self.placed.range((PLAIN, 0)..) {
+            check(
+                self.kept.get(&(PLAIN, *number)) == Some(number),
+                Wrong::Lost,
+                "was stored, and is not there",
+                number,
+            );
+        }
         for (place, number) in &self.read {
             check(
                 self.kept.get(place) == Some(number),
@@ -197,6 +209,8 @@ fn what_must_not_be_is_found() -> Result<()> {
         ("commits 0 4,kept 0 2 4,kept 1 2 4,kept 2 2 4", Some(Wrong::Lost)),
         ("committed 0 4", Some(Wrong::Lost)),
         ("stored 3 1 1", Some(Wrong::Lost)),
+        ("placed 3 1,kept 3 1 1,placed 0 4", None),
+        ("placed 3 1", Some(Wrong::Lost)),
         ("kept 0 1 2", Some(Wrong::Twice)),
         ("kept 3 2 1", Some(Wrong::Disorder)),
         ("offset 0 0", Some(Wrong::Backwards)),
