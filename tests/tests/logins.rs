@@ -1,4 +1,4 @@
-//! Logins that take long, and logins that fail, hold nobody up.
+//! Who is asked to log in; logins that take long, and logins that fail, hold nobody up.
 
 use std::net::SocketAddr;
 
@@ -112,5 +112,19 @@ async fn who_leaves_during_the_check_leaves_nothing() -> Result<()> {
     })
     .await?;
     Wire::login(address, RIGHT).await?;
+    Ok(())
+}
+
+/// As nats-server 2.14.5: some clients show the system user's password only when they are asked.
+#[tokio::test]
+async fn a_system_account_alone_asks_for_credentials_and_a_guest_user_does_not() -> Result<()> {
+    let system = "accounts { $SYS { users: [{user: s, pass: s}] } }";
+    let guest = "no_auth_user: g\naccounts { A { users: [{user: g}] } }";
+    for (config, asks) in [(system, true), (guest, false)] {
+        let server = start(config)?;
+        let mut wire = Wire::open(server.nats_address()?).await?;
+        let info = wire.connect("").await?;
+        assert_eq!(info["auth_required"] == true, asks, "{config}");
+    }
     Ok(())
 }

@@ -139,6 +139,11 @@ impl Account {
         self.interest.has_named_subscribers(subject)
     }
 
+    /// Subscriptions of one connection, where the account has a limit of its own.
+    pub fn max_subscriptions_per_connection(&self) -> Option<u32> {
+        self.limits.load().max_subscriptions_per_connection
+    }
+
     /// Largest payload in bytes, where the account has a limit of its own.
     pub fn max_payload_bytes(&self) -> Option<u32> {
         self.limits.load().max_payload_bytes

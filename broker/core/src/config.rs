@@ -55,6 +55,8 @@ pub struct AuthConfig {
     pub token: Option<String>,
     /// Name (or nkey) of the user that a connection without credentials becomes.
     pub no_auth_user: Option<String>,
+    /// Credentials are asked for although there is a `no_auth_user`: some clients show theirs only then.
+    pub asks_everyone: bool,
     /// Which account is the system account. Default [`SYSTEM_ACCOUNT`].
     pub system_account: Option<String>,
 }
@@ -67,6 +69,8 @@ pub struct AccountConfig {
     pub max_connections: Option<u32>,
     /// Subscriptions at most; `None`: no limit.
     pub max_subscriptions: Option<u32>,
+    /// Subscriptions of each NATS connection at most; `None`: the front's own limit.
+    pub max_subscriptions_per_connection: Option<u32>,
     /// Largest payload in bytes; `None`: the front's own.
     pub max_payload_bytes: Option<u32>,
 }

@@ -78,6 +78,7 @@ pub struct Authenticator {
     has_users: bool,
     token: Option<(String, Option<Known>)>,
     no_auth_user: Option<String>,
+    asks_everyone: bool,
     global: Arc<Account>,
     has_nkeys: bool,
 }
@@ -139,6 +140,7 @@ impl Authenticator {
                 (token, known)
             }),
             no_auth_user: config.no_auth_user.clone(),
+            asks_everyone: config.asks_everyone,
             global: accounts.global(),
             has_nkeys: all.iter().any(|user| user.credential == Credential::Nkey),
             distinguished: users.keys().filter(|name| name.contains('=')).cloned().collect(),
@@ -184,9 +186,9 @@ impl Authenticator {
         self.distinguished.iter().map(|name| &**name)
     }
 
-    /// A connection may do without credentials (it becomes the `no_auth_user`).
-    pub fn has_no_auth_user(&self) -> bool {
-        self.no_auth_user.is_some()
+    /// A connection is told that it may do without credentials (it becomes the `no_auth_user`).
+    pub fn invites_guests(&self) -> bool {
+        self.no_auth_user.is_some() && !self.asks_everyone
     }
 
     /// Whether a connection with the identity of `user` would still get it: after a reload the others are cut.

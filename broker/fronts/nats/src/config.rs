@@ -20,6 +20,8 @@ pub struct NatsConfig {
     pub max_control_line_bytes: usize,
     /// Connections at once. Default 65,536; 0: no limit.
     pub max_connections: usize,
+    /// Every client is one too many, as with `max_connections: 0` in nats-server's file. Default false.
+    pub admits_nobody: bool,
     /// Subscriptions of a connection. Default 0: no limit.
     pub max_subscriptions: usize,
     /// Tokens in a subscription's subject. Default 0: no limit.
@@ -54,6 +56,17 @@ pub struct TraceConfig {
     pub max_payload_bytes: usize,
 }
 
+impl NatsConfig {
+    /// How many connections there may be at once.
+    pub(crate) fn most_connections(&self) -> usize {
+        match self.max_connections {
+            _ if self.admits_nobody => 0,
+            0 => usize::MAX,
+            most => most,
+        }
+    }
+}
+
 impl Default for NatsConfig {
     fn default() -> Self {
         Self {
@@ -69,6 +82,7 @@ impl Default for NatsConfig {
             max_payload_bytes: 1 << 20,
             max_control_line_bytes: 4096,
             max_connections: 65_536,
+            admits_nobody: false,
             max_subscriptions: 0,
             max_subject_tokens: 0,
             max_connections_per_second: 0,

@@ -18,6 +18,8 @@ pub enum CloseReason {
     NoRespondersWithoutHeaders,
     MaxConnections,
     MaxAccountConnections,
+    /// It has more than its account allows since a reload.
+    MaxSubscriptions,
     SlowConsumerPending {
         pending_bytes: usize,
     },
@@ -43,6 +45,7 @@ impl CloseReason {
             Self::NoRespondersWithoutHeaders => "no responders requires headers support",
             Self::MaxConnections => "maximum connections exceeded",
             Self::MaxAccountConnections => "maximum account active connections exceeded",
+            Self::MaxSubscriptions => "maximum subscriptions exceeded",
             Self::StaleConnection => "Stale Connection",
             Self::CredentialsChanged => "Authorization Violation",
             _ => return None,
@@ -63,6 +66,7 @@ impl CloseReason {
             Self::NoRespondersWithoutHeaders => "No Responders Requires Headers",
             Self::MaxConnections => "Maximum Connections Exceeded",
             Self::MaxAccountConnections => "Maximum Account Connections Exceeded",
+            Self::MaxSubscriptions => "Maximum Subscriptions Exceeded",
             Self::SlowConsumerPending { .. } => "Slow Consumer (Pending Bytes)",
             Self::SlowConsumerDeadline => "Slow Consumer (Write Deadline)",
             Self::StaleConnection => "Stale Connection",
@@ -98,6 +102,7 @@ impl CloseReason {
             | Self::SlowConsumerDeadline
             | Self::MaxAccountConnections
             | Self::MaxConnections
+            | Self::MaxSubscriptions
             | Self::StaleConnection
             | Self::CredentialsChanged
             | Self::Kicked => 1008,

@@ -201,10 +201,10 @@ impl Serving {
 
     /// Closes as many connections as there are beyond what the configuration allows.
     async fn close_surplus(&self) {
-        let most = self.front.config.load().max_connections;
+        let most = self.front.config.load().most_connections();
         let open = self.front.node.ask_all(|_| open_pairs::<Session>().count()).await;
         let surplus = open.into_iter().sum::<usize>().saturating_sub(most);
-        if most == 0 || surplus == 0 {
+        if surplus == 0 {
             return;
         }
         close_some::<Session>(&self.front, surplus, &CloseReason::MaxConnections).await;
@@ -307,6 +307,8 @@ fn reload_worker(old: &Authenticator) {
                 true => CloseReason::ClientClosed,
                 false => CloseReason::CredentialsChanged,
             });
+        } else if pair.conn.subscription_count() > session.max_subscriptions() {
+            pair.connection.close(CloseReason::MaxSubscriptions);
         } else if let Some(identity) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
             drop(session);
             ops::sub::apply_permissions(&pair.connection, &pair.conn, &identity);

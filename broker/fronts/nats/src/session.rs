@@ -91,6 +91,14 @@ impl Session {
             .map_or(usize::MAX, |limit| limit as usize);
         self.limits.max_payload = config.max_payload_bytes.min(account);
     }
+
+    /// How many subscriptions its account allows the connection.
+    pub(crate) fn max_subscriptions(&self) -> usize {
+        self.identity
+            .as_ref()
+            .and_then(|identity| identity.account.max_subscriptions_per_connection())
+            .map_or(usize::MAX, |limit| limit as usize)
+    }
 }
 
 /// The beginning: INFO (unless it went out before TLS), limits, timers.
@@ -102,7 +110,7 @@ pub(crate) fn open(connection: &Connection, conn: &Rc<Conn>, greeted: bool) {
         ops::info::send(connection, conn, false);
     }
     let config = front.config.load();
-    if config.max_connections > 0 && front.open.count() > config.max_connections {
+    if front.open.count() > config.most_connections() {
         tracing::error!("{} - maximum connections exceeded", connection.label(conn));
         connection.close(CloseReason::MaxConnections);
         return;

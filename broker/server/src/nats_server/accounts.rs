@@ -148,7 +148,7 @@ fn limits(account: &mut AccountConfig, node: &Node, report: &mut Report) -> Read
         |report, key, written, node| {
             match key {
                 "max_connections" | "max_conn" => account.max_connections = limit(node)?,
-                "max_subscriptions" | "max_subs" => account.max_subscriptions = limit(node)?,
+                "max_subscriptions" | "max_subs" => account.max_subscriptions_per_connection = limit(node)?,
                 "max_payload" | "max_pay" => account.max_payload_bytes = limit(node)?,
                 "max_leafnodes" | "max_leafs" => {
                     limit(node)?;

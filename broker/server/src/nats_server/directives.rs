@@ -107,12 +107,7 @@ fn limits(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) -> Rea
         "max_control_line" => draft.max_control_line = small(key, node)?,
         "max_payload" => draft.max_payload = small(key, node)?,
         "max_pending" => draft.max_pending = whole(node)?,
-        "max_connections" | "max_conn" => {
-            draft.max_connections = match whole(node)? {
-                0 => -1,
-                limit => limit,
-            }
-        }
+        "max_connections" | "max_conn" => draft.max_connections = Some(whole(node)?),
         "max_subscriptions" | "max_subs" => draft.max_subscriptions = whole(node)?,
         "max_sub_tokens" | "max_subscription_tokens" => {
             draft.max_subscription_tokens = match whole(node)? {

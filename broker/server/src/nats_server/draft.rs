@@ -64,8 +64,8 @@ pub(super) struct Draft {
     pub max_control_line: i64,
     pub max_payload: i64,
     pub max_pending: i64,
-    /// -1: no limit.
-    pub max_connections: i64,
+    /// 0: none at all; below that: no limit.
+    pub max_connections: Option<i64>,
     pub max_subscriptions: i64,
     pub max_subscription_tokens: i64,
     pub ping_interval_ns: i64,

@@ -244,7 +244,8 @@ fn account_key(account: &mut AccountStreams, key: &str, node: &Node) {
     match key {
         "max_memory" | "max_mem" | "mem" | "memory" => account.max_memory_bytes = bytes,
         "max_store" | "max_file" | "max_disk" | "store" | "disk" => account.max_store_bytes = bytes,
-        "max_streams" | "streams" => account.max_streams = count,
+        // In this file 0 is no limit.
+        "max_streams" | "streams" => account.max_streams = count.filter(|count| *count > 0),
         "max_consumers" | "consumers" => account.max_consumers = count,
         "max_ack_pending" => account.max_ack_pending = count,
         "mem_max_stream_bytes" | "memory_max_stream_bytes" => account.max_memory_stream_bytes = bytes,

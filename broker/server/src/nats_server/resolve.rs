@@ -209,11 +209,8 @@ fn nats(
             0 => default.max_control_line_bytes,
             bytes => bytes,
         },
-        max_connections: if draft.max_connections == 0 {
-            default.max_connections
-        } else {
-            limit(draft.max_connections)
-        },
+        max_connections: draft.max_connections.map_or(default.max_connections, limit),
+        admits_nobody: draft.max_connections == Some(0),
         max_subscriptions: limit(draft.max_subscriptions),
         max_subject_tokens: limit(draft.max_subscription_tokens),
         ping_interval_ms: or(draft.ping_interval_ns, default.ping_interval_ms),
@@ -344,6 +341,7 @@ fn auth(
             .collect(),
         users,
         token,
+        asks_everyone: no_auth_user.is_some() && draft.no_auth_user.is_empty(),
         no_auth_user,
         system_account,
         ..AuthConfig::default()

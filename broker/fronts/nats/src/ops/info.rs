@@ -24,7 +24,7 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
         }
     } else {
         // Whoever needs no credentials is not asked for any.
-        info.auth_required &= !front.auth.load().has_no_auth_user();
+        info.auth_required &= !front.auth.load().invites_guests();
         if session.info_sent {
             info.nonce.clear();
         }

@@ -21,9 +21,13 @@ pub(crate) fn subscribe(
     queue: Option<&[u8]>,
     sid: &[u8],
 ) {
-    let (verbose, awaits) = {
+    let (verbose, awaits, of_account) = {
         let session = connection.session.borrow();
-        (session.options.verbose, session.awaits_auth)
+        (
+            session.options.verbose,
+            session.awaits_auth,
+            session.max_subscriptions(),
+        )
     };
     if awaits {
         return;
@@ -40,7 +44,8 @@ pub(crate) fn subscribe(
         let text = format!("Permissions Violation for Subscription to {quoted}, too many tokens");
         return send_error(connection, conn, &text);
     }
-    if config.max_subscriptions > 0 && conn.subscription_count() >= config.max_subscriptions {
+    let held = conn.subscription_count();
+    if held >= of_account || (config.max_subscriptions > 0 && held >= config.max_subscriptions) {
         tracing::error!("{} - maximum subscriptions exceeded", connection.label(conn));
         return send_error(connection, conn, "maximum subscriptions exceeded");
     }

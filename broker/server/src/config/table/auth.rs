@@ -125,6 +125,16 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
         "Subscriptions of all its users.",
     ),
     Key::optional(
+        "max_subscriptions_per_connection",
+        Kind::Count {
+            min: 0,
+            max: MAX_COUNT,
+        },
+        at!(AccountConfig, max_subscriptions_per_connection),
+        "the front's own limit",
+        "Subscriptions of each of its NATS connections: max_subs of an account in nats-server's file.",
+    ),
+    Key::optional(
         "max_payload",
         Kind::Size {
             min: 1,

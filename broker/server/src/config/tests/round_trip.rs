@@ -216,7 +216,13 @@ prop_compose! {
         limits in prop::option::of(any::<u32>()),
         payload in prop::option::of(1..=64_u32 << 20),
     ) -> AccountConfig {
-        AccountConfig { name, max_connections: limits, max_subscriptions: limits, max_payload_bytes: payload }
+        AccountConfig {
+            name,
+            max_connections: limits,
+            max_subscriptions: limits,
+            max_subscriptions_per_connection: limits,
+            max_payload_bytes: payload,
+        }
     }
 }
 

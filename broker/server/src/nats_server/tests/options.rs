@@ -114,7 +114,7 @@ fn flags_of_the_suites_are_understood() {
 fn jetstream_and_what_accounts_may_use_of_it() {
     let options = options(
         "jetstream { store_dir: /s, max_mem: 1G, max_file: 64MB, domain: hub, strict: false, sync_interval: always }\n\
-         accounts { A { jetstream: enabled }, B { jetstream { max_mem: 1K, max_store: -1, max_streams: 3, \
+         accounts { A { jetstream: enabled }, Z { jetstream { max_streams: 0 } }, B { jetstream { max_mem: 1K, max_store: -1, max_streams: 3, \
          max_bytes_required: true } }, C { jetstream: disabled }, D {} }",
         &[],
     );
@@ -131,6 +131,7 @@ fn jetstream_and_what_accounts_may_use_of_it() {
         strict: false,
         accounts: vec![
             account("A"),
+            account("Z"),
             AccountStreams {
                 max_memory_bytes: Some(1000),
                 max_streams: Some(3),
@@ -163,7 +164,7 @@ fn flags_override_the_file() {
 #[test]
 fn limits_and_times_have_their_units() {
     let options = options(
-        "max_payload = 128KB\nmax_control_line: 2k\nmax_connections: 0\nmax_subs: 10\nmax_sub_tokens: 8\nping_interval: \
+        "max_payload = 128KB\nmax_control_line: 2k\nmax_connections: -1\nmax_subs: 10\nmax_sub_tokens: 8\nping_interval: \
          \"100ms\"\nping_max: 3\nwrite_deadline: \"1.5s\"\nlame_duck_duration: \"1m\"\nlame_duck_grace_period: \"2s\"\n\
          max_pending: 1MiB\nno_header_support: yes\nauthorization { token: $2a$04$x, timeout: 0.5 }",
         &[],
@@ -177,6 +178,7 @@ fn limits_and_times_have_their_units() {
         ),
         (131_072, 2_000, 0)
     );
+    assert!(!nats.admits_nobody);
     assert_eq!((nats.max_subscriptions, nats.max_subject_tokens), (10, 8));
     assert_eq!(
         (nats.ping_interval_ms, nats.max_pings_out, nats.write_deadline_ms),
@@ -283,7 +285,7 @@ fn accounts_have_users_and_limits() {
         (
             account.name.as_str(),
             account.max_connections,
-            account.max_subscriptions
+            account.max_subscriptions_per_connection
         ),
         ("A", Some(5), None)
     );
