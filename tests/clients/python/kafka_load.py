@@ -33,7 +33,7 @@ def stored(problem: KafkaError | None, message: Message) -> None:
     if problem is not None:
         return
     if message.offset() is None:
-        # Its answer was lost, and librdkafka concludes from that to a later batch that it is stored.
+        # Its own answer was lost. A later batch is stored, so librdkafka knows that this one is too.
         say("placed", message.partition(), int(message.value()))
     else:
         show("stored", message)

@@ -10,7 +10,7 @@
 //! - A complaint about a permission's subject always has its place.
 //! - A password without a user is refused, and so is an empty token or password; there they let everyone in. Only
 //!   one of `users` may have `""`, where no variable stands for it.
-//! - `max_connections` below 0 is no limit, as in older releases; there it lets nobody in, as 0 does here too.
+//! - `max_connections` below 0 is no limit; there it lets nobody in, as 0 does in both.
 //! - `--signal` takes no process id below 1; there `stop=-1` kills every process.
 //! - Problems found after the file was read (a port that does not exist, monitoring without its TLS) end the start
 //!   before any port is bound.

@@ -34,7 +34,7 @@ pub(super) struct Report {
     pub errors: Vec<String>,
     /// What nats-server warns about too; these fail `-t`.
     pub warnings: Vec<String>,
-    /// What was read and has no effect here yet.
+    /// What only we warn about, such as what has no effect here yet; these pass `-t`.
     pub unbuilt: Vec<String>,
 }
 
