@@ -49,6 +49,8 @@ pub struct Connection<S: Session> {
     pub session: RefCell<S>,
     transport: RefCell<Transport>,
     input: RefCell<Input>,
+    /// A pause began before all of `input` was handled. It may end unseen, by an answer from outside.
+    has_rest: Cell<bool>,
     waker: RefCell<Option<Waker>>,
     /// The socket took less than there was.
     blocked_since: Cell<Option<Instant>>,
@@ -102,6 +104,7 @@ impl<S: Session> Connection<S> {
             } else {
                 Input::Small(accepted.early)
             }),
+            has_rest: Cell::new(false),
             waker: RefCell::default(),
             blocked_since: Cell::new(None),
             write_watch: Cell::new(None),

@@ -50,23 +50,59 @@ fn frame(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Messages whose frames begin on many channels, and never end.
-#[test]
-fn a_connection_holds_so_much_and_no_more() -> Result<()> {
-    const MESSAGE: u64 = 16 << 20;
+/// To the queue `q`.
+const PUBLISH: &[u8] = b"\0\x3c\0\x28\0\0\0\x01q\0";
+
+fn header(channel: u16, body_bytes: u64) -> Vec<u8> {
+    let payload = [&b"\0\x3c\0\0"[..], &body_bytes.to_be_bytes(), b"\0\0"].concat();
+    frame(2, channel, &payload)
+}
+
+/// All that a client says until its connection is open.
+fn login() -> Vec<u8> {
     let mut said = b"AMQP\0\0\x09\x01".to_vec();
     let start_ok = b"\0\x0a\0\x0b\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US";
     let tune_ok = b"\0\x0a\0\x1f\x07\xff\0\x02\0\0\0\0";
     for method in [&start_ok[..], tune_ok, b"\0\x0a\0\x28\x01/\0\0"] {
         said.extend(frame(1, 0, method));
     }
+    said
+}
+
+/// Messages whose frames begin on many channels, and never end.
+#[test]
+fn a_connection_holds_so_much_and_no_more() -> Result<()> {
+    let mut said = login();
     for channel in 1..=20 {
         said.extend(frame(1, channel, b"\0\x14\0\x0a\0"));
-        said.extend(frame(1, channel, b"\0\x3c\0\x28\0\0\0\x01q\0"));
-        let header = [&b"\0\x3c\0\0"[..], &MESSAGE.to_be_bytes(), b"\0\0"].concat();
-        said.extend(frame(2, channel, &header));
+        said.extend(frame(1, channel, PUBLISH));
+        said.extend(header(channel, 16 << 20));
     }
     let text = "RESOURCE_ERROR - the channels of the connection hold more than";
     assert!(contains(&answer(&said)?, text));
+    Ok(())
+}
+
+/// Each of `basic.get` and `tx.commit` holds up the frames behind it until a queue has answered.
+#[test]
+fn frames_that_come_at_once_are_all_answered() -> Result<()> {
+    let mut said = login();
+    let (open, select, commit) = (b"\0\x14\0\x0a\0", b"\0\x5a\0\x0a", b"\0\x5a\0\x14");
+    let declare = b"\0\x32\0\x0a\0\0\x01q\x02\0\0\0\0";
+    let get = b"\0\x3c\0\x46\0\0\x01q\x01";
+    for method in [&open[..], declare, select] {
+        said.extend(frame(1, 1, method));
+    }
+    for body in ["first", "other"] {
+        said.extend(frame(1, 1, PUBLISH));
+        said.extend(header(1, body.len() as u64));
+        said.extend(frame(3, 1, body.as_bytes()));
+        said.extend(frame(1, 1, commit));
+        said.extend(frame(1, 1, get));
+    }
+    said.extend(frame(1, 0, b"\0\x0a\0\x32\0\xc8\0\0\0\0\0"));
+    let answer = answer(&said)?;
+    assert!(contains(&answer, "first") && contains(&answer, "other"));
+    assert!(answer.ends_with(&frame(1, 0, b"\0\x0a\0\x33")), "close-ok");
     Ok(())
 }

@@ -155,3 +155,25 @@ async fn aliases_of_the_broker_lead_to_the_right_topic() -> Result<()> {
     }
     Ok(())
 }
+
+/// More than the 4,096 that a connection waits for at once. Version 3.1.1 can't be told of a limit.
+#[tokio::test]
+async fn the_end_of_a_burst_is_acknowledged_although_nothing_follows() -> Result<()> {
+    const BURST: u16 = 4_200;
+    let broker = Broker::start()?;
+    let mut session = Login::v5("s").keeping().connect(broker.address()?).await?;
+    session.subscribe("a", 1).await?;
+    session.disconnect().await?;
+    let mut client = Login::new(Version::V3_1_1, "p")
+        .connect(broker.address()?)
+        .await?;
+    let packets = (1..=BURST).flat_map(|packet_id| {
+        let message = Publish::new("a", "").qos(1);
+        Publish { packet_id, ..message }.encode(Version::V3_1_1)
+    });
+    client.send(packets.collect::<Vec<u8>>()).await?;
+    for packet_id in 1..=BURST {
+        client.expect_ack(4, packet_id).await?;
+    }
+    Ok(())
+}

@@ -195,3 +195,17 @@ fn what_comes_after_a_quiet_time_comes_for_the_first_time() -> Result<()> {
     }
     Ok(())
 }
+
+/// More than the 4,096 that a connection waits for at once.
+#[test]
+fn the_end_of_a_burst_is_stored_although_nothing_follows() -> Result<()> {
+    let server = start("")?;
+    let mut client = connect(&server)?;
+    client.put("/queue/q", "")?;
+    for _ in 0..10 {
+        let burst = "SEND\ndestination:/queue/q\n\n\0".repeat(4_200);
+        client.raw(format!("{burst}SEND\ndestination:/queue/q\nreceipt:end\n\n\0").as_bytes())?;
+        assert_eq!(client.frame()?.header("receipt-id"), "end");
+    }
+    Ok(())
+}

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use mainstem_core::Conn;
 use mainstem_net::Decoded;
 
@@ -25,8 +25,12 @@ pub(super) enum Input {
 }
 
 impl<S: Session> Connection<S> {
-    /// One read and all commands it completed.
+    /// One read and all commands it completed; or, before that, those that a pause has left.
     pub(super) fn poll_read(&self, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+        if self.has_rest.get() {
+            self.handle_rest(conn);
+            return Poll::Ready(Ok(()));
+        }
         if self.transport.borrow().is_wrapped() {
             return self.poll_read_wrapped(conn, cx);
         }
@@ -35,6 +39,13 @@ impl<S: Session> Connection<S> {
             Input::Large { buffer, needs } => self.poll_read_large(buffer, needs, conn, cx),
             input => self.poll_read_small(input, conn, cx),
         }
+    }
+
+    fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
+        let progress = S::process(self, conn, data, shared)?;
+        self.has_rest
+            .set(progress.used < data.len() && self.session.borrow().is_paused());
+        Ok(progress)
     }
 
     /// What other workers handed over since the inbox was drained goes first: the client may have known of it when it wrote.
@@ -68,7 +79,7 @@ impl<S: Session> Connection<S> {
         }
         self.has_read();
         let data = &buffer[..kept + count];
-        let progress = S::process(self, conn, data, None)?;
+        let progress = self.process(conn, data, None)?;
         self.keep(&data[progress.used..], &progress, input);
         Poll::Ready(Ok(()))
     }
@@ -94,7 +105,7 @@ impl<S: Session> Connection<S> {
             return Poll::Ready(Ok(()));
         }
         let data = buffer.freeze();
-        let progress = S::process(self, conn, &data, Some(&data))?;
+        let progress = self.process(conn, &data, Some(&data))?;
         self.keep(&data[progress.used..], &progress, Input::Empty);
         Poll::Ready(Ok(()))
     }
@@ -137,7 +148,7 @@ impl<S: Session> Connection<S> {
         let decoded = read.map_err(read_error::<S>)?;
         self.has_read();
         if plain.len() > kept {
-            let progress = S::process(self, conn, plain, None)?;
+            let progress = self.process(conn, plain, None)?;
             plain.drain(..progress.used);
         }
         match decoded {
@@ -148,12 +159,13 @@ impl<S: Session> Connection<S> {
 
     /// Handles what was kept while the session was paused.
     pub(super) fn handle_rest(&self, conn: &Rc<Conn>) {
+        self.has_rest.set(false);
         let kept = match self.input.take() {
             Input::Empty => return,
             Input::Small(bytes) => bytes,
             Input::Large { buffer, .. } => buffer.into(),
         };
-        match S::process(self, conn, &kept, None) {
+        match self.process(conn, &kept, None) {
             Ok(progress) => self.keep(&kept[progress.used..], &progress, Input::Empty),
             Err(reason) => self.close(reason),
         }
