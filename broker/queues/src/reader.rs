@@ -21,6 +21,9 @@ pub const MAX_ASKED: u32 = 256;
 const STANDS: Duration = Duration::from_secs(10);
 /// It ends only so long after that: a reader without a request is no consumer.
 const OVERLAP: Duration = Duration::from_secs(1);
+/// What is said of a delivery that two leaders have got out of step. It counts although the client did not get it: the message may be
+/// under way once more, or come behind later ones, and only a redelivery may do that.
+const OUT_OF_STEP: AckKind = AckKind::Nak { delay_ns: 0 };
 
 pub struct Reader {
     stream: StreamRef,
@@ -115,18 +118,20 @@ impl Reader {
         if !self.fence.admits(held.lead, Instant::now) {
             // Who has handed over has named this client as its owner.
             if self.open.values().all(|known| known.seq != held.seq) {
-                self.passed.push((held, AckKind::Unseen));
+                self.passed.push((held, OUT_OF_STEP));
             }
         } else if is_done {
             self.pass(held, AckKind::Ack);
         } else if held.delivered > 1 && self.has(held) {
             // The client is at work on it, and the leader before this one did not tell.
             self.came(held);
-        } else if is_wanted && self.open.len() < self.prefetch as usize {
+        } else if !is_wanted {
+            self.pass(held, AckKind::Unseen);
+        } else if self.open.len() < self.prefetch as usize {
             return Some(self.take(held));
         } else {
-            // The client takes less than it did, or two leaders have sent what one was asked for.
-            self.pass(held, AckKind::Unseen);
+            // Two leaders have sent what one was asked for.
+            self.pass(held, OUT_OF_STEP);
         }
         None
     }
@@ -190,7 +195,9 @@ impl Reader {
     /// Says what became of messages that the client did not get.
     pub fn say_passed(&mut self, streams: &Streams) {
         for (held, kind) in std::mem::take(&mut self.passed) {
-            self.say(streams, held, kind, None);
+            // The next delivery has the same count, so the inbox tells whose this was. No confirmation has the number 0.
+            let owner = (kind == AckKind::Unseen).then(|| [&self.inbox[..], b".0"].concat().into());
+            self.say(streams, held, kind, owner);
         }
     }
 
