@@ -1,15 +1,19 @@
 //! Who is part of a group, and changing that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, RaftError};
+use openraft::metrics::WaitError;
+use openraft::raft::VoteRequest;
 use openraft::{BasicNode, ChangeMembers, Instant as _, LogIdOptionExt, TokioInstant};
 
 use crate::group::Group;
 use crate::role::SILENCE;
-use crate::types::{NodeId, Raft, Types};
+use crate::shared::Shared;
+use crate::types::{LogId, NodeId, Raft, Types, Vote};
 
 /// Nodes, and where others reach them.
 pub type Members = BTreeMap<NodeId, String>;
@@ -170,8 +174,13 @@ impl Group {
             )));
         }
         let (mut role, own) = (self.role(), *raft.node_id());
+        if to == own {
+            return Ok(());
+        }
         let term = raft.server_metrics().borrow_watched().vote.leader_id.term;
         for _ in 0..TRANSFERS {
+            let vote = raft.metrics().borrow_watched().vote;
+            tokio::spawn(resign_if_untaken(raft.clone(), self.shared().clone(), vote));
             let begun = raft.trigger().transfer_leader(to).await;
             begun.map_err(|_| MemberError::Stopped)?;
             let taken = role.wait_for(|role| {
@@ -199,6 +208,29 @@ impl Group {
         config.tick(true);
         Ok(raft)
     }
+}
+
+/// openraft never gives a transfer up: the leader takes no proposals and sends no beats until another one is elected. Replicas in
+/// memory that have started again elect nobody before they have its log. So it becomes a follower, and stands for election as any.
+async fn resign_if_untaken(raft: Raft, shared: Arc<Shared>, vote: Vote) {
+    let wait = raft.wait(Some(TRANSFER * TRANSFERS));
+    let taken = wait.metrics(
+        |now| now.vote != vote || !now.state.is_leader(),
+        "the lead is taken",
+    );
+    let Err(WaitError::Timeout(..)) = taken.await else {
+        return;
+    };
+    let last = raft.metrics().borrow_watched().last_log_index;
+    // A vote for nobody: above its own, and below that of whoever is elected next.
+    let request: VoteRequest<Types> = VoteRequest {
+        vote: Vote::new(vote.leader_id.term, NodeId::MAX),
+        last_log_id: last.map(|index| LogId::new(vote.leader_id, index)),
+        leadership_transfer: true,
+    };
+    shared.rest.end(&raft);
+    // A group that has ended leads no more.
+    let _ = raft.vote(request).await;
 }
 
 fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> MemberError {

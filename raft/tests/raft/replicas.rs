@@ -293,6 +293,33 @@ async fn a_replica_in_memory_that_starts_again_is_whole_again_though_nobody_prop
     }
 }
 
+/// The others can't stand for election before they have its log, and who hands over sends nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lead_that_nobody_takes_is_taken_up_again() {
+    let mut cluster = Cluster::start_in_memory(3, 0).await;
+    cluster.propose(0..20).await;
+    cluster.settled().await;
+    let leader = cluster.leader().await;
+    let forgot = others(&cluster, leader);
+    let disks: Vec<_> = forgot.iter().map(|id| (*id, cluster.kill(*id))).collect();
+    let handed = cluster.nodes[&leader].group.transfer_leader(forgot[0]).await;
+    assert!(handed.is_err());
+    for (id, disk) in disks {
+        cluster.launch(id, disk).await;
+    }
+    cluster.propose(20..40).await;
+    assert_eq!(cluster.settled().await, (0..40).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_hands_over_to_itself_goes_on() {
+    let cluster = Cluster::start(1, 0).await;
+    cluster.propose(0..5).await;
+    let group = &cluster.nodes[&1].group;
+    assert_eq!(group.transfer_leader(1).await, Ok(()));
+    assert!(group.propose(encode(5)).await.is_ok());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_in_memory_asks_those_that_are_members_now() {
     let mut cluster = Cluster::start_in_memory(3, 1).await;
