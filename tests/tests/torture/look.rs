@@ -10,6 +10,7 @@ use crate::append::{self, Producer};
 use crate::appended::{Row, check_producers};
 use crate::bucket::{self, Bucket};
 use crate::cas::Step;
+use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
 use crate::work::{self, Job, Work};
 use crate::world::{Findings, World, Wrong, login, within};
@@ -20,7 +21,7 @@ const ANSWER: Duration = Duration::from_secs(30);
 const NEWS: Duration = Duration::from_secs(10);
 
 pub async fn look(
-    nodes: &Nodes,
+    nemesis: &Nemesis,
     producers: &[Producer],
     bucket: &Bucket,
     work: &Work,
@@ -28,19 +29,19 @@ pub async fn look(
 ) -> Result<()> {
     let findings = &world.findings;
     let told = producers.iter().flat_map(Producer::acknowledged).max();
-    let (_, rows) = read(nodes, append::STREAM, told, Row::parse, findings).await?;
+    let (_, rows) = read(nemesis, append::STREAM, told, Row::parse, findings).await?;
     check_replicas(&rows, |row| row.sequence, findings);
     check_producers(producers, &rows[0], findings);
 
     let told = bucket.history().last();
-    let (_, steps) = read(nodes, bucket::STREAM, told, Step::parse, findings).await?;
+    let (_, steps) = read(nemesis, bucket::STREAM, told, Step::parse, findings).await?;
     check_replicas(&steps, |step| step.revision, findings);
     bucket.history().check(&steps[0]);
 
     let told = work.last();
-    let (last, jobs) = read(nodes, work::STREAM, told, Job::parse, findings).await?;
+    let (last, jobs) = read(nemesis, work::STREAM, told, Job::parse, findings).await?;
     check_replicas(&jobs, |job| job.sequence, findings);
-    if let Err(error) = work.drain(nodes.address(0), last).await {
+    if let Err(error) = work.drain(nemesis.nodes.address(0), last).await {
         findings.add(Wrong::Stuck, format!("the consumer: {error:#}"));
     }
     Ok(())
@@ -48,7 +49,7 @@ pub async fn look(
 
 /// Where a stream ends, of which clients were told up to `told`, and what each node has of it.
 async fn read<T>(
-    nodes: &Nodes,
+    nemesis: &Nemesis,
     stream: &str,
     told: Option<u64>,
     parse: impl Fn(u64, &str, &[u8]) -> Result<T>,
@@ -56,17 +57,22 @@ async fn read<T>(
 ) -> Result<(u64, Vec<Vec<T>>)> {
     // What was lost comes from nobody.
     let told = told.filter(|_| !findings.are_many());
+    let nodes = &nemesis.nodes;
     let last = last_of(nodes, stream, told.unwrap_or(0)).await?;
     let mut replicas = Vec::new();
     for node in 0..nodes.len() {
         let mut rows = Vec::new();
-        let reading = replica::read(nodes.address(node), stream, last, |sequence, message| {
-            // What nobody got an answer to may still come, behind the end that was told.
-            if sequence <= last {
-                let subject = message.header("Nats-Subject").unwrap_or_default();
-                rows.push(parse(sequence, subject, &message.payload)?);
-            }
-            Ok(())
+        let reading = nemesis.despite_damage(node, async || {
+            rows.clear();
+            let reading = replica::read(nodes.address(node), stream, last, |sequence, message| {
+                // What nobody got an answer to may still come, behind the end that was told.
+                if sequence <= last {
+                    let subject = message.header("Nats-Subject").unwrap_or_default();
+                    rows.push(parse(sequence, subject, &message.payload)?);
+                }
+                Ok(())
+            });
+            reading.await
         });
         if let Err(error) = reading.await {
             findings.add(Wrong::Diverged, format!("{stream} on n{node}: {error:#}"));

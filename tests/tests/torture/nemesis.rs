@@ -295,6 +295,26 @@ impl Nemesis {
         Ok(())
     }
 
+    /// Flipped bits may be found only when they are read, and then the node begins anew: what failed by that is done once more.
+    pub async fn despite_damage<T>(
+        &self,
+        node: usize,
+        mut work: impl AsyncFnMut() -> Result<T>,
+    ) -> Result<T> {
+        let before = self.nodes.times_set_aside(node);
+        let outcome = work().await;
+        if outcome.is_ok() || node != self.frail {
+            return outcome;
+        }
+        self.await_recovery().await?;
+        if self.nodes.times_set_aside(node) == before {
+            return outcome;
+        }
+        println!("            n{node}: damage is found at the end");
+        self.await_whole().await?;
+        work().await
+    }
+
     /// Returns when every group has all its replicas, and each of them all that was committed by now.
     pub async fn await_whole(&self) -> Result<()> {
         let deadline = Instant::now() + RECOVERY;

@@ -286,6 +286,12 @@ impl Nodes {
         self.await_ready(&down)
     }
 
+    /// How often the process that runs now has found its store damaged, and begun anew.
+    pub fn times_set_aside(&self, number: usize) -> usize {
+        let log = self.nodes[number].server.log();
+        log.matches("the damaged folder is set aside").count()
+    }
+
     /// Writes all logs into a folder.
     pub fn keep_logs(&self, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;

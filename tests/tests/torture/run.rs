@@ -98,7 +98,7 @@ async fn torture(
     let producers = clients.end(world).await?;
     nemesis.await_recovery().await.context("at the end")?;
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
-    let looked = look(&nemesis.nodes, &producers, &clients.bucket, &clients.work, world).await;
+    let looked = look(nemesis, &producers, &clients.bucket, &clients.work, world).await;
     looked.context("what is left can not be read")?;
     sessions.check().await;
     queues.check().await;
