@@ -2,9 +2,10 @@
 //!
 //! An [`Injection`] is filled on any thread and handed to the workers and peers that want it, one wake-up each.
 //! Its subjects are mostly used once (an inbox a request), so they are matched directly: the route cache is for
-//! subjects that come back.
+//! subjects that come back. Answers that follow each other to one client's `_INBOX.x.*` are matched once.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -120,12 +121,21 @@ impl Node {
         } = injection;
         let mut injected = Injected::default();
         let mut places = 0;
-        for at in 0..batch.runs.len() {
-            let targets = address(&account, &mut batch, at, captured);
-            places |= targets.places;
-            if targets.anybody {
-                injected.reached += batch.runs[at].entries.len();
+        let (mut begin, count) = (0, batch.runs.len());
+        while begin < count {
+            let (end, are_alike) = siblings(&account, &batch, begin..count);
+            let mut known: Option<Targets> = None;
+            for at in begin..end {
+                let targets = known.unwrap_or_else(|| address(&account, &mut batch, at, captured));
+                known = (are_alike && targets.is_plain).then_some(targets);
+                batch.runs[at].places = targets.plain;
+                batch.runs[at].tapped = captured;
+                places |= targets.places;
+                if targets.anybody {
+                    injected.reached += batch.runs[at].entries.len();
+                }
             }
+            begin = end;
         }
         injected.full = self.send_batch(batch, places);
         injected
@@ -146,12 +156,30 @@ impl Node {
 }
 
 /// Where a run goes.
+#[derive(Clone, Copy)]
 struct Targets {
+    /// Those of plain subscriptions.
+    plain: Places,
     places: Places,
     anybody: bool,
+    /// No queue group and no tap wants it.
+    is_plain: bool,
 }
 
-/// Writes into a run of the batch which places it is for, and appends what goes to queue groups.
+/// Where those of the runs end that differ from the first in their last token alone, and whether no filter tells them apart.
+fn siblings(account: &Account, batch: &Batch, runs: Range<usize>) -> (usize, bool) {
+    let parent_of = |at: usize| {
+        let route = batch.route(&batch.runs[at]);
+        Some(&route[..route.iter().rposition(|&byte| byte == b'.')?])
+    };
+    let (parent, second) = (parent_of(runs.start), runs.start + 1);
+    let end = (second..runs.end).find(|at| parent_of(*at) != parent);
+    let end = end.unwrap_or(runs.end);
+    let are_alike = end > second && parent.is_some_and(|parent| !account.interest.tells_apart(parent));
+    (end, are_alike)
+}
+
+/// Finds the places that a run of the batch is for, gives it to taps, and appends what goes to queue groups.
 fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> Targets {
     let mut plain = 0;
     let mut queues: Vec<QueueInterest> = Vec::new();
@@ -171,11 +199,11 @@ fn address(account: &Account, batch: &mut Batch, at: usize, captured: bool) -> T
         conn: 0,
     };
     tap::give(&taps, source, &run);
-    batch.runs[at].places = plain;
-    batch.runs[at].tapped = captured;
     let places = plain | send_to_queues(batch, at, &queues);
     Targets {
+        plain,
         places,
+        is_plain: queues.is_empty() && taps.is_empty(),
         anybody: places != 0 || !taps.is_empty(),
     }
 }

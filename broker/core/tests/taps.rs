@@ -285,6 +285,43 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
 }
 
 #[test]
+fn injected_subjects_that_differ_in_their_last_token_reach_who_wants_each() {
+    let running = start(2);
+    let wanted = [
+        (0, &b"all.*"[..], None),
+        (0, b"some.*", None),
+        (1, b"some.2", None),
+        (1, b"*.other.3", None),
+        (1, b"work.*", Some(&b"g"[..])),
+    ];
+    for (worker, filter, group) in wanted {
+        on_worker(&running.node, worker, move |worker| {
+            worker.subscribe(&connect(worker), filter, group, b"1").unwrap();
+        });
+    }
+    let account = running.node.accounts.global();
+    let keeper = Arc::new(Keeper::default());
+    let tap = Arc::clone(&keeper) as Arc<dyn Tap>;
+    account.add_tap(b"kept.*", tap).unwrap();
+    let mut injection = Injection::new(&account).captured();
+    for parent in ["all", "none", "some", "an.other", "work", "kept"] {
+        for last in 1..=3 {
+            let subject = format!("{parent}.{last}");
+            injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", b"x");
+        }
+    }
+    assert_eq!(running.node.inject(injection).reached, 13);
+    assert_eq!(keeper.texts().len(), 3);
+    let got = [0, 1].map(|worker| {
+        on_worker(&running.node, worker, |worker| {
+            let conns = worker.conns().into_iter();
+            conns.map(|conn| conn.traffic().out_msgs).sum::<u64>()
+        })
+    });
+    assert_eq!(got, [6, 5]);
+}
+
+#[test]
 fn bodies_that_stay_where_they_are_come_between_the_others() {
     let running = start(1);
     let node = Arc::clone(&running.node);

@@ -131,6 +131,12 @@ impl NodeInterest {
         decisive.max(wild)
     }
 
+    /// False: all subjects of one more token behind `parent` match the same filters.
+    pub(crate) fn tells_apart(&self, parent: &[u8]) -> bool {
+        let of = |shard: usize| self.shards[shard].trie.load().tells_apart(parent);
+        of(shard_of(parent)) || of(WILDCARD_SHARD)
+    }
+
     /// As [`NodeInterest::visit`], for a worker that knows its own plain subscriptions: where nobody else wants anything, there
     /// is nothing to look for.
     pub(crate) fn visit_others(

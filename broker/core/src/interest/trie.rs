@@ -76,6 +76,11 @@ impl<V: Value> Trie<V> {
         visit_node(&self.root, subject::tokens(subject), 0, visit)
     }
 
+    /// False: all subjects of one more token behind `parent` match the same filters.
+    pub(super) fn tells_apart(&self, parent: &[u8]) -> bool {
+        names_next(&self.root, subject::tokens(parent))
+    }
+
     /// Visits every filter with what stands there, in no order.
     pub fn for_each<'t>(&'t self, visit: &mut dyn FnMut(&[u8], &'t V)) {
         each_node(&self.root, &mut Vec::new(), visit);
@@ -211,6 +216,16 @@ fn visit_node<'t, 'a, V: Value>(
     decisive
 }
 
+/// Some filter that matches these tokens goes on with a literal one.
+fn names_next<'a, V>(node: &Node<V>, mut tokens: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
+    let Some(token) = tokens.next() else {
+        return !node.children.is_empty();
+    };
+    let child = node.children.get(token);
+    child.is_some_and(|child| names_next(child, tokens.clone()))
+        || node.star.as_ref().is_some_and(|star| names_next(star, tokens))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -338,6 +353,10 @@ mod tests {
                     .map(|(_, id)| *id).collect();
                 expected.sort_unstable();
                 prop_assert_eq!(matches(&trie, &subject), expected.clone());
+                if !trie.tells_apart(subject.as_bytes()) {
+                    let of = |last| matches(&trie, &format!("{subject}.{last}"));
+                    prop_assert!(["a", "b", "c"].into_iter().all(|last| of(last) == of("zz")));
+                }
                 let decisive = trie.visit(subject.as_bytes(), &mut |_| {});
                 let tokens: Vec<&str> = subject.split('.').collect();
                 if decisive < tokens.len() {
