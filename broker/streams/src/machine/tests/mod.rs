@@ -317,7 +317,7 @@ impl Bench {
         }
         let waiting: Vec<u64> = consumer.pending.keys().copied().collect();
         for (number, seq) in waiting.iter().enumerate() {
-            match (u16::from(c) + b + number as u16) % 4 {
+            match (usize::from(c) + usize::from(b) + number) % 4 {
                 0 => progress.done.push((*seq, *seq)),
                 1 if c.is_multiple_of(9) => progress.given_up.push(*seq),
                 _ => {}
