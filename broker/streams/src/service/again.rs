@@ -30,7 +30,7 @@ impl Streams {
     pub(super) async fn apply_newest_config(&self, mut placed: Arc<Placed>) -> Result<(), Error> {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {
-            let applied = self.apply_new_config(&placed).await;
+            let applied = self.apply_config(&placed).await;
             match &applied {
                 Ok(()) => {}
                 Err(error) if self.may_try_again(error, until) => tokio::time::sleep(HANDED_OVER).await,

@@ -63,7 +63,14 @@ impl Streams {
             .with(|view| view.stream(placed.id).map(|stream| Arc::clone(&stream.config)));
         match held {
             Some(config) if config == placed.config => Ok(()),
-            Some(_) => self.apply_config(lane, placed).await,
+            Some(_) => {
+                // The data may be ahead of this node's names, and older limits would remove what is to stay.
+                self.barrier().await?;
+                match self.meta.with(|names| names.get(placed.id)) {
+                    Some(now) => self.apply_newest_config(now).await,
+                    None => Ok(()),
+                }
+            }
             // Memory streams are gone with the process that held them.
             None if placed.config.storage == Storage::Memory && self.peers.is_none() => self
                 .change_names(&MetaCommand::Delete { id: placed.id })
@@ -207,22 +214,8 @@ impl Streams {
         outcome.map_or(Err(Error::OutcomeUnknown), done)
     }
 
-    /// Gives the stream in its data group the configuration that stands with its name.
-    pub(super) async fn apply_config(&self, lane: &Lane, placed: &Placed) -> Result<(), Error> {
-        let command = Command::UpdateStream {
-            stream: placed.id,
-            config: (*placed.config).clone(),
-        };
-        loop {
-            match lane.door.call(&command).await? {
-                Outcome::Partly { .. } => {}
-                outcome => return done(outcome),
-            }
-        }
-    }
-
-    /// The same, in the group where the stream is by then.
-    pub(super) async fn apply_new_config(&self, placed: &Placed) -> Result<(), Error> {
+    /// Gives the stream the configuration that stands with its name, in the group where it is by then.
+    pub(super) async fn apply_config(&self, placed: &Placed) -> Result<(), Error> {
         let command = Command::UpdateStream {
             stream: placed.id,
             config: (*placed.config).clone(),
