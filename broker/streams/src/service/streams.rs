@@ -80,12 +80,18 @@ impl Streams {
             self.outlet
                 .advisory(account, Advisory::StreamUpdated { stream: name });
         }
-        let id = placed.id;
+        let described = self.describe_updated(&placed).await;
+        drop(turn);
+        self.spread(placed.id).await;
+        described
+    }
+
+    /// A stream that was changed just now. Where another node leads, its answer may come before this node's replica knows.
+    async fn describe_updated(&self, placed: &Placed) -> Result<StreamInfo, Error> {
+        let (placed, lane) = self.caught_up(&placed.account, &placed.config.name).await?;
         lane.machine.with(|view| self.registry.count(view));
         lane.desk.run(Engine::take_changes);
-        drop(turn);
-        self.spread(id).await;
-        self.describe(&placed, &InfoOptions::default())
+        self.describe_in(&lane, placed.id, &InfoOptions::default())
     }
 
     /// Deletes a stream. Where nobody leads its group, what it held is removed when somebody does.

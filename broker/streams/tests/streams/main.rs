@@ -15,4 +15,5 @@ mod reads;
 mod rests;
 mod service;
 mod tails;
+mod updates;
 mod whole;
