@@ -31,16 +31,18 @@ pub(super) fn verifier(
 
 /// The refusal, with the certificate's flaw in the place of an error that does not name its cause.
 fn explained(certificate: &CertificateDer<'_>, error: Error) -> Error {
-    let is_vague = matches!(
-        error,
-        Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::BadSignature)
-    );
-    match Flaw::of(certificate) {
-        Some(flaw) if is_vague => {
-            Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(flaw))))
+    let flaw = match &error {
+        Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::BadSignature) => {
+            Flaw::of(certificate)
         }
-        _ => error,
-    }
+        Error::InvalidCertificate(CertificateError::UnsupportedSignatureAlgorithmContext { .. }) => {
+            Some(Flaw::Signature)
+        }
+        _ => None,
+    };
+    flaw.map_or(error, |flaw| {
+        CertificateError::Other(OtherError(Arc::new(flaw))).into()
+    })
 }
 
 /// What went wrong in a handshake, in one line.
@@ -104,6 +106,8 @@ impl ClientCertVerifier for Explaining {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::time::Duration;
+
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
     use rustls::pki_types::pem::PemObject as _;
 
@@ -113,6 +117,10 @@ mod tests {
     const AUTHORITY: &str = include_str!("samples/authority.pem");
     const VERSION_1: &str = include_str!("samples/version-1.pem");
     const RSA_1024: &str = include_str!("samples/rsa-1024.pem");
+    // Made by `openssl req -x509 -sha1`.
+    const SHA_1: &str = include_str!("samples/sha-1.pem");
+    /// A time within the life of all of them.
+    const VALID_AT: Duration = Duration::from_secs(2_000_000_000);
 
     fn der(pem: &str) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
@@ -123,7 +131,7 @@ mod tests {
         roots.add(authority).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = verifier(&provider, roots).unwrap();
-        let verified = verifier.verify_client_cert(client, &[], UnixTime::now());
+        let verified = verifier.verify_client_cert(client, &[], UnixTime::since_unix_epoch(VALID_AT));
         reason(&verified.unwrap_err())
     }
 
@@ -143,6 +151,9 @@ mod tests {
             authority.contains("CA:TRUE") && authority.contains("-addext"),
             "{authority}"
         );
+
+        let sha_1 = refusal(der(SHA_1), &der(SHA_1));
+        assert!(sha_1.contains("SHA-1") && sha_1.contains("-sha256"), "{sha_1}");
 
         // Its chain is good: only what it signs in a handshake is not.
         let small = explained(&der(RSA_1024), CertificateError::BadSignature.into());

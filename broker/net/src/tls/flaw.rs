@@ -23,6 +23,11 @@ pub enum Flaw {
          openssl genrsa -out key.pem {LEAST_RSA_BITS}"
     )]
     SmallRsaKey { bits: usize },
+    #[error(
+        "it, or one of its chain, is signed in a way that is not taken, such as with SHA-1; sign it again: \
+         openssl x509 -req -sha256 ..."
+    )]
+    Signature,
 }
 
 impl Flaw {
