@@ -108,8 +108,9 @@ async fn trim_one(
     };
     let purged = streams.purge(stream.account(), stream.name(), purge).await;
     purged.map_err(|error| code(&error))?;
+    // Where another node leads by now, this one's replica may not know yet.
     let ends = streams.ends(stream.account(), stream.name());
-    ends.map(|ends| offset_of(ends.start_seq))
+    ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
         .map_err(|error| code(&error))
 }
 
