@@ -1,6 +1,25 @@
-//! Has RocksDB call `src/checksums.rs` where it would call its own CRC-32C.
+//! Links `src/checksums.rs` in place of RocksDB's CRC-32C, and lets the binary find a shared RocksDB in `lib/` beside it.
+
+use std::env;
+
+/// `rocksdb::crc32c::Extend`.
+const CRC32C: &str = "_ZN7rocksdb6crc32c6ExtendEjPKcm";
+
+fn is_set(variable: &str) -> bool {
+    println!("cargo::rerun-if-env-changed={variable}");
+    env::var_os(variable).is_some()
+}
 
 fn main() {
-    println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=_ZN7rocksdb6crc32c6ExtendEjPKcm");
+    // The same variables decide how librocksdb-sys links.
+    if is_set("ROCKSDB_LIB_DIR") && !is_set("ROCKSDB_STATIC") {
+        // `--wrap` does not reach into a shared library, but a symbol that the executable exports takes precedence.
+        println!("cargo::rustc-env=CRC32C_SYMBOL={CRC32C}");
+        println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol={CRC32C}");
+        // DT_RPATH, unlike DT_RUNPATH, wins over another RocksDB 11 in LD_LIBRARY_PATH.
+        println!("cargo::rustc-link-arg-bins=-Wl,--disable-new-dtags,-rpath,$ORIGIN/lib");
+    } else {
+        println!("cargo::rustc-env=CRC32C_SYMBOL=__wrap_{CRC32C}");
+        println!("cargo::rustc-link-arg-bins=-Wl,--wrap={CRC32C}");
+    }
 }

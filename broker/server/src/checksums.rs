@@ -8,8 +8,8 @@ use std::slice;
 
 /// # Safety
 /// `data` begins `size` bytes that can be read.
-// SAFETY: no other symbol has this name: it is the one that `--wrap` makes up.
-#[unsafe(export_name = "__wrap__ZN7rocksdb6crc32c6ExtendEjPKcm")]
+// SAFETY: the symbol replaces RocksDB's function, which has the same signature and results.
+#[unsafe(export_name = env!("CRC32C_SYMBOL"))]
 unsafe extern "C" fn extend(checksum: u32, data: *const u8, size: usize) -> u32 {
     if size == 0 {
         // There may be no data to point to.
