@@ -46,7 +46,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{} groups, {} frames of the log and {} rows read",
+            "{} groups, {} log frames and {} rows read",
             self.groups, self.frames, self.rows
         )?;
         for damage in &self.damage {
@@ -62,8 +62,8 @@ impl fmt::Display for Report {
             }
         }
         match self.is_whole() {
-            true => writeln!(f, "the store is whole"),
-            false => writeln!(f, "{} places are damaged", self.damage.len()),
+            true => writeln!(f, "the store is intact"),
+            false => writeln!(f, "damaged locations: {}", self.damage.len()),
         }
     }
 }

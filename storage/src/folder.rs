@@ -44,7 +44,7 @@ impl Folder {
         let folder = Folder(path.into());
         if folder.is_new()? {
             return Err(StorageError::Io(format!(
-                "{} holds no data of a node",
+                "{} is not a Mainstem data directory",
                 path.display()
             )));
         }
@@ -92,15 +92,18 @@ impl Folder {
         let path = self.0.join("FORMAT");
         match fs::read_to_string(&path) {
             Ok(format) if format == FORMAT => Ok(false),
-            Ok(format) => Err(damaged(&path, format!("its format is unknown: {format:?}"))),
+            Ok(format) => Err(damaged(&path, format!("unknown format: {format:?}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.has_data() {
-                    return Err(damaged(&path, "the file is missing, but there is data".into()));
+                    return Err(damaged(
+                        &path,
+                        "the file is missing, but the directory contains data".into(),
+                    ));
                 }
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(damaged(&path, "it is no text".into()))
+                Err(damaged(&path, "not valid UTF-8".into()))
             }
             Err(error) if is_unreadable(&error) => Err(damaged(&path, error.to_string())),
             Err(error) => Err(failed(&path, &error)),

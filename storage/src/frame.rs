@@ -86,16 +86,16 @@ pub struct Frame {
 impl Frame {
     /// Checks a value; the error says what is wrong with it.
     pub fn decode(group: GroupId, first: u64, value: Bytes) -> Result<Frame, &'static str> {
-        let body_len = value.len().checked_sub(CHECKSUM).ok_or("a frame is too short")?;
+        let body_len = value.len().checked_sub(CHECKSUM).ok_or("truncated frame")?;
         let (body, sum) = value.split_at(body_len);
         if body.len() < HEADER {
-            return Err("a frame is too short");
+            return Err("truncated frame");
         }
         if sum != checksum(group, first, body).to_le_bytes() {
-            return Err("the checksum of a frame does not match");
+            return Err("frame checksum mismatch");
         }
         if body[0] != VERSION {
-            return Err("a frame has an unknown version");
+            return Err("unknown frame version");
         }
         let frame = Frame {
             first,
@@ -105,12 +105,12 @@ impl Frame {
         let data = HEADER + frame.count as usize * ENTRY_OVERHEAD;
         let length = body_len
             .checked_sub(data)
-            .ok_or("the entries of a frame exceed it")?;
+            .ok_or("entries exceed the frame length")?;
         let mut end = 0;
         for place in 0..frame.count {
             let next = frame.end(place) & !ABSENT;
             if next < end || next as usize > length {
-                return Err("the entries of a frame exceed it");
+                return Err("entries exceed the frame length");
             }
             end = next;
         }

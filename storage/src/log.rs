@@ -81,21 +81,21 @@ pub enum StorageError {
     #[error("the log of group {group} ends at {last}, but was durable up to {watermark}")]
     Truncated { group: u32, last: u64, watermark: u64 },
     /// Free space is below the mark; appends are refused until there is more.
-    #[error("the disk is full: {free_bytes} bytes free, {mark_bytes} wanted")]
+    #[error("the disk is full: {free_bytes} bytes free, {mark_bytes} required (`streams.min_free`)")]
     Full { free_bytes: u64, mark_bytes: u64 },
     /// The store was opened read-only because it is damaged.
     #[error("the store is read-only: {0}")]
     ReadOnly(String),
     /// The process, or the machine, has no file left to open. It passes when others are closed.
-    #[error("no file is left to open: {0}")]
+    #[error("open file limit reached: {0}")]
     NoFiles(String),
-    #[error("the data folder {folder} is in use by another process", folder = .0.display())]
+    #[error("the data directory {folder} is in use by another process", folder = .0.display())]
     Locked(PathBuf),
     /// It is on the disk, and whoever asked does not wait for that ([`LogStore::get_held`], [`crate::StateStore::get_held`]).
-    #[error("it has to be read from the disk")]
+    #[error("data is not cached and must be read from disk")]
     OnDisk,
     /// No such entry: purged and cleaned, or never there.
-    #[error("entry {index} of group {group} is not there")]
+    #[error("entry {index} of group {group} not found")]
     Missing { group: u32, index: u64 },
     #[error("{0}")]
     Io(String),
@@ -239,7 +239,7 @@ pub trait LogStore: Send + Sync + 'static {
 }
 
 fn unsupported() -> StorageError {
-    StorageError::Io("this store takes no snapshots".into())
+    StorageError::Io("this store does not support snapshots".into())
 }
 
 /// What a cleaning did.

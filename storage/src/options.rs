@@ -57,7 +57,7 @@ impl Options {
         match options.env.disk.size_bytes(folder) {
             Ok(bytes) => options.of_volume(bytes),
             Err(error) => {
-                tracing::warn!("the size of the disk of {} is unknown: {error}", folder.display());
+                tracing::warn!("cannot determine the disk size of {}: {error}", folder.display());
                 options
             }
         }

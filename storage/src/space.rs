@@ -107,7 +107,10 @@ impl Space {
     fn free(&self) -> Option<Free> {
         let free = self.disk.free(&self.folder);
         free.inspect_err(|error| {
-            tracing::warn!("the free space of {} is unknown: {error}", self.folder.display());
+            tracing::warn!(
+                "cannot determine the free space of {}: {error}",
+                self.folder.display()
+            );
         })
         .ok()
     }
@@ -125,10 +128,11 @@ impl Space {
         if is_full {
             let wanted = self.mark_bytes;
             tracing::error!(
-                "the disk is full: {bytes} bytes and {files} files are free, {wanted} and {MIN_FILES} wanted; nothing new is stored"
+                "the disk is full: {bytes} bytes and {files} inodes free, {wanted} bytes \
+                 (`streams.min_free`) and {MIN_FILES} inodes required; rejecting new writes"
             );
         } else {
-            tracing::info!("the disk has room again: {bytes} bytes free");
+            tracing::info!("disk space recovered: {bytes} bytes free");
         }
     }
 
@@ -137,7 +141,7 @@ impl Space {
         if self.is_ballast_there.swap(false, Ordering::Relaxed)
             && let Err(error) = File::create(&self.ballast)
         {
-            tracing::warn!("the ballast can not be given back: {error}");
+            tracing::warn!("cannot release the ballast file: {error}");
         }
     }
 
@@ -150,7 +154,7 @@ impl Space {
         match take(&self.ballast, self.ballast_bytes) {
             Ok(()) => self.is_ballast_there.store(true, Ordering::Relaxed),
             Err(error) => {
-                tracing::debug!("no ballast: {error}");
+                tracing::debug!("cannot create the ballast file: {error}");
                 // What it got is room that others need; a failure leaves it as it is.
                 let _ = File::create(&self.ballast);
             }
@@ -183,7 +187,7 @@ impl Space {
     /// The store can not go on until it is opened again, for which there is room.
     pub fn hold(&self, why: &str) {
         if self.held.set(why.to_owned()).is_ok() {
-            tracing::warn!("the store has to be opened again to go on after: {why}");
+            tracing::warn!("the store must be reopened to recover from: {why}");
         }
     }
 

@@ -219,7 +219,7 @@ fn give_up_lost(
             group,
             from = indexes.start,
             to = indexes.end - 1,
-            "given up: {}",
+            "discarding lost entries: {}",
             lost.error
         );
         let Some(found) = recovered.groups.get_mut(&lost.group) else {
@@ -282,7 +282,7 @@ fn repair(folder: &Folder, options: &Options) -> Result<Vec<LostRows>, StorageEr
         let is_cold = file.starts_with(folder.cold());
         let path = if is_cold { folder.cold() } else { folder.log() };
         tracing::warn!(
-            "{} can not be opened as it is: made new of what is there",
+            "cannot open {}: rebuilding it from the remaining files",
             path.display()
         );
         let repaired = rocksdb::DB::repair(&rocksdb::Options::default(), &path);

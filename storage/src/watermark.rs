@@ -67,7 +67,7 @@ impl Watermark {
         })?;
         let slots = [0, 1].map(|slot| read_slot(&file, slot));
         let newest = slots.into_iter().flatten().max_by_key(|(turn, _)| *turn);
-        let (turn, marks) = newest.ok_or_else(|| damaged(path, "no slot of it is whole"))?;
+        let (turn, marks) = newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
         forget_pages(&file);
         Ok((
             Watermark {
@@ -86,7 +86,7 @@ impl Watermark {
         let marks = marks();
         if marks.len() > MAX_GROUPS {
             return Err(StorageError::Io(format!(
-                "{} groups are more than {MAX_GROUPS}",
+                "too many groups: {} (limit is {MAX_GROUPS})",
                 marks.len()
             )));
         }

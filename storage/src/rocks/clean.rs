@@ -307,7 +307,7 @@ fn relocate(log: &RocksLog, moved: Vec<Moved>) -> Result<(), StorageError> {
     });
     finished
         .recv()
-        .unwrap_or_else(|_| Err(StorageError::Io("the log's writer is gone".into())))
+        .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ impl LogDb {
     /// For the flushes of hot or of cold segments that begin from now on.
     pub fn set_pace(&self, is_cold: bool, pace: Pace) {
         if let Err(error) = pace.set(if is_cold { &self.cold } else { &self.db }) {
-            tracing::debug!("the pace of flushes may be as it was: {error}");
+            tracing::debug!("cannot change the flush rate: {error}");
         }
     }
 

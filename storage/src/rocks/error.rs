@@ -160,8 +160,8 @@ fn file(folder: &Path, word: &str) -> Option<PathBuf> {
 
 /// Ends the process. What is on disk is unknown from here on, so nothing may be acknowledged any more.
 pub fn abort(what: &str) -> ! {
-    tracing::error!("the disk failed, and what it holds is unknown: {what}");
-    eprintln!("mainstem: the disk failed, and what it holds is unknown: {what}");
+    tracing::error!("disk failure, on-disk state is unknown: {what}");
+    eprintln!("mainstem: disk failure, on-disk state is unknown: {what}");
     std::process::abort()
 }
 

@@ -57,7 +57,7 @@ impl RocksLog {
             if !is_first_free || !is_in_order || last.is_some_and(|last| last >= state.first) {
                 let (from, first) = (state.restored, state.first);
                 let error = format!(
-                    "entries for group {} do not go from {from} to below {first}",
+                    "entries for group {} do not cover the range {from}..{first}",
                     group.id.0
                 );
                 return Next::tell(done, Err(StorageError::Io(error)));
@@ -98,6 +98,6 @@ impl RocksLog {
         );
         taken
             .recv()
-            .unwrap_or_else(|_| Err(StorageError::Io("the log's writer is gone".into())))
+            .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
     }
 }

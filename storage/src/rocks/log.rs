@@ -247,7 +247,7 @@ impl LogStore for RocksLog {
                 .all(|(index, entry)| index == entry.index);
             if !in_order {
                 let next = state.next;
-                let error = format!("entries for group {} are not at {next}", group.id.0);
+                let error = format!("entries for group {} do not start at index {next}", group.id.0);
                 return Next::tell(done, Err(StorageError::Io(error)));
             }
             if entries.is_empty() {
@@ -418,5 +418,5 @@ impl RocksLog {
 }
 
 fn no_thread(error: std::io::Error) -> StorageError {
-    StorageError::Io(format!("no thread for the log: {error}"))
+    StorageError::Io(format!("cannot start the log thread: {error}"))
 }

@@ -32,7 +32,7 @@ pub fn check(folder: &Path) -> Result<(), StorageError> {
             return Err(StorageError::Damaged {
                 file: path,
                 offset: offset + at as u64,
-                what: "a record of a kind that no manifest has".into(),
+                what: "unknown manifest record type".into(),
             });
         }
         offset += block.len() as u64;

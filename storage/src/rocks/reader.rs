@@ -159,7 +159,7 @@ impl Reader<'_> {
     pub(super) fn lost<T>(&self, group: &Group, index: u64) -> Result<T, StorageError> {
         Err(damaged(
             self.db,
-            format!("entry {index} of group {} is gone", group.id.0),
+            format!("entry {index} of group {} no longer exists", group.id.0),
         ))
     }
 

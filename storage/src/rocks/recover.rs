@@ -32,7 +32,7 @@ pub fn recover(db: &LogDb) -> Result<Recovered, StorageError> {
 /// The same without what can not be read.
 pub fn recover_rest(db: &LogDb) -> Result<Recovered, StorageError> {
     recover_with(db, |error| {
-        tracing::warn!("left out: {error}");
+        tracing::warn!("skipping unreadable data: {error}");
         Ok(())
     })
 }
@@ -68,7 +68,7 @@ fn read_meta(db: &LogDb, recovered: &mut Recovered) -> Result<(), StorageError> 
     for row in db.raw().iterator_cf(db.family(db::META)?, IteratorMode::Start) {
         let (key, value) = row.map_err(|error| db.error(&error))?;
         let parsed = meta::parse(&key, &value);
-        match parsed.ok_or_else(|| damaged(db, "a row of the log's directory can not be read".into()))? {
+        match parsed.ok_or_else(|| damaged(db, "malformed log metadata row".into()))? {
             Row::Note(group, note, value) => {
                 let found = recovered.groups.entry(group).or_default();
                 found.notes.push((note, Bytes::copy_from_slice(value)));
@@ -144,7 +144,7 @@ pub fn decode(
     key: &[u8],
     value: &[u8],
 ) -> Result<(u64, GroupId, Frame), StorageError> {
-    let unreadable = || source.damaged("a key of the log can not be read".into());
+    let unreadable = || source.damaged("malformed log key".into());
     let (segment, group, first) = parse_key(key).ok_or_else(unreadable)?;
     let frame = Frame::decode(group, first, Bytes::copy_from_slice(value)).map_err(|what| {
         source.damaged(format!(

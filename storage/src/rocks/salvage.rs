@@ -49,7 +49,7 @@ pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
         true => Err(StorageError::Damaged {
             file: aside,
             offset: 0,
-            what: "a repair of the state did not end, and is to be done again".into(),
+            what: "state repair was interrupted and must be run again".into(),
         }),
     }
 }

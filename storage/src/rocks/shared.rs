@@ -101,7 +101,7 @@ impl Shared {
             && self.read_only().is_none()
             && !self.options.accept_loss
         {
-            tracing::error!("the store is read-only from now on: {error}");
+            tracing::error!("the store is now read-only: {error}");
             self.set_read_only(error.clone());
         }
     }
@@ -156,7 +156,7 @@ pub fn wait_for_room(shared: &Shared, stop: &AtomicBool) {
         shared.space.look();
         let is_early = Duration::from_nanos(clock.now_ns().saturating_sub(began)) < OPEN_AGAIN_AFTER;
         if !is_early && shared.space.is_full().is_none() && shared.space.has_room_to_open() {
-            shared.space.hold("the disk was full when it was opened");
+            shared.space.hold("the disk was full when the store was opened");
         }
     }
 }

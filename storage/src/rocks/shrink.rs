@@ -38,7 +38,7 @@ impl Held {
     pub fn shrink(&mut self) {
         for (_, file) in self.0.extract_if(.., |(path, _)| !path.exists()) {
             if let Err(error) = shrink(&file) {
-                tracing::debug!("a deleted file of the log goes in one piece: {error}");
+                tracing::debug!("cannot truncate a deleted log file incrementally: {error}");
             }
         }
     }

@@ -110,7 +110,7 @@ impl RocksState {
 
     fn writable(&self) -> Result<(), StorageError> {
         if self.is_read_only {
-            return Err(StorageError::ReadOnly("it was opened for reading only".into()));
+            return Err(StorageError::ReadOnly("opened in read-only mode".into()));
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ impl<'a> Wait<'a> {
         if self.tries == 0 {
             // Whoever reads the line finds it so.
             self.space.begin_waiting();
-            tracing::error!("nothing new is stored, and what was taken in waits: {what}");
+            tracing::error!("rejecting new writes; pending writes are blocked: {what}");
         }
         if is_room {
             self.space.give_ballast();
@@ -56,7 +56,7 @@ impl<'a> Wait<'a> {
         self.tries += 1;
         if self.space.is_given_up() {
             return Err(StorageError::Io(format!(
-                "the store is closed, and the disk did not take it: {what}"
+                "the store closed before the write could complete: {what}"
             )));
         }
         if is_held && self.tries.is_multiple_of(TRIES_A_LOOK) && self.space.has_room_to_open() {
@@ -105,7 +105,7 @@ impl Drop for Wait<'_> {
         if self.tries > 0 {
             self.space.end_waiting();
             if !self.space.is_given_up() {
-                tracing::info!("no write waits any more");
+                tracing::info!("writes are no longer blocked");
             }
         }
     }

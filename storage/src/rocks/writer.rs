@@ -355,7 +355,7 @@ impl Writer {
         }
         if let Err(error) = db.rotate() {
             // The segment stays in the log's own file and in RAM until there is room.
-            tracing::warn!("a segment of the log can not be flushed now: {error}");
+            tracing::warn!("cannot flush log segment: {error}");
         }
         self.active += 1;
         self.shared.active.store(self.active, Ordering::Release);

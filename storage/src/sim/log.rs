@@ -52,7 +52,7 @@ impl SimLog {
             let (_, marks) = watermark::decode(&disk.read(File::Watermark)).ok_or(StorageError::Damaged {
                 file: "watermark".into(),
                 offset: 0,
-                what: "no slot of it is whole".into(),
+                what: "no valid watermark slot".into(),
             })?;
             marks
         };
@@ -228,7 +228,7 @@ impl LogStore for SimLog {
                 .all(|(index, entry)| index == entry.index)
             {
                 return Err(StorageError::Io(format!(
-                    "entries for group {} are not at {}",
+                    "entries for group {} do not start at index {}",
                     id.0, group.next
                 )));
             }
@@ -353,7 +353,7 @@ impl LogStore for SimLog {
             if !is_in_order || !entries.iter().all(is_between) {
                 let first = group.first;
                 return Err(StorageError::Io(format!(
-                    "entries for group {} do not go from {from} to below {first}",
+                    "entries for group {} do not cover the range {from}..{first}",
                     id.0
                 )));
             }
