@@ -61,7 +61,7 @@ pub fn read_applied(state: &dyn StateStore, group: GroupId) -> Result<Applied, S
     };
     codec::decode_applied(&row).map_err(|error| {
         StorageError::Io(format!(
-            "what group {} has applied can not be read: {error}",
+            "cannot read the applied state of group {}: {error}",
             group.0
         ))
     })
@@ -167,7 +167,7 @@ impl Applier {
         let state = self.state.clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let written = tokio::task::spawn_blocking(move || state.write(batch)).await;
-        written.unwrap_or_else(|_| Err(StorageError::Io("writing rows did not end".into())))?;
+        written.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))?;
         self.machine.written();
         self.written = Some(last);
         Ok(())
@@ -188,10 +188,10 @@ impl Applier {
         let installed =
             tokio::task::spawn_blocking(move || snapshot::install(&log, &state, group, kept)).await;
         let (applied, pin) =
-            installed.unwrap_or_else(|_| Err(StorageError::Io("a snapshot was not installed".into())))?;
+            installed.unwrap_or_else(|_| Err(StorageError::Io("snapshot installation failed".into())))?;
         if applied.last != last {
             return Err(StorageError::Io(
-                "another snapshot was installed than the one that came".into(),
+                "installed snapshot does not match the received snapshot".into(),
             ));
         }
         self.machine.restored()?;
@@ -269,7 +269,7 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, (): ()) -> Result<(), io::Error> {
         let replaced = self.replace(meta.last_log_id).await;
         replaced.map_err(|error| self.shared.fail(error))?;
-        tracing::info!(group = self.group.0, "a snapshot is installed");
+        tracing::info!(group = self.group.0, "snapshot installed");
         Ok(())
     }
 

@@ -40,9 +40,9 @@ pub async fn lead(raft: &Raft, node_id: NodeId, next: u64) -> Result<(), String>
             .await
             .map_err(|error| error.to_string())?;
     } else if !raft.voter_ids().any(|voter| voter == node_id) {
-        return Err(format!("node {node_id} is not one of its voters"));
+        return Err(format!("node {node_id} is not a voter of the group"));
     } else if raft.voter_ids().count() > 1 {
-        return Err("it has other voters: it is not alone".into());
+        return Err("cannot run standalone: the group has other voters".into());
     } else if !raft.is_leader() {
         raft.trigger()
             .elect(false)
@@ -56,7 +56,7 @@ pub async fn lead(raft: &Raft, node_id: NodeId, next: u64) -> Result<(), String>
                 && now.last_applied.next_index() >= next.max(1)
                 && now.last_applied.index() == now.last_log_index
         },
-        "this node leads, and has applied everything",
+        "this node is leader and has applied all entries",
     );
     ready.await.map(drop).map_err(|error| error.to_string())
 }

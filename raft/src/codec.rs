@@ -65,7 +65,7 @@ fn split(stored: &[u8]) -> Result<(usize, Trailer), Malformed> {
     let end = stored
         .len()
         .checked_sub(ROOM)
-        .ok_or(Malformed("an entry is too short"))?;
+        .ok_or(Malformed("truncated log entry"))?;
     Ok((end, get_trailer(&mut &stored[end..])?))
 }
 
@@ -83,13 +83,13 @@ fn get_trailer(from: &mut &[u8]) -> Result<Trailer, Malformed> {
     let (node_id, term) = (from.get_u64_le(), from.get_u64_le());
     let (kind, version) = (from.get_u8(), from.get_u8());
     if version != VERSION {
-        return Err(Malformed("an entry has an unknown version"));
+        return Err(Malformed("unknown log entry version"));
     }
     let kind = match kind {
         0 => Kind::Blank,
         1 => Kind::Normal,
         2 => Kind::Membership,
-        _ => return Err(Malformed("an entry has an unknown kind")),
+        _ => return Err(Malformed("unknown log entry type")),
     };
     Ok(Trailer {
         leader: LeaderId { term, node_id },
@@ -302,7 +302,7 @@ pub fn get_version(from: &mut &[u8]) -> Result<(), Malformed> {
     }
 }
 
-pub const CUT: Malformed = Malformed("the bytes end too early");
+pub const CUT: Malformed = Malformed("unexpected end of data");
 
 pub fn get_u64(from: &mut &[u8]) -> Result<u64, Malformed> {
     from.try_get_u64_le().map_err(|_| CUT)
@@ -312,7 +312,7 @@ pub fn get_bool(from: &mut &[u8]) -> Result<bool, Malformed> {
     match from.try_get_u8() {
         Ok(0) => Ok(false),
         Ok(1) => Ok(true),
-        Ok(_) => Err(Malformed("neither yes nor no")),
+        Ok(_) => Err(Malformed("invalid boolean")),
         Err(_) => Err(CUT),
     }
 }
@@ -320,7 +320,7 @@ pub fn get_bool(from: &mut &[u8]) -> Result<bool, Malformed> {
 pub fn get_count(from: &mut &[u8], limit: usize) -> Result<usize, Malformed> {
     match from.try_get_u32_le() {
         Ok(count) if count as usize <= limit => Ok(count as usize),
-        Ok(_) => Err(Malformed("more elements than there can be")),
+        Ok(_) => Err(Malformed("element count out of range")),
         Err(_) => Err(CUT),
     }
 }
@@ -357,13 +357,13 @@ pub fn get_membership(from: &mut &[u8]) -> Result<Membership, Malformed> {
         }
         let (addr, rest) = from.split_at(length);
         *from = rest;
-        let addr = std::str::from_utf8(addr).map_err(|_| Malformed("an address is not UTF-8"))?;
+        let addr = std::str::from_utf8(addr).map_err(|_| Malformed("address is not valid UTF-8"))?;
         nodes.insert(id, BasicNode::new(addr));
     }
     if sets.is_empty() && nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(sets, nodes).map_err(|_| Malformed("a membership that can not be"))
+    Membership::new(sets, nodes).map_err(|_| Malformed("invalid membership"))
 }
 
 /// The value, if nothing is left over.
@@ -371,7 +371,7 @@ pub fn whole<T>(value: T, rest: &[u8]) -> Result<T, Malformed> {
     if rest.is_empty() {
         Ok(value)
     } else {
-        Err(Malformed("bytes are left over"))
+        Err(Malformed("unexpected trailing bytes"))
     }
 }
 

@@ -6,7 +6,7 @@ use mainstem_storage::StorageError;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
     /// Another node leads the group, or nobody does. The proposal will not take effect.
-    #[error("this node does not lead the group")]
+    #[error("this node is not the leader of the group")]
     NotLeader,
     /// The store is read-only. Nothing was appended, and nothing will take effect.
     #[error(transparent)]
@@ -26,18 +26,18 @@ pub enum StartError {
     Storage(#[from] StorageError),
     /// The rows stand on entries that the log does not have.
     #[error(
-        "the state of group {group} is at entry {applied}, but its log ends at {last}: the log lost its end"
+        "the state of group {group} is at entry {applied}, but its log ends at {last}: the log is truncated"
     )]
     Behind { group: u32, applied: u64, last: u64 },
     /// The rows end before the log begins.
     #[error(
-        "the state of group {group} needs entry {applied}, but its log begins at {first}: the state lost its end"
+        "the state of group {group} needs entry {applied}, but its log begins at {first}: the state is stale"
     )]
     Old { group: u32, applied: u64, first: u64 },
     /// The log does not have what this node acknowledged to the group's leader.
     #[error(
-        "the log of group {group} ends at entry {last}, and this node had acknowledged entry {acknowledged}: its folder is an \
-         older one, or lost its end"
+        "the log of group {group} ends at entry {last}, but this node had acknowledged entry \
+         {acknowledged}: the data directory was rolled back or the log is truncated"
     )]
     RolledBack {
         group: u32,

@@ -23,7 +23,7 @@ impl Flusher {
 
     /// All that was written before is durable when this returns.
     pub async fn flush(&self) -> Result<(), StorageError> {
-        let not_ended = || Err(StorageError::Io("a flush did not end".into()));
+        let not_ended = || Err(StorageError::Io("flush task failed".into()));
         let state = self.state.clone();
         let flush = move || {
             let state = state.clone();

@@ -314,10 +314,10 @@ impl Group {
         let Some(running) = &self.running else { return };
         let raft = &running.raft;
         if let Err(error) = self.with_applier(|applier| Box::pin(applier.save())).await {
-            tracing::warn!(group = self.id.0, %error, "the state was not saved: a restart applies the log again");
+            tracing::warn!(group = self.id.0, %error, "failed to save state: the log will be replayed on restart");
         }
         if let Err(error) = raft.shutdown().await {
-            tracing::warn!(group = self.id.0, %error, "the group did not end well");
+            tracing::warn!(group = self.id.0, %error, "group did not shut down cleanly");
         }
         if let Some(network) = &running.network.network {
             network.remove(self.id);

@@ -228,7 +228,7 @@ impl Opening {
             if end == End::Forgotten
                 && let Err(error) = begin(&recalling.raft, founders).await
             {
-                tracing::warn!(group = id.0, error, "the group was not begun anew");
+                tracing::warn!(group = id.0, error, "failed to reinitialize group");
             }
         });
         group.applied(committed.next_index()).await;
@@ -297,7 +297,7 @@ impl Prepared {
         let next = self.groups.log.bounds(self.id).next;
         for entry in self.log.entries(self.applier.applied().next_index()..next) {
             let Ok(entry) = entry.inspect_err(|error| {
-                tracing::error!(group = self.id.0, "the rest of the log is left out: {error}");
+                tracing::error!(group = self.id.0, "skipping the rest of the log: {error}");
             }) else {
                 break;
             };

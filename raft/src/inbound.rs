@@ -99,7 +99,7 @@ impl Handler for Entries {
         let (group, append) = match wire::decode_append(&body) {
             Ok(decoded) => decoded,
             Err(error) => {
-                tracing::warn!(peer = from, %error, "entries that can not be read");
+                tracing::warn!(peer = from, %error, "malformed log entries");
                 return send(&Err(Refusal::Malformed));
             }
         };
@@ -146,7 +146,7 @@ impl Handler for Asks {
             }
             Ok(Ask::Led) => send::<Vec<Led>>(answer, &Ok(rollback::say(&network, from))),
             Err(error) => {
-                tracing::warn!(peer = from, %error, "a question that can not be read");
+                tracing::warn!(peer = from, %error, "malformed request");
                 send::<u64>(answer, &Err(Refusal::Malformed));
             }
         }

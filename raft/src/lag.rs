@@ -80,7 +80,8 @@ impl Watch {
                 tracing::warn!(
                     group = group.0,
                     replica = id,
-                    "too much of the log is kept for a replica that lags: it will get a snapshot"
+                    "log retention limit reached for a lagging replica (`cluster.max_lag`): it will be sent \
+                     a snapshot"
                 );
             }
             member.shared.followers.let_go(ids);

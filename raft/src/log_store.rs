@@ -151,7 +151,7 @@ impl GroupLog {
         }));
         finished
             .await
-            .unwrap_or_else(|_| Err(StorageError::Io("the log's writer is gone".into())))
+            .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
     }
 
     async fn write(&self, start: impl FnOnce(Done)) -> Result<(), io::Error> {
@@ -198,7 +198,7 @@ impl GroupLog {
 }
 
 fn invalid(group: GroupId, error: Malformed) -> StorageError {
-    StorageError::Io(format!("the log of group {} can not be read: {error}", group.0))
+    StorageError::Io(format!("cannot read the log of group {}: {error}", group.0))
 }
 
 /// Consecutive entries of a log. A gap is an error, and so is an end before the range's.

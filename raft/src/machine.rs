@@ -38,7 +38,7 @@ pub trait Machine: Send + Sync + 'static {
     /// was taken from the machine before says nothing about what it is now.
     fn restored(&self) -> Result<(), StorageError> {
         Err(StorageError::Io(
-            "this machine can not take over another's state".into(),
+            "this state machine does not support installing snapshots".into(),
         ))
     }
 }

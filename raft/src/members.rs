@@ -44,7 +44,7 @@ pub struct Membership {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
     /// Another node leads the group, or nobody does. Nothing was changed.
-    #[error("this node does not lead the group")]
+    #[error("this node is not the leader of the group")]
     NotLeader,
     /// The change can not be made now, or not at all. Nothing was changed.
     #[error("{0}")]
@@ -196,7 +196,9 @@ impl Group {
                 Err(_) => return Err(MemberError::Unknown),
             }
         }
-        Err(MemberError::Refused(format!("node {to} did not take the lead")))
+        Err(MemberError::Refused(format!(
+            "leadership transfer to node {to} failed"
+        )))
     }
 
     /// The group, about to have other replicas: from now on it keeps time.

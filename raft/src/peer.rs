@@ -84,7 +84,7 @@ fn unreachable(what: impl ToString) -> Unreachable<Types> {
 
 impl Peer {
     fn network(&self) -> Result<Arc<Network>, Unreachable<Types>> {
-        let none = || unreachable(format!("there is no way to node {}", self.target));
+        let none = || unreachable(format!("no route to node {}", self.target));
         self.group.network.clone().ok_or_else(none)
     }
 
@@ -211,7 +211,7 @@ fn ends(append: &Append) -> Ends {
 
 fn outcome(appended: Appended, (prev, last): Ends) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
     if appended.is_conflict() && prev.is_none() {
-        return Err(malformed(Malformed("the begin of a log is in conflict")));
+        return Err(malformed(Malformed("conflict reported at the start of the log")));
     }
     Ok(appended.into_stream_result(prev, last))
 }
@@ -340,14 +340,14 @@ impl RaftNetworkV2<Types> for Peer {
         let next = snapshot.meta.last_log_id.next_index();
         let rebuilding = member.shared.followers.rebuild(self.target, next);
         if member.log.store().bounds(group).first > next {
-            return Err(unreachable("what follows the snapshot was purged meanwhile").into());
+            return Err(unreachable("log entries after the snapshot have been purged").into());
         }
         let view = member
             .raft
             .with_state_machine(|applier| Box::pin(applier.view()))
             .await;
         let view = view.map_err(unreachable)?.map_err(unreachable)?;
-        tracing::info!(group = group.0, to = self.target, "a snapshot is sent");
+        tracing::info!(group = group.0, to = self.target, "sending snapshot");
         let way = (&*network.transport, &network.pace);
         let sent = snapshot::send(way, self.target, group, vote, view);
         tokio::select! {
@@ -373,7 +373,7 @@ impl RaftNetworkV2<Types> for Peer {
         if taken {
             Ok(Ok(()))
         } else {
-            Err(unreachable("the peer does not take the lead").into())
+            Err(unreachable("peer did not accept the leadership transfer").into())
         }
     }
 

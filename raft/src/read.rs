@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// There was no leader that a majority follows.
-    #[error("the group has no leader that a majority follows")]
+    #[error("the group has no leader with a quorum")]
     NoLeader,
     /// This replica did not get in time what the read must see.
     #[error("this replica is too far behind")]

@@ -206,7 +206,7 @@ impl Recalling {
                 tracing::warn!(
                     group = self.group.0,
                     ?others,
-                    "a replica in memory waits for others to tell it what it forgot"
+                    "in-memory replica is waiting to recover its state from peers"
                 );
             }
             tokio::time::sleep(PAUSE).await;
@@ -217,7 +217,7 @@ impl Recalling {
         *self.recall.phase() = Phase::Told(told.last);
         tracing::info!(
             group = self.group.0,
-            "a replica in memory knows again what its group knows"
+            "in-memory replica recovered its state from peers"
         );
         if told.memory == Memory::Blank {
             self.take_part();
@@ -227,7 +227,7 @@ impl Recalling {
             self.recall.is_lost.store(true, Ordering::Relaxed);
             tracing::warn!(
                 group = self.group.0,
-                "no replica in memory has anything of what the group had"
+                "all in-memory replicas lost the group's data"
             );
             return End::Lost;
         }
@@ -257,7 +257,8 @@ impl Recalling {
                     *self.recall.phase() = Phase::Told(needed);
                     tracing::warn!(
                         group = self.group.0,
-                        "the end of what replicas in memory had is lost: they go on with what is left"
+                        "in-memory replicas lost their most recent entries: continuing with the remaining \
+                         data"
                     );
                 }
             }

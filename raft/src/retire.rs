@@ -42,7 +42,7 @@ impl Groups {
             remove(&log, &state, id, kept)
         })
         .await;
-        removed.unwrap_or_else(|_| Err(StorageError::Io("removing a replica did not end".into())))
+        removed.unwrap_or_else(|_| Err(StorageError::Io("replica removal task failed".into())))
     }
 }
 
@@ -56,7 +56,7 @@ pub fn recover(
     if kept == Kept::Memory || log.note(id, Note::Leaving)?.is_none() {
         return Ok(());
     }
-    tracing::warn!(group = id.0, "the replica was being removed: that is ended now");
+    tracing::warn!(group = id.0, "completing interrupted replica removal");
     remove(log, state, id, kept)
 }
 

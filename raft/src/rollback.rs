@@ -143,7 +143,7 @@ impl Groups {
             Ok(_) => Ok(()),
             Err(error) => {
                 // Opening the group says the same, and what follows from it.
-                tracing::debug!(group = led.group.0, %error, "a log can not be compared with what its leader knows");
+                tracing::debug!(group = led.group.0, %error, "cannot check the log against the leader for a rollback");
                 Ok(())
             }
         }

@@ -103,7 +103,7 @@ impl Shared {
     /// The group can not go on. The first reason is kept and logged; the error is passed through in openraft's shape.
     pub fn fail(&self, error: StorageError) -> std::io::Error {
         if self.failure.set(error.clone()).is_ok() {
-            tracing::error!(group = self.group.0, %error, "the group stops");
+            tracing::error!(group = self.group.0, %error, "stopping group after a fatal error");
         }
         std::io::Error::other(error)
     }

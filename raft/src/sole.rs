@@ -68,5 +68,5 @@ pub async fn finished(start: impl FnOnce(Done)) -> Result<(), StorageError> {
     }));
     result
         .await
-        .unwrap_or_else(|_| Err(StorageError::Io("the log's writer is gone".into())))
+        .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
 }

@@ -28,15 +28,15 @@ pub type Appended = AppendEntriesResponse<Types>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
 pub enum Refusal {
-    #[error("the group is not on that node")]
+    #[error("group not found on the peer")]
     NoGroup = 1,
-    #[error("the group has stopped on that node")]
+    #[error("group has stopped on the peer")]
     Stopped = 2,
-    #[error("that node does not lead the group")]
+    #[error("peer is not the leader of the group")]
     NotLeader = 3,
-    #[error("the group did not answer in time")]
+    #[error("request to the group timed out")]
     Late = 4,
-    #[error("that node does not understand the message")]
+    #[error("peer cannot decode the message")]
     Malformed = 5,
 }
 
@@ -186,7 +186,7 @@ pub fn decode_ask(mut message: &[u8]) -> Result<Ask, Malformed> {
         READ_INDEX => Ask::ReadIndex(get_group(from)?),
         KNOWN => Ask::Known(get_group(from)?),
         LED => Ask::Led,
-        _ => return Err(Malformed("an unknown question")),
+        _ => return Err(Malformed("unknown request type")),
     };
     whole(ask, from)
 }
@@ -270,7 +270,7 @@ impl<T: Part> Part for Answered<T> {
             3 => Err(Refusal::NotLeader),
             4 => Err(Refusal::Late),
             5 => Err(Refusal::Malformed),
-            _ => return Err(Malformed("an unknown refusal")),
+            _ => return Err(Malformed("unknown rejection code")),
         })
     }
 }
@@ -311,7 +311,7 @@ impl Part for Known {
                 0 => Memory::Whole,
                 1 => Memory::Blank,
                 2 => Memory::Waits(get_optional(from)?.ok_or(CUT)?),
-                _ => return Err(Malformed("an unknown memory")),
+                _ => return Err(Malformed("unknown in-memory replica state")),
             },
             last: get_optional(from)?,
             vote: match get_bool(from)? {
@@ -344,7 +344,7 @@ impl Part for Appended {
             1 => Appended::PartialSuccess(get_optional(from)?),
             2 => Appended::Conflict,
             3 => Appended::HigherVote(get_vote(from)?),
-            _ => return Err(Malformed("an unknown answer to entries")),
+            _ => return Err(Malformed("unknown AppendEntries response")),
         })
     }
 }

@@ -24,7 +24,7 @@ pub fn install(
 ) -> Result<(Applied, Pin), StorageError> {
     let Head { applied, first } = read_head(&**state, group)?;
     let Some(last) = applied.last else {
-        return Err(invalid(group, Malformed("it stands on nothing")));
+        return Err(invalid(group, Malformed("snapshot has no last applied entry")));
     };
     if kept != Kept::Memory {
         wait(|done| log.set_note(group, Note::Installing, Bytes::from_static(&[1]), done))?;
@@ -63,12 +63,12 @@ pub fn install(
 
 fn read_head(state: &dyn StateStore, group: GroupId) -> Result<Head, StorageError> {
     let head = state.get(&aside_key(group, 0))?;
-    let head = head.ok_or_else(|| invalid(group, Malformed("its begin is missing")))?;
+    let head = head.ok_or_else(|| invalid(group, Malformed("snapshot header is missing")))?;
     decode_head(&head).map_err(|error| invalid(group, error))
 }
 
 fn invalid(group: GroupId, error: Malformed) -> StorageError {
-    let what = format!("what was received of group {} can not be read: {error}", group.0);
+    let what = format!("cannot read the received snapshot of group {}: {error}", group.0);
     StorageError::Io(what)
 }
 
@@ -123,10 +123,7 @@ pub fn recover(
         return Ok(None);
     }
     if log.note(group, Note::Installing)?.is_some() {
-        tracing::warn!(
-            group = group.0,
-            "a snapshot was being installed: it is installed again"
-        );
+        tracing::warn!(group = group.0, "retrying interrupted snapshot installation");
         return install(log, state, group, kept).map(|(_, pin)| Some(pin));
     }
     let mut aside = state.rows();
@@ -157,7 +154,7 @@ pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
     }));
     finished
         .recv()
-        .unwrap_or_else(|_| Err(StorageError::Io("the log's writer is gone".into())))
+        .unwrap_or_else(|_| Err(StorageError::Io("log writer has stopped".into())))
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ pub fn decode_message(message: &Bytes) -> Result<Message, Malformed> {
             },
             from,
         )?,
-        _ => return Err(Malformed("an unknown message of a snapshot")),
+        _ => return Err(Malformed("unknown snapshot message type")),
     })
 }
 
@@ -246,7 +246,7 @@ pub fn decode_piece(piece: &Bytes) -> Result<Piece, Malformed> {
                 .map(|_| Ok((get_bytes(from)?, get_bytes(from)?)))
                 .collect::<Result<_, Malformed>>()?,
         ),
-        _ => return Err(Malformed("an unknown piece of a snapshot")),
+        _ => return Err(Malformed("unknown snapshot chunk type")),
     };
     codec::whole(decoded, from)
 }

@@ -116,7 +116,7 @@ impl Incoming {
         let state = self.state.clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
         let written = tokio::task::spawn_blocking(move || state.write(batch)).await;
-        written.unwrap_or_else(|_| Err(StorageError::Io("writing rows did not end".into())))
+        written.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))
     }
 }
 
@@ -129,7 +129,7 @@ impl Handler for Snapshots {
     fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
         let Some(network) = self.0.upgrade() else { return };
         let Ok(message) = decode_message(&body) else {
-            tracing::warn!(peer = from, "a part of a snapshot that can not be read");
+            tracing::warn!(peer = from, "malformed snapshot chunk");
             return answer.send(wire::encode_answer::<bool>(&Err(Refusal::Malformed)));
         };
         tokio::spawn(async move {
@@ -147,7 +147,7 @@ impl Handler for Snapshots {
                             false => held(&member, group, applied.last).await?,
                         };
                         let first = held.next_index();
-                        tracing::info!(group = group.0, peer = from, %vote, first, "a snapshot comes");
+                        tracing::info!(group = group.0, peer = from, %vote, first, "receiving snapshot");
                         let session = said(member.incoming.begin(from, applied, held).await.map(Some))?;
                         Ok(Begun { session, held })
                     };
@@ -202,7 +202,7 @@ async fn held(member: &Member, group: GroupId, last: Option<LogId>) -> Answered<
 
 fn said<T>(outcome: Result<Option<T>, StorageError>) -> Answered<T> {
     let outcome = outcome.map_err(|error| {
-        tracing::error!(%error, "a snapshot can not be put aside");
+        tracing::error!(%error, "cannot stage snapshot");
         Refusal::Stopped
     })?;
     // Another one was begun meanwhile.

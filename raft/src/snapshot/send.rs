@@ -159,7 +159,11 @@ async fn begin(
         Ok(Begun { session, held }) if held.is_none_or(|held| may_have(&*view.log, group, held)) => {
             return Ok((session, held.next_index()));
         }
-        Ok(_) => tracing::error!(group = group.0, to, "its log is another one: it gets all"),
+        Ok(_) => tracing::error!(
+            group = group.0,
+            to,
+            "replica log has diverged: sending a full snapshot"
+        ),
         // An older node.
         Err(SendError::Refused(Refusal::Malformed)) => {}
         Err(error) => return Err(error),

@@ -55,13 +55,13 @@ impl Door {
                     Err(_) => {
                         let (from, most) = (from.ip().to_canonical(), self.most);
                         self.complain(format_args!(
-                            "a connection from {from} to the port of the cluster is closed: there are {most} already"
+                            "cluster connection from {from} rejected: connection limit reached ({most})"
                         ));
                     }
                 },
                 Err(error) => {
                     self.complain(format_args!(
-                        "a connection of another node can not be taken: {error}; it waits"
+                        "cannot accept cluster connection: {error}; retrying"
                     ));
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(PAUSE.1);

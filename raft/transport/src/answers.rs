@@ -62,7 +62,7 @@ impl Answers {
             outbox.push(body, lost, |_| call)
         {
             // The caller would wait in vain. It learns from the end of the stream.
-            tracing::warn!(peer = self.peer, %error, "an answer can not be sent: the stream ends");
+            tracing::warn!(peer = self.peer, %error, "cannot send response: closing the RPC stream");
             outbox.close();
         }
     }

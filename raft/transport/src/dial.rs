@@ -36,19 +36,22 @@ pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
             Ok((calls, frames)) => {
                 pause = PAUSE.0;
                 let why = carry(&shared, &peer, service, calls, frames).await;
-                tracing::info!(peer = peer.id, ?service, "the stream to a node ended: {why}");
+                tracing::info!(peer = peer.id, ?service, "RPC stream to peer closed: {why}");
             }
             // A node without streams takes no part in groups.
             Err(StreamError::Status(status)) if status.code() == Code::Unimplemented => {
                 tracing::debug!(
                     peer = peer.id,
                     ?service,
-                    "no stream to {}: {status}",
+                    "cannot open RPC stream to {}: {status}",
                     peer.address
                 );
             }
             Err(StreamError::Meet(error)) => shared.is_not_met(&peer.address, &error),
-            Err(error) => shared.complain(&format!("no stream to the node at {}: {error}", peer.address)),
+            Err(error) => shared.complain(&format!(
+                "cannot open RPC stream to the node at {}: {error}",
+                peer.address
+            )),
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(PAUSE.1);

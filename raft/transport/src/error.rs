@@ -6,16 +6,16 @@ use crate::{MeetError, NodeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// It was not sent: the peer has no part in it.
-    #[error("there is no connection")]
+    #[error("not connected")]
     Unreachable,
     /// It was sent, and the connection ended or the peer gave no answer. What became of it is not known.
-    #[error("the answer was lost")]
+    #[error("response was lost")]
     Lost,
     /// There was no answer in time. It may have arrived, or not.
-    #[error("there was no answer in time")]
+    #[error("request timed out")]
     TimedOut,
     /// It was not sent: as much waits for the peer as may wait.
-    #[error("too much waits for the peer")]
+    #[error("send queue for the peer is full")]
     Full,
     /// It was not sent: it is larger than [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
     #[error("the message is too large")]
@@ -25,10 +25,10 @@ pub enum CallError {
 /// Why a message was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    #[error("there is no connection")]
+    #[error("not connected")]
     Unreachable,
     /// As much waits for the peer as may wait.
-    #[error("too much waits for the peer")]
+    #[error("send queue for the peer is full")]
     Full,
     /// It is larger than [`MAX_BODY_BYTES`](crate::MAX_BODY_BYTES).
     #[error("the message is too large")]
@@ -52,26 +52,24 @@ pub enum StreamError {
     Meet(#[from] MeetError),
     #[error("{}", .0.message())]
     Status(#[from] tonic::Status),
-    #[error("it did not answer in time")]
+    #[error("peer timed out")]
     Slow,
-    #[error("it ended the stream")]
+    #[error("peer closed the stream")]
     Ended,
-    #[error("it did not greet")]
+    #[error("peer sent no handshake")]
     NoGreeting,
-    #[error("its protocol is {0}, and this node's {ours}", ours = crate::PROTOCOL)]
+    #[error("peer uses protocol version {0}, but this node uses {ours}", ours = crate::PROTOCOL)]
     Protocol(u32),
-    #[error("it belongs to cluster `{theirs}`, and this node to `{ours}`")]
+    #[error("peer belongs to cluster `{theirs}`, but this node belongs to `{ours}`")]
     Cluster { theirs: String, ours: String },
-    #[error("it has this node's own id, {0}")]
+    #[error("peer has the same ID as this node ({0})")]
     Same(NodeId),
-    #[error(
-        "its version understands formats of level {theirs}, and the cluster uses level {used}: upgrade it"
-    )]
+    #[error("peer supports format version {theirs}, but the cluster uses format version {used}: upgrade it")]
     Level { theirs: u32, used: u32 },
-    #[error("node {found} listens there")]
+    #[error("address belongs to a different node ({found})")]
     Other { found: NodeId },
     #[error("the node was removed from the cluster")]
     Gone,
-    #[error("nobody takes service {0} here")]
+    #[error("no handler for service {0}")]
     Service(u32),
 }

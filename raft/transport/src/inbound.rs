@@ -67,9 +67,9 @@ impl Inbound {
             Some(login) if !login.is_shown(metadata) => {
                 let from = from.map_or_else(String::new, |from| format!(" at {}", from.ip().to_canonical()));
                 self.shared.complain(&format!(
-                    "a node{from} is refused: it shows another user and password, or none"
+                    "node{from} rejected: authentication failed (wrong or missing credentials)"
                 ));
-                Err(Status::unauthenticated("the user and password are wrong"))
+                Err(Status::unauthenticated("invalid username or password"))
             }
             _ => Ok(()),
         }
@@ -101,14 +101,14 @@ impl Inbound {
     ) -> Result<BoxStream<'static, Result<Frames, Status>>, Status> {
         let first = timeout(GREETING, frames.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no greeting came"))??;
+            .map_err(|_| Status::deadline_exceeded("no handshake received"))??;
         let greeting = first
             .and_then(|first| first.greeting)
-            .ok_or_else(|| Status::invalid_argument("no greeting came"))?;
+            .ok_or_else(|| Status::invalid_argument("no handshake received"))?;
         let from = greeting.node_id;
         let (service, handler) = self.admit(&greeting, address).await.map_err(|error| {
-            let refused = format!("refused by node {}: {error}", self.shared.options.node_id);
-            let line = format!("node {:?} ({from}) is refused: {error}", greeting.name);
+            let refused = format!("rejected by node {}: {error}", self.shared.options.node_id);
+            let line = format!("node {:?} ({from}) rejected: {error}", greeting.name);
             match error {
                 // A node without streams takes no part in groups.
                 StreamError::Service(_) => {

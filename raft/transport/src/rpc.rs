@@ -82,7 +82,7 @@ impl<T, U: Message + Default> Decoder for Messages<T, U> {
         let message = U::decode(buf);
         message
             .map(Some)
-            .map_err(|error| Status::internal(format!("a message that can not be read: {error}")))
+            .map_err(|error| Status::internal(format!("malformed message: {error}")))
     }
 
     fn buffer_settings(&self) -> BufferSettings {
@@ -199,7 +199,7 @@ where
                     let mut server = Server::new(Messages::<Hello, MeetRequest>::new());
                     server.unary(service, request).await
                 }
-                path => Status::unimplemented(format!("there is no {path}")).into_http(),
+                path => Status::unimplemented(format!("unknown method {path}")).into_http(),
             })
         })
     }

@@ -92,8 +92,8 @@ impl Proof {
 async fn shake<W: Wire>(acceptor: TlsAcceptor, wire: W) -> Option<TlsStream<W>> {
     match timeout(HANDSHAKE, acceptor.accept(wire)).await {
         Ok(Ok(stream)) => return Some(stream),
-        Ok(Err(error)) => tracing::debug!("a node's TLS handshake failed: {error}"),
-        Err(_) => tracing::debug!("a node's TLS handshake took too long"),
+        Ok(Err(error)) => tracing::debug!("cluster TLS handshake failed: {error}"),
+        Err(_) => tracing::debug!("cluster TLS handshake timed out"),
     }
     None
 }

@@ -176,7 +176,7 @@ impl Shared {
     }
 
     pub fn is_not_met(&self, address: &str, why: &MeetError) {
-        self.complain(&format!("no node of the cluster is reached at {address}: {why}"));
+        self.complain(&format!("cannot connect to cluster peer at {address}: {why}"));
     }
 
     pub fn handler(&self, service: Service) -> Option<&Arc<dyn Handler>> {
@@ -251,7 +251,7 @@ impl Transport {
             .set(handler.clone())
             .is_err()
         {
-            return tracing::error!(?service, "a service has two handlers: the first one stays");
+            return tracing::error!(?service, "duplicate service handler: keeping the first");
         }
         self.shared.served.notify_waiters();
         for peer in self

@@ -7,41 +7,43 @@ use std::iter::successors;
 /// Why nobody who could be a peer is met at an address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MeetError {
-    #[error("that is no address")]
+    #[error("invalid address")]
     Address,
-    #[error("the name of the host does not resolve: {0}")]
+    #[error("cannot resolve host name: {0}")]
     Name(String),
-    #[error("nobody listens there: connection refused")]
+    #[error("connection refused")]
     Refused,
-    #[error("no answer came in time: the host is down, or a firewall is in between")]
+    #[error("connection timed out: the host is down or blocked by a firewall")]
     Silent,
     #[error("{0}")]
     Network(String),
-    #[error("NATS clients connect to that port: the one that nodes connect to is another (`cluster.listen`)")]
+    #[error("address is a NATS client port, not a cluster port (`cluster.listen`)")]
     ClientPort,
-    #[error("a nats-server listens there, which can not be in one cluster with this node")]
+    #[error("peer is a nats-server, which cannot form a cluster with this node")]
     NatsServer,
-    #[error("HTTP is spoken at that port: the one that nodes connect to is another (`cluster.listen`)")]
+    #[error("address is an HTTP port, not a cluster port (`cluster.listen`)")]
     Http,
-    #[error("it wants TLS, and this node has none (`cluster.tls`)")]
+    #[error("peer requires TLS, but this node does not use it (`cluster.tls`)")]
     WantsTls,
-    #[error("it has no TLS, and this node has (`cluster.tls`)")]
+    #[error("peer does not use TLS, but this node requires it (`cluster.tls`)")]
     NoTls,
-    #[error("its certificate is refused: {0}")]
+    #[error("peer certificate rejected: {0}")]
     Certificate(String),
-    #[error("it refuses this node's certificate: {0}")]
+    #[error("peer rejected this node's certificate: {0}")]
     OwnCertificate(String),
-    #[error("TLS fails: {0}")]
+    #[error("TLS error: {0}")]
     Tls(String),
     #[error(
-        "it ended the connection at once: that port is not for nodes, or TLS is on at one side only (`cluster.tls`)"
+        "peer closed the connection immediately: not a cluster port, or TLS is enabled on only one side \
+         (`cluster.tls`)"
     )]
     Closed,
     #[error(
-        "it refuses the user and password that this node shows, or wants some (`authorization` of `cluster`)"
+        "authentication failed: this node's credentials are wrong or missing (`authorization` in the \
+         `cluster` block)"
     )]
     Login,
-    #[error("node {name:?} there is of cluster {theirs:?}, and this one of {ours:?}")]
+    #[error("node {name:?} belongs to cluster {theirs:?}, but this node belongs to {ours:?}")]
     Cluster {
         name: String,
         theirs: String,
@@ -126,9 +128,11 @@ fn of_error(error: &(dyn Error + 'static), is_silent: bool) -> MeetError {
 /// What happens most often, in words.
 fn plain(why: &str) -> String {
     match why {
-        "UnknownIssuer" | UNKNOWN_CA => "no authority of `ca_file` has signed it",
-        "CertificateExpired" => "it has expired",
-        "UnsupportedCertificate" => "it is not good for this side of a connection",
+        "UnknownIssuer" | UNKNOWN_CA => "not signed by a CA in `ca_file`",
+        "CertificateExpired" => "certificate has expired",
+        "UnsupportedCertificate" => {
+            "certificate is not valid for this purpose (client or server authentication)"
+        }
         why => why,
     }
     .to_owned()
@@ -169,11 +173,11 @@ mod tests {
             (io::Error::from(ErrorKind::ConnectionReset), MeetError::Closed),
             (
                 io::Error::other("invalid peer certificate: UnknownIssuer"),
-                MeetError::Certificate("no authority of `ca_file` has signed it".into()),
+                MeetError::Certificate("not signed by a CA in `ca_file`".into()),
             ),
             (
                 io::Error::other("received fatal alert: CertificateExpired"),
-                MeetError::OwnCertificate("it has expired".into()),
+                MeetError::OwnCertificate("certificate has expired".into()),
             ),
             (
                 io::Error::other("received fatal alert: HandshakeFailure"),

@@ -51,7 +51,7 @@ async fn a_connection_that_can_not_be_taken_waits() {
     }
     let _client = client.connect(address).await.unwrap();
     let line = tokio::time::timeout(LONG, logged.recv()).await.unwrap().unwrap();
-    assert!(line.contains("can not be taken"), "{line}");
+    assert!(line.contains("cannot accept cluster connection"), "{line}");
     drop(hoard);
     transport.hello(&address.to_string(), LONG).await.unwrap();
 }
