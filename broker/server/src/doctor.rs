@@ -7,13 +7,13 @@ use mainstem_storage::{Options, Storage, StorageError};
 
 use crate::exit::{Exit, Failure};
 
-/// Looks at the store of a broker that is stopped.
+/// Checks the store of a stopped broker for damage.
 #[derive(Clone, Debug, Args)]
 pub struct Doctor {
-    /// The broker's data_dir; of a nats-server, the folder `jetstream` below its store_dir
-    #[arg(value_name = "folder")]
+    /// The broker's data_dir; in nats-server mode, the `jetstream` directory under store_dir
+    #[arg(value_name = "directory")]
     folder: PathBuf,
-    /// Go on without what is lost: the store can be written again, and what is gone stays gone
+    /// Permanently discard lost data and make the store writable again
     #[arg(long)]
     accept_loss: bool,
 }
@@ -24,7 +24,7 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     if !folder.is_dir() {
         return Err(Failure::new(
             Exit::NoInput,
-            format!("{} is no folder", folder.display()),
+            format!("{} is not a directory", folder.display()),
         ));
     }
     let report = mainstem_storage::doctor::check(folder).map_err(|error| failure(&error))?;
@@ -36,7 +36,7 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
         true => Ok(Exit::Ok),
         false => Err(Failure::new(
             Exit::General,
-            "the store is damaged: restore it from a copy, or go on without what is lost with --accept-loss",
+            "the store is damaged: restore it from a backup, or discard the lost data with --accept-loss",
         )),
     }
 }
@@ -55,7 +55,7 @@ fn accept_loss(folder: &Path) -> Result<Exit, Failure> {
     let said = runtime.block_on(accepting).map_err(|error| failure(&error))?;
     store.close().map_err(|error| failure(&error))?;
     said.iter().for_each(|line| eprintln!("{line}"));
-    eprintln!("{} goes on without what is lost", folder.display());
+    eprintln!("{} repaired: lost data was discarded", folder.display());
     Ok(Exit::Ok)
 }
 

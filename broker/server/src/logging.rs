@@ -50,9 +50,9 @@ type Filtered = Layered<reload::Layer<BoxedLayer<Registry>, Registry>, Registry>
 pub enum LogError {
     #[error("cannot open the log file {path}: {error}")]
     File { path: PathBuf, error: io::Error },
-    #[error("the filter {0:?} is not one")]
+    #[error("invalid log filter {0:?} (`log.filter`)")]
     Filter(String),
-    #[error("cannot start the log: {0}")]
+    #[error("cannot initialize logging: {0}")]
     Start(String),
 }
 

@@ -153,7 +153,7 @@ async fn serve(options: Options, log: LogHandle, reload: Reload) -> Result<ExitC
             Ok(code)
         }
         Err(found) => {
-            tracing::error!("the broker can not go on as it is: {found}");
+            tracing::error!("the broker cannot continue: {found}");
             end_within(2 * STOPPING, Exit::IoError, &log);
             // What it holds must not be served; what can not be ended is left to the new process.
             let _ = tokio::time::timeout(STOPPING, broker.stop()).await;
@@ -168,15 +168,12 @@ fn end_within(limit: Duration, exit: Exit, log: &LogHandle) {
     let end = move || {
         #[allow(clippy::disallowed_methods, reason = "it is a thread of its own")]
         thread::sleep(limit);
-        tracing::warn!(
-            "stopping takes longer than {} s: the process ends as it is",
-            limit.as_secs()
-        );
+        tracing::warn!("shutdown timed out after {} s: forcing exit", limit.as_secs());
         log.flush();
         crate::exit::at_once(exit);
     };
     if let Err(error) = thread::Builder::new().name("end".into()).spawn(end) {
-        tracing::warn!("stopping may take long: {error}");
+        tracing::warn!("cannot start the shutdown watchdog: {error}");
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) fn clients_of(protocol: &str, listening: &ports::Listening) {
         tracing::info!("Listening for {protocol} clients on {addr}");
     }
     if let Some(addr) = listening.websocket {
-        tracing::info!("Listening for {protocol} clients by WebSocket on {addr}");
+        tracing::info!("Listening for {protocol} clients over WebSocket on {addr}");
     }
 }
 

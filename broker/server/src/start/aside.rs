@@ -33,7 +33,8 @@ pub(super) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
     {
         let (place, _) = taken;
         return Err(io::Error::other(format!(
-            "{MOST} damaged folders are set aside already, such as {}: see to the disk, and move them away",
+            "{MOST} damaged data directories are already quarantined, such as {}: check the disk and move \
+             them elsewhere",
             place.display()
         )));
     }

@@ -26,7 +26,7 @@ pub(super) async fn set(bridges: &Bridges, options: &Options) {
         false => bridges.set(&options.bridges).await,
         // It has no sessions that could outlive a connection.
         true if !options.bridges.is_empty() => {
-            tracing::info!("bridges run on other nodes: this one has no streams");
+            tracing::info!("streams are disabled on this node: bridges run on other nodes");
         }
         true => {}
     }

@@ -15,7 +15,7 @@ use crate::options::Options;
 pub fn check(options: &Options) -> Result<(), StartError> {
     let files = [
         ("the log file", &options.log.file),
-        ("the file of the process id", &options.pid_file),
+        ("the PID file", &options.pid_file),
     ];
     for (what, file) in files {
         let Some(file) = file else { continue };
@@ -28,7 +28,7 @@ pub fn check(options: &Options) -> Result<(), StartError> {
     }
     if options.streams.enabled {
         let folder = streams::folder(options);
-        may_make(&folder).map_err(|source| not_writable("the data folder", &folder, source))?;
+        may_make(&folder).map_err(|source| not_writable("the data directory", &folder, source))?;
     }
     Ok(())
 }

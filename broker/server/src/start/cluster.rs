@@ -160,15 +160,16 @@ impl Clustered {
             if let Some(other) = other.filter(|other| other.initialised || other.node_id == self.own.node_id)
             {
                 return Err(StartError::Streams(format!(
-                    "the folder is of a node that was alone, and {} at {} holds streams as well: only one of a cluster's \
-                     nodes may begin with data. Keep this folder: without a cluster the node serves its streams as before. \
-                     Beside the other nodes it starts with another folder",
+                    "the data directory belongs to a standalone node, and {} at {} also has streams: only \
+                     one node may bring existing data into a cluster. Keep this directory: without cluster \
+                     settings, the node serves its streams as before. To join the cluster, use a different \
+                     `data_dir`",
                     other.name, other.address
                 )));
             }
         }
         tracing::info!(
-            "the node was alone: it becomes the first one of cluster {}",
+            "converting this standalone node into the first node of cluster {}",
             options.cluster.name
         );
         identity::keep(&super::streams::folder(options), &options.cluster.name).map_err(of_number)
@@ -202,7 +203,10 @@ impl Clustered {
             ..self.own.clone()
         };
         if let (Some(folder), Some(streams)) = (self.rejoins.take(), &streams) {
-            tracing::warn!("this node has nothing yet, and waits to be taken in: its peers have what it had");
+            tracing::warn!(
+                "this node has no data and is waiting to join the cluster: it will resynchronize from its \
+                 peers"
+            );
             self.tasks.push(tokio::spawn(rejoin(folder, Arc::clone(streams))));
         }
         let mut discovery = Discovery::new(Arc::clone(&self.transport), options.peers.clone(), own);
@@ -325,7 +329,7 @@ const FINDING: Duration = Duration::from_millis(500);
 
 pub(super) fn of_number(source: std::io::Error) -> StartError {
     StartError::File {
-        what: "the file of the node's number".to_owned(),
+        what: "the node ID file".to_owned(),
         source,
     }
 }
@@ -336,7 +340,7 @@ async fn rejoin(folder: PathBuf, streams: Arc<Streams>) {
         tokio::time::sleep(AGAIN).await;
     }
     match aside::rejoined(&folder) {
-        Ok(()) => tracing::info!("this node is part of its cluster again, under another number"),
+        Ok(()) => tracing::info!("this node rejoined its cluster with a new node ID"),
         Err(error) => tracing::warn!("{}: {error}", folder.display()),
     }
 }
@@ -352,9 +356,9 @@ async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
     if let Some(streams) = &streams
         && discovery.decide().await == Decision::Begin
     {
-        tracing::info!("this node begins the cluster");
+        tracing::info!("bootstrapping the cluster");
         while let Err(error) = streams.begin_cluster(discovery.voters()).await {
-            tracing::warn!("the cluster did not begin: {error}");
+            tracing::warn!("cluster bootstrap failed: {error}");
             tokio::time::sleep(AGAIN).await;
         }
     }
@@ -365,7 +369,7 @@ async fn discover(mut discovery: Discovery, streams: Option<Arc<Streams>>) {
 
 async fn listen_until(transport: Arc<Transport>, listener: TcpListener, stopped: watch::Receiver<bool>) {
     if let Err(error) = transport.listen(listener, stopped).await {
-        tracing::error!("other nodes can not connect any more: {error}");
+        tracing::error!("cluster listener failed: {error}");
     }
 }
 
@@ -397,7 +401,7 @@ pub(super) fn tls(files: &ClusterTls) -> Result<Tls, StartError> {
         read(&files.ca_file)?,
     );
     Tls::new(&certificate, &key, &authority).map_err(|error| StartError::File {
-        what: "the certificate, key or authority of cluster.tls".to_owned(),
+        what: "the certificate, key or CA of cluster.tls".to_owned(),
         source: std::io::Error::other(error),
     })
 }

@@ -64,7 +64,7 @@ fn found(live: &Live, options: &Options, is_clustered: bool) -> Option<StartErro
     if let Some(why) = live.store.held() {
         return Some(StartError::Held(why.to_owned()));
     }
-    let rolled_back = "it is an older one than the cluster has known of this node";
+    let rolled_back = "data directory is stale: it was rolled back";
     let met = of(&live.store).map(|damage| damage.to_string());
     let met = met.or_else(|| live.streams.is_rolled_back().then(|| rolled_back.to_owned()));
     let what = met.filter(|_| is_clustered && has_peers(options))?;
@@ -78,8 +78,8 @@ pub(super) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode
     let error = match aside::set_aside(folder) {
         Ok(aside) => {
             tracing::error!(
-                "the damaged folder is set aside as {}: nothing of it was deleted; this node begins anew, under another number, \
-                 and gets what it had from its peers",
+                "damaged data directory quarantined as {}: nothing was deleted; this node will restart with \
+                 a new node ID and resynchronize from its peers",
                 aside.display()
             );
             log.flush();
@@ -93,10 +93,10 @@ pub(super) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode
 
 /// Begins anew with the same folder: what it holds is whole, and RocksDB takes nothing more until it is opened again.
 pub(super) fn open_again(why: &str, log: &LogHandle) -> ExitCode {
-    tracing::warn!("the broker begins anew, to open its store again: {why}");
+    tracing::warn!("restarting the broker to reopen its store: {why}");
     log.flush();
     let error = aside::begin_anew();
-    crate::fatal!("cannot begin anew: {error}");
+    crate::fatal!("cannot restart: {error}");
     Exit::IoError.into()
 }
 

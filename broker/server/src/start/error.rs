@@ -17,7 +17,7 @@ pub enum StartError {
     Ports(#[from] ports::StartError),
     #[error(transparent)]
     Admin(#[from] mainstem_admin::AdminError),
-    #[error("cannot listen for other nodes on {listen}: {source}")]
+    #[error("cannot listen for cluster connections on {listen}: {source}")]
     ListenForNodes { listen: String, source: io::Error },
     #[error("{what}: {source}")]
     File { what: String, source: io::Error },
@@ -27,13 +27,13 @@ pub enum StartError {
     Tls(#[from] mainstem_net::tls::TlsError),
     #[error("{source}; {advice}")]
     Store { source: StorageError, advice: String },
-    #[error("streams do not start: {0}")]
+    #[error("cannot start streams: {0}")]
     Streams(String),
     /// A node of a cluster has lost something of what it held, and must not take part with the rest.
     #[error("{folder} is damaged: {what}", folder = .folder.display())]
     Damaged { what: String, folder: PathBuf },
     /// The store is whole, and has to be opened again.
-    #[error("the store has to be opened again: {0}")]
+    #[error("the store must be reopened: {0}")]
     Held(String),
 }
 

@@ -53,7 +53,7 @@ pub(super) fn of_options(options: &Options) -> Result<Number, StartError> {
     }
     let folder = super::streams::folder(options);
     let failed = |source| StartError::File {
-        what: "the file of the node's number".to_owned(),
+        what: "the node ID file".to_owned(),
         source,
     };
     aside::recover(&folder).map_err(failed)?;
@@ -65,12 +65,12 @@ pub(super) fn of_options(options: &Options) -> Result<Number, StartError> {
     let has_peers = damage::has_peers(options);
     match of_folder(&folder, &options.cluster.name) {
         Ok(number) if has_peers && !number.is_new && !has_store => Err(StartError::Damaged {
-            what: "the node has a number, and no data".to_owned(),
+            what: "the node has an ID but no data".to_owned(),
             folder,
         }),
         Ok(number) => Ok(number),
         Err(error) if has_peers && error.kind() == io::ErrorKind::InvalidData => Err(StartError::Damaged {
-            what: "the file of the node's number can not be read".to_owned(),
+            what: "cannot read the node ID file".to_owned(),
             folder,
         }),
         Err(error) => Err(failed(error)),
@@ -95,12 +95,12 @@ fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
             }),
             None => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it is damaged: put the one of a copy of the folder in its place; the streams beside it are not touched",
+                "file is damaged: restore it from a backup of the data directory; stream data is unaffected",
             )),
         },
         // Of a node of a cluster, starts were counted.
         Err(error) if error.kind() == io::ErrorKind::NotFound && folder.join(STARTS).exists() => {
-            Err(io::Error::new(io::ErrorKind::InvalidData, "it is gone"))
+            Err(io::Error::new(io::ErrorKind::InvalidData, "file is missing"))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound && folder.join(DATA).exists() => Ok(Number {
             number: ALONE,
@@ -151,8 +151,9 @@ pub(super) fn is_alone(folder: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     };
     Err(io::Error::other(format!(
-        "the folder is of a node of cluster {:?}: start it with that cluster's settings. Where it is to go on without the others, \
-         order that with `mainstem cluster recover {}`, and let those settings name no others",
+        "the data directory belongs to a node of cluster {:?}: start it with that cluster's settings. To \
+         continue without the other nodes, run `mainstem cluster recover {}` and remove them from \
+         `cluster.peers`",
         cluster.unwrap_or_default(),
         folder.display()
     )))

@@ -24,8 +24,8 @@ pub(super) async fn watch(live: Weak<Cluster>, own: NodeId, name: String) {
                 for (name, nodes) in &shared {
                     let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
                     tracing::warn!(
-                        "several nodes are called {name:?}, {}: give each a name of its own (`server_name`); until then commands \
-                         take their numbers",
+                        "duplicate node name {name:?} (nodes {}): give each node a unique `server_name`; until \
+                         then, use node IDs in commands",
                         nodes.join(" and ")
                     );
                 }

@@ -81,8 +81,9 @@ impl OpenFiles {
         nats.max_connections = most;
         if most < wanted.min(MANY) {
             tracing::warn!(
-                "at most {most} clients at once: the process may have {} open files, of which {} are kept for the store and \
-                 other nodes; raise its hard limit (ulimit -Hn, LimitNOFILE= of systemd, --ulimit of docker) for more",
+                "client connections limited to {most}: the open file limit is {}, of which {} are reserved \
+                 for storage and cluster connections; raise the hard limit (ulimit -Hn, systemd \
+                 LimitNOFILE=, docker --ulimit) to allow more",
                 self.all,
                 self.all - self.of_clients
             );

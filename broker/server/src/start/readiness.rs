@@ -34,7 +34,7 @@ impl Readiness {
             let mut stage = readiness.0.subscribe();
             tokio::select! {
                 () = streams.until_current() => {
-                    tracing::info!("this node has what was acknowledged before its start");
+                    tracing::info!("this node has caught up with all writes acknowledged before it started");
                     readiness.pass(Stage::CatchingUp, Stage::Ready);
                 }
                 // An error is impossible: the sender is here.
@@ -60,12 +60,12 @@ impl Readiness {
 
     fn look(&self) -> Result<(), Unhealthy> {
         match *self.0.borrow() {
-            Stage::Starting => Err(Unhealthy::unavailable("clients are not served yet")),
+            Stage::Starting => Err(Unhealthy::unavailable("not accepting clients yet")),
             Stage::CatchingUp => Err(Unhealthy::unavailable(
-                "replicas lack what was acknowledged before this node started",
+                "replicas are catching up with writes acknowledged before this node started",
             )),
             Stage::Ready => Ok(()),
-            Stage::Leaving => Err(Unhealthy::unavailable("this node is about to stop")),
+            Stage::Leaving => Err(Unhealthy::unavailable("this node is shutting down")),
         }
     }
 }

@@ -39,7 +39,7 @@ impl Broker {
         self.serving.reload(nats, &before).await;
         self.others.reload(others, &before).await;
         for setting in &kept {
-            tracing::warn!("{setting} changed in the configuration: that takes effect after a restart");
+            tracing::warn!("{setting} changed in the configuration: the change takes effect after a restart");
         }
         if let (Some(shown), Some(monitoring)) = (&self.admin_tls, monitoring) {
             shown.send_replace(monitoring);
@@ -55,7 +55,7 @@ impl Broker {
         bridges::set(&self.bridges, &new).await;
         self.write_files(&new);
         if let Err(error) = log.reload(&new.log) {
-            tracing::error!("cannot change the log: {error}");
+            tracing::error!("cannot reconfigure logging: {error}");
         }
         self.options = new;
         Ok(())
@@ -75,7 +75,7 @@ impl Broker {
                 let _ = timeout(TELLING, running.streams.end_requests()).await;
                 self.shown.set(None);
                 running.end().await;
-                tracing::info!("Streams are turned off; what they hold stays where it is");
+                tracing::info!("Streams are disabled; stored data is retained");
             }
             (None, true) => match streams::start(new, &self.serving.front, &self.others, None).await {
                 Ok(running) => {
@@ -188,7 +188,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     );
     // Threads and their buffers are made by them.
     fixed.keep(
-        "max_pending and other limits of the process",
+        "max_pending and other process limits",
         &old.limits,
         &mut new.limits,
     );
@@ -197,18 +197,22 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         fixed.keep("streams", &old.streams.enabled, &mut new.streams.enabled);
     }
     if old.streams.enabled && new.streams.enabled {
-        fixed.keep("the folder of streams", &old.data_dir, &mut new.data_dir);
+        fixed.keep("the data directory", &old.data_dir, &mut new.data_dir);
         // The store is opened with its caches, and the API under its domain.
         let (old_api, new_api) = (&old.streams, &mut new.streams);
-        fixed.keep("the domain of streams", &old_api.domain, &mut new_api.domain);
-        fixed.keep("strict of streams", &old_api.strict, &mut new_api.strict);
+        fixed.keep("streams.domain", &old_api.domain, &mut new_api.domain);
+        fixed.keep("streams.strict", &old_api.strict, &mut new_api.strict);
         fixed.keep(
-            "what requests for streams may ask for",
+            "streams.max_ack_pending, streams.max_request_batch or streams.max_duplicate_window",
             &old_api.limits,
             &mut new_api.limits,
         );
         let streams = old.streams.with_what_changes(&new.streams);
-        fixed.keep("a cache or min_free of streams", &streams, &mut new.streams);
+        fixed.keep(
+            "stream cache sizes or streams.min_free",
+            &streams,
+            &mut new.streams,
+        );
     }
     fixed.0
 }

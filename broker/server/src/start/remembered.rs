@@ -32,7 +32,7 @@ pub(super) async fn keep(folder: PathBuf, mut members: watch::Receiver<BTreeMap<
         #[allow(clippy::disallowed_methods, reason = "one at a time, and seldom")]
         let written = tokio::task::spawn_blocking(move || write(&folder, &peers)).await;
         if let Err(error) = written.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
-            tracing::warn!("where the other nodes are is not written down: {error}");
+            tracing::warn!("cannot save peer addresses: {error}");
         }
     }
 }

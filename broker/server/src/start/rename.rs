@@ -27,12 +27,13 @@ impl Clustered {
         if !there.members.is_empty() && !there.members.iter().any(is_known) {
             let addresses: Vec<String> = there.nodes.into_values().collect();
             return Err(StartError::Streams(format!(
-                "the folder is of a node of another cluster than {name:?}, which is there already, at {}, without any node that \
-                 this one knows: start it with the name and the nodes of its own cluster, or beside these with another folder",
+                "the data directory does not belong to cluster {name:?}, which is already running at {} and \
+                 has no member known to this node: start the node with its original `cluster.name` and \
+                 `cluster.peers`, or join with a different `data_dir`",
                 addresses.join(", ")
             )));
         }
-        tracing::info!("the cluster has a new name, {name}: this node goes on with what it has");
+        tracing::info!("cluster renamed to {name}: this node keeps its data");
         let folder = super::streams::folder(options);
         let renamed = keep_name(
             Arc::clone(&self.members),

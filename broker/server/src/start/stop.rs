@@ -30,7 +30,7 @@ impl Broker {
                 {
                     tokio::select! {
                         () = self.drain() => {}
-                        () = signals.another_stop() => tracing::info!("stopping at once"),
+                        () = signals.another_stop() => tracing::info!("shutting down immediately"),
                     }
                     return ExitCode::SUCCESS;
                 }
@@ -98,7 +98,7 @@ impl Broker {
         let Some(streams) = &self.streams else { return };
         let left = tokio::time::timeout(at_most, streams.streams.can_do_without()).await;
         if left.is_err() {
-            tracing::warn!("groups have no quorum while this node is away");
+            tracing::warn!("some groups will have no quorum while this node is down");
         }
     }
 
@@ -136,11 +136,11 @@ async fn interrupted(signals: &mut Signals, log: &LogHandle) {
         match signals.next().await {
             Trapped::Interrupt => return tracing::info!("Trapped \"interrupt\" signal"),
             Trapped::Terminate => {
-                tracing::info!("Trapped \"terminated\" signal, which changes nothing in lame duck mode");
+                tracing::info!("Trapped \"terminated\" signal, ignored in lame duck mode");
             }
             Trapped::LameDuck => {}
             Trapped::ReopenLog => reopen(log),
-            Trapped::Reload => tracing::warn!("the configuration is not read again in lame duck mode"),
+            Trapped::Reload => tracing::warn!("configuration reload ignored in lame duck mode"),
         }
     }
 }
@@ -148,6 +148,6 @@ async fn interrupted(signals: &mut Signals, log: &LogHandle) {
 fn reopen(log: &LogHandle) {
     match log.reopen() {
         Ok(_) => tracing::info!("File log re-opened"),
-        Err(error) => tracing::error!("cannot open the log again: {error}"),
+        Err(error) => tracing::error!("cannot reopen the log file: {error}"),
     }
 }

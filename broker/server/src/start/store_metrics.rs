@@ -24,19 +24,19 @@ impl MetricSource for Shown {
 fn of_groups(streams: &Streams) -> Vec<Family> {
     let mut lag = Family::gauge(
         "mainstem_raft_apply_lag_entries",
-        "Entries of a group that are committed and not applied.",
+        "Raft entries committed but not yet applied, by group.",
     );
     let mut behind = Family::gauge(
         "mainstem_raft_commit_lag_entries",
-        "Entries of a group that are appended and not committed.",
+        "Raft entries appended but not yet committed, by group.",
     );
     let mut last = Family::counter(
         "mainstem_raft_appended_entries_total",
-        "Last entry of a group's log.",
+        "Index of the last Raft log entry, by group.",
     );
     let mut replicas = Family::gauge(
         "mainstem_raft_replication_lag_entries",
-        "Committed entries of a group led here that the replica lacks which lacks most.",
+        "Lag of the slowest replica in committed entries, for groups that this node leads.",
     );
     let mut led = 0_u64;
     let mut without_leader = 0_u64;
@@ -53,10 +53,10 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
             replicas.add(&labels, lacks.unwrap_or(0));
         }
     }
-    let led = Family::gauge("mainstem_raft_groups_led", "Groups that this node leads.").with(&[], led);
+    let led = Family::gauge("mainstem_raft_groups_led", "Raft groups that this node leads.").with(&[], led);
     let without = Family::gauge(
         "mainstem_raft_groups_without_leader",
-        "Groups with a replica here of which no leader is known.",
+        "Raft groups with a local replica and no known leader.",
     )
     .with(&[], without_leader);
     vec![lag, behind, last, replicas, led, without]
@@ -84,7 +84,7 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
         by_cause.add(&[("cause", cause)], bytes);
     }
     let amplification = written.total() as f64 / store.appended_bytes.max(1) as f64;
-    let mut reads = Family::counter("mainstem_log_reads_total", "Entries read, by where they were.");
+    let mut reads = Family::counter("mainstem_log_reads_total", "Log entries read, by source.");
     for (place, count) in [
         ("tail", store.tail_hits),
         ("cache", store.cache_hits),
@@ -95,14 +95,14 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
     vec![
         Family::histogram(
             "mainstem_log_fsync_seconds",
-            "Time of a write to the log with its fsync.",
+            "Log write latency, including fsync.",
         )
         .with(&[], histogram(&store.sync_ns, 1e-9, 12..34)),
-        Family::histogram("mainstem_log_batch_bytes", "Bytes of a synced write.")
+        Family::histogram("mainstem_log_batch_bytes", "Bytes per synced write.")
             .with(&[], histogram(&store.batch_bytes, 1.0, 6..26)),
         Family::histogram(
             "mainstem_log_batch_operations",
-            "Appends and notes of a synced write.",
+            "Appends and metadata updates per synced write.",
         )
         .with(&[], histogram(&store.batch_ops, 1.0, 1..14)),
         counter(
@@ -113,12 +113,12 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
         by_cause,
         counter(
             "mainstem_log_copied_bytes_total",
-            "Bytes copied forward to free space; part of what was flushed.",
+            "Bytes rewritten by log compaction; included in flushed bytes.",
             written.cold,
         ),
         Family::gauge(
             "mainstem_log_write_amplification",
-            "Bytes written to disk for each byte appended, since the start.",
+            "Write amplification since startup: bytes written to disk per byte appended.",
         )
         .with(&[], amplification),
         reads,
@@ -127,10 +127,10 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
             "Bytes of recent entries in memory.",
             store.tail_bytes,
         ),
-        gauge("mainstem_log_segments", "Segments of the log.", store.segments),
+        gauge("mainstem_log_segments", "Number of log segments.", store.segments),
         gauge(
             "mainstem_log_segment_bytes",
-            "Bytes of those segments.",
+            "Total size of log segments in bytes.",
             store.segment_bytes,
         ),
         counter(
@@ -140,12 +140,12 @@ fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {
         ),
         gauge(
             "mainstem_log_free_bytes",
-            "Free bytes of the disk when the store last looked.",
+            "Free disk space in bytes at the last check.",
             store.free_bytes,
         ),
         gauge(
             "mainstem_log_read_only",
-            "1: the store is damaged and nothing is stored.",
+            "1 if the store is damaged and rejects writes.",
             u64::from(is_read_only),
         ),
     ]

@@ -138,7 +138,7 @@ pub(super) async fn start(
     }
     let recovers = cluster.is_some() && recover::is_ordered(&folder);
     if recovers {
-        tracing::warn!("this node goes on alone, as it was ordered to: what only others had is lost");
+        tracing::warn!("forced recovery: continuing as a single node; data held only by other nodes is lost");
     }
     let jetstream = JetStream::new(front, front_config(options, &folder, &bounds));
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -197,7 +197,7 @@ pub(super) async fn start(
     };
     if recovers {
         recover::done(&folder).map_err(|source| StartError::File {
-            what: "the order to go on alone can not be removed".to_owned(),
+            what: "cannot remove the forced recovery marker".to_owned(),
             source,
         })?;
     }
@@ -278,7 +278,8 @@ async fn open_alone(options: &Options) -> Result<Opened, StartError> {
             .with_file_name(format!("nats-{number}"))
             .join(NATS_FOLDER);
         tracing::warn!(
-            "{} is in use by another server, so {} is taken: name a folder (--store_dir) to have the same one each time",
+            "{} is in use by another server, using {} instead: set --store_dir to use the same directory on \
+             every start",
             opened.folder.display(),
             folder.display()
         );
@@ -337,7 +338,7 @@ impl Running {
             .as_ref()
             .map_or_else(Handle::current, |runtime| runtime.handle().clone());
         if let Err(panic) = handle.spawn(stopping).await {
-            tracing::error!("streams did not stop as they should: {panic}");
+            tracing::error!("streams did not stop cleanly: {panic}");
         }
     }
 
@@ -347,11 +348,11 @@ impl Running {
         if bytes(old) != bytes(options) {
             match Bounds::of(options, &self.front.config().store_dir) {
                 Ok(bounds) => self.set_bounds(&bounds),
-                Err(error) => tracing::error!("what streams may hold stays as it was: {error}"),
+                Err(error) => tracing::error!("cannot update stream storage limits: {error}"),
             }
         }
         for account in self.front.tap_accounts(&enabled(options)) {
-            tracing::warn!("account {account} has JetStream until a restart");
+            tracing::warn!("JetStream remains enabled for account {account} until a restart");
         }
         self.streams.set_account_limits(&account_limits(options));
     }
@@ -361,7 +362,7 @@ impl Running {
         self.streams.set_limits(signed(Some(memory)), signed(Some(store)));
         self.front.set_bounds(memory, store);
         tracing::info!(
-            "Streams may hold {} in memory and {} on disk",
+            "Stream storage limits: {} in memory and {} on disk",
             friendly(memory),
             friendly(store)
         );
@@ -376,7 +377,7 @@ impl Running {
             #[allow(clippy::disallowed_methods, reason = "once, at the end")]
             let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(ENDING)).await;
             if let Err(panic) = ended {
-                tracing::error!("streams did not end as they should: {panic}");
+                tracing::error!("streams did not shut down cleanly: {panic}");
             }
         }
     }
@@ -413,11 +414,11 @@ fn open(options: &StreamsOptions, folder: &Path) -> Result<Storage, StartError> 
         source,
     })?;
     if let Some(full @ StorageError::Full { .. }) = store.read_only() {
-        tracing::error!("{full}: the store is open for reading only, and is opened again when there is room");
+        tracing::error!("{full}: the store is read-only and will be reopened when space is available");
     } else if let Some(damage) = store.read_only() {
         tracing::error!("{damage}");
         tracing::error!(
-            "the store is open for reading only, and nothing is stored; {}",
+            "the store is read-only and rejects writes; {}",
             advice(&damage, folder)
         );
     }
@@ -443,16 +444,16 @@ fn advice(error: &StorageError, folder: &Path) -> String {
         StorageError::Damaged { .. } | StorageError::Truncated { .. } | StorageError::ReadOnly(_) => {
             see_doctor(folder)
         }
-        StorageError::Full { .. } => "make room on the disk, and start again".to_owned(),
-        StorageError::NoFiles(_) => "raise the limit of open files, and start again".to_owned(),
-        _ => "see that the folder can be read and written".to_owned(),
+        StorageError::Full { .. } => "free disk space and restart".to_owned(),
+        StorageError::NoFiles(_) => "raise the open file limit and restart".to_owned(),
+        _ => "check that the data directory is readable and writable".to_owned(),
     }
 }
 
 fn see_doctor(folder: &Path) -> String {
     let folder = folder.display();
     format!(
-        "see `mainstem doctor {folder}`; restore it from a copy, or go on without what is lost by \
-         `mainstem doctor --accept-loss {folder}`"
+        "run `mainstem doctor {folder}`; restore from a backup, or discard the lost data with `mainstem \
+         doctor --accept-loss {folder}`"
     )
 }

@@ -17,7 +17,7 @@ pub(super) fn reloading() {
     // Newer versions of systemd ask for the time, to tell this reload from one before.
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(error) => tracing::warn!("systemd is not told of a reload: {error}"),
+        Err(error) => tracing::warn!("cannot notify systemd of the reload: {error}"),
     }
 }
 
@@ -29,6 +29,6 @@ pub(super) fn stopping(within: Duration) {
 
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!("systemd is not told of the process: {error}");
+        tracing::warn!("cannot notify systemd: {error}");
     }
 }

@@ -21,7 +21,7 @@ impl Bounds {
     /// The limits that were set; else what the store has, and three quarters of what is free.
     pub(super) fn of(options: &StreamsOptions, folder: &Path) -> Result<Self, StartError> {
         fs::create_dir_all(folder).map_err(|source| StartError::File {
-            what: format!("cannot make {}", folder.display()),
+            what: format!("cannot create {}", folder.display()),
             source,
         })?;
         let part = |bytes: u64| bytes / 4 * 3;
@@ -145,7 +145,7 @@ pub(super) fn announce(options: &StreamsOptions, folder: &Path, bounds: &Bounds)
     tracing::info!("-------------------------------------------");
     if has_streams_of_nats_server(&folder) {
         tracing::warn!(
-            "{} holds streams that nats-server stored: they are not read, and stay as they are",
+            "{} contains streams stored by nats-server: they are ignored and left unchanged",
             folder.display()
         );
     }
