@@ -91,7 +91,7 @@ impl Bridge {
             let pause = match is_over {
                 true => {
                     tracing::error!(
-                        "bridge {name} is given up after {failures} attempts, until the next reload"
+                        "bridge {name} stopped retrying after {failures} attempts (max_attempts); reload to retry"
                     );
                     Duration::MAX
                 }

@@ -138,7 +138,11 @@ async fn connect_peer(
         };
         Ok::<_, BridgeError>(socket)
     };
-    let mut peer = Link::new(PEER, config.version, in_time("a connection", opening).await?);
+    let mut peer = Link::new(
+        PEER,
+        config.version,
+        in_time("connection attempt", opening).await?,
+    );
     let login = match (&config.user, password) {
         (None, None) => None,
         (user, password) => Some((user.clone().unwrap_or_default(), password.unwrap_or_default())),

@@ -8,30 +8,30 @@ use std::path::PathBuf;
 pub enum BridgeError {
     #[error("cannot read {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("there is no password in {0}")]
+    #[error("no password found in {0}")]
     NoPassword(String),
-    #[error("no {what} in PEM form in {}", path.display())]
+    #[error("no PEM-encoded {what} found in {}", path.display())]
     Pem { what: &'static str, path: PathBuf },
-    #[error("the system has no trusted authorities: set tls.ca_file")]
+    #[error("no system CA certificates found: set tls.ca_file")]
     NoAuthorities,
-    #[error("{0} is no name for a TLS server: set tls.server_name")]
+    #[error("{0} is not a valid TLS server name: set tls.server_name")]
     ServerName(String),
-    #[error("TLS can not be used: {0}")]
+    #[error("TLS error: {0}")]
     Tls(#[from] rustls::Error),
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("no answer to {0}")]
+    #[error("{0} timed out")]
     Late(&'static str),
-    #[error("{side} refuses the connection: {why}")]
+    #[error("{side} refused the connection: {why}")]
     Refused { side: &'static str, why: String },
-    #[error("{side} has ended the connection: {why}")]
+    #[error("{side} closed the connection: {why}")]
     Ended { side: &'static str, why: String },
-    #[error("{side} refuses to subscribe {filter}")]
+    #[error("{side} refused the subscription to {filter}")]
     Filter { side: &'static str, filter: String },
-    #[error("{side} says nothing any more")]
+    #[error("{side} stopped responding (keep_alive timeout)")]
     Silent { side: &'static str },
-    #[error("{side} sends what is not MQTT: {why}")]
+    #[error("{side} sent an invalid MQTT packet: {why}")]
     Malformed { side: &'static str, why: String },
-    #[error("a packet could not be handled")]
+    #[error("internal error while handling a packet")]
     Panicked,
 }

@@ -174,7 +174,10 @@ fn forget(bridge: Arc<Bridge>) {
             return;
         }
         if let Err(error) = connect::forget(&bridge).await {
-            tracing::warn!("the session of bridge {} stays: {error}", bridge.config.name);
+            tracing::warn!(
+                "failed to delete the session of bridge {}: {error}",
+                bridge.config.name
+            );
         }
     });
 }

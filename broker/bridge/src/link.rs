@@ -62,7 +62,7 @@ impl Link {
         match self.inbox.next().await? {
             Packet::Welcome(welcome) => Ok(welcome),
             Packet::Refused(why) => Err(BridgeError::Refused { side, why }),
-            _ => Err(self.inbox.malformed("an answer before CONNACK")),
+            _ => Err(self.inbox.malformed("unexpected packet before CONNACK")),
         }
     }
 }

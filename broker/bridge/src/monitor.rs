@@ -101,25 +101,25 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
     }
     let mut connected = Family::gauge(
         "mainstem_bridge_connected",
-        "1: this node has the bridge's peer connected.",
+        "1 if this node is connected to the bridge's peer.",
     );
     let mut waiting = Family::gauge(
         "mainstem_bridge_waiting_messages",
-        "Messages of QoS 1 and 2 that the peer has not acknowledged.",
+        "QoS 1 and 2 messages that the peer has not acknowledged.",
     );
     let mut connections = Family::counter("mainstem_bridge_connections_total", "Connections to the peer.");
     let mut failures = Family::counter(
         "mainstem_bridge_failures_total",
-        "Attempts that failed, and connections that broke.",
+        "Failed connection attempts and lost connections.",
     );
-    let mut messages = Family::counter("mainstem_bridge_messages_total", "Messages that were handed on.");
+    let mut messages = Family::counter("mainstem_bridge_messages_total", "Messages forwarded.");
     let mut dropped = Family::counter(
         "mainstem_bridge_dropped_messages_total",
-        "Messages that were too long, or of QoS 0 while too much waited.",
+        "Messages dropped: too large, or QoS 0 while the send buffer was full.",
     );
     let mut refused = Family::counter(
         "mainstem_bridge_refused_messages_total",
-        "Messages that the side which was to get them did not take.",
+        "Messages rejected by the receiving broker.",
     );
     for bridge in bridges {
         let name = &*bridge.name;

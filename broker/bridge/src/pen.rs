@@ -171,7 +171,7 @@ impl Pen {
         let before = self.out.len();
         if let Err(error) = packet.write(&mut self.out, None) {
             self.out.truncate(before);
-            tracing::warn!("a packet for a bridge's peer can not be written: {error}");
+            tracing::warn!("failed to encode a packet for a bridge peer: {error}");
         }
     }
 
@@ -179,7 +179,7 @@ impl Pen {
         let before = self.out.len();
         if let Err(error) = packet.write(&mut self.out, MAX_PACKET_BYTES) {
             self.out.truncate(before);
-            tracing::warn!("a packet for a bridge's peer can not be written: {error}");
+            tracing::warn!("failed to encode a packet for a bridge peer: {error}");
         }
     }
 }

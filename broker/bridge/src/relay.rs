@@ -169,7 +169,7 @@ impl Relay<'_> {
                         Ok(()) => is_whole = true,
                         // The next connection tries it again.
                         Err(error) => tracing::warn!(
-                            "bridge {}: retained messages do not go out: {error}",
+                            "bridge {}: failed to forward retained messages: {error}",
                             bridge.config.name
                         ),
                     }
@@ -213,7 +213,7 @@ impl Relay<'_> {
         let packet = self.prepare(Way::Out, packet);
         let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
         let is_known = hand_on(packet, (&mut self.outward, &mut self.inward), home, peer);
-        is_known.ok_or_else(|| self.home.inbox.malformed("an answer to nothing"))
+        is_known.ok_or_else(|| self.home.inbox.malformed("unexpected response"))
     }
 
     fn heard_peer(&mut self, packet: Packet) -> Result<(), BridgeError> {
@@ -223,7 +223,7 @@ impl Relay<'_> {
         let packet = self.prepare(Way::In, packet);
         let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
         let is_known = hand_on(packet, (&mut self.inward, &mut self.outward), peer, home);
-        is_known.ok_or_else(|| self.peer.inbox.malformed("an answer to nothing"))
+        is_known.ok_or_else(|| self.peer.inbox.malformed("unexpected response"))
     }
 
     fn prepare(&self, way: Way, packet: Packet) -> Passing {

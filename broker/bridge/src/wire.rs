@@ -97,7 +97,7 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
             Ok(packet) => of_v5(packet),
             Err(Error::InsufficientBytes(_)) if input.len() == before => return Ok(None),
             Err(Error::InsufficientBytes(_)) => {
-                return Err("a packet that ends too early; is it MQTT 5?".into());
+                return Err("truncated packet; check that the peer supports MQTT 5".into());
             }
             // DISCONNECT without a code.
             Err(Error::PayloadRequired) => Some(Packet::Bye("disconnected".into())),
@@ -111,7 +111,7 @@ pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Pack
     };
     packet
         .map(Some)
-        .ok_or_else(|| "a packet that only clients send".into())
+        .ok_or_else(|| "packet type is not valid from a server".into())
 }
 
 fn of_v5(packet: v5::Packet) -> Option<Packet> {

@@ -35,13 +35,13 @@ pub enum HashOn {
 pub enum KindError {
     #[error("unknown exchange type")]
     Unknown,
-    #[error("x-delayed-type is not the type of an exchange")]
+    #[error("x-delayed-type is not a valid exchange type")]
     Delayed,
-    #[error("hash-header and hash-property exclude each other")]
+    #[error("hash-header and hash-property are mutually exclusive")]
     HeaderAndProperty,
-    #[error("hash-header is not a text")]
+    #[error("hash-header must be a string")]
     Header,
-    #[error("hash-property is not message_id, correlation_id or timestamp")]
+    #[error("hash-property must be message_id, correlation_id or timestamp")]
     Property,
 }
 

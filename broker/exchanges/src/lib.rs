@@ -58,9 +58,9 @@ pub struct Message<'a> {
 pub enum BindingError {
     #[error("no such exchange")]
     NoExchange,
-    #[error("x-match is not all, any, all-with-x or any-with-x")]
+    #[error("x-match must be all, any, all-with-x or any-with-x")]
     Match,
-    #[error("the binding key of a consistent-hash exchange is its weight, from 1 to {MAX_WEIGHT}")]
+    #[error("the binding key of a consistent-hash exchange must be a weight from 1 to {MAX_WEIGHT}")]
     Weight,
 }
 

@@ -78,7 +78,7 @@ impl<S: Session> Connection<S> {
         let transport = match Transport::new(accepted.stream, accepted.layers, accepted.place) {
             Ok(transport) => transport,
             Err(error) => {
-                tracing::error!(peer = %accepted.peer, "cannot watch a connection: {error}");
+                tracing::error!(peer = %accepted.peer, "failed to register a connection for polling: {error}");
                 node.release(local.worker.index());
                 local.front.open().one_less();
                 return;

@@ -153,19 +153,19 @@ impl<C: Clerk> Desk<C> {
     /// # Errors
     /// There is none of this name, or it is not the asker's business.
     pub fn scope(&self, asks: AccountId, wanted: Option<&str>) -> Result<Option<Arc<Account>>, String> {
-        let own = self.node.accounts.get(asks).ok_or("the account is gone")?;
+        let own = self.node.accounts.get(asks).ok_or("account no longer exists")?;
         let sees_all = own.name == self.operator.system_account;
         match wanted {
             None if sees_all => Ok(None),
             None => Ok(Some(own)),
             Some(wanted) if wanted == own.name => Ok(Some(own)),
-            Some(_) if !sees_all => Err("this needs a user of the system account".to_owned()),
+            Some(_) if !sees_all => Err("permission denied: requires a system account user".to_owned()),
             Some(wanted) => {
                 let all = self.node.accounts.all();
                 let found = all.iter().find(|account| account.name == wanted).cloned();
                 found
                     .map(Some)
-                    .ok_or_else(|| format!("there is no account {wanted:?}"))
+                    .ok_or_else(|| format!("account {wanted:?} not found"))
             }
         }
     }
@@ -210,7 +210,7 @@ async fn work<C: Clerk>(desk: Arc<Desk<C>>, mut waiting: mpsc::Receiver<Asked>) 
             match answer {
                 Ok(Some(answer)) => desk.send(&asked, answer),
                 Ok(None) => {}
-                Err(_) => desk.send(&asked, Err("it takes too long".to_owned())),
+                Err(_) => desk.send(&asked, Err("request timed out".to_owned())),
             }
             drop(place);
         });

@@ -84,7 +84,7 @@ impl Ports<'_> {
             Err(StartError::Listen { source, .. }) if self.port.is_none() && self.host.is_none() => {
                 let protocol = self.protocol;
                 tracing::warn!(
-                    "no {protocol}: port {port} can not be had ({source}); {}.port names another one",
+                    "{protocol} is disabled: cannot listen on port {port} ({source}); set {}.port to use another port",
                     protocol.to_ascii_lowercase()
                 );
                 return Ok(None);

@@ -51,7 +51,7 @@ pub enum ArgumentError {
         received: Value,
         wanted: &'static str,
     },
-    #[error("invalid arg '{name}': it needs '{needed}'")]
+    #[error("invalid arg '{name}': requires '{needed}'")]
     Alone {
         name: &'static str,
         needed: &'static str,
@@ -202,7 +202,7 @@ impl Kind {
 
     fn wanted(self) -> &'static str {
         match self {
-            Self::Text => "a text",
+            Self::Text => "a string",
             Self::OneOf(_, wanted) | Self::Integer(_, _, wanted) => wanted,
             Self::Boolean => "true or false",
             Self::Interval => "an interval such as 7D, 12h or 30s",
@@ -256,7 +256,7 @@ impl Arguments {
             Some(name) => Err(ArgumentError::Invalid {
                 name,
                 received: Value::Integer(0),
-                wanted: "a number of at least 1, as new messages are refused",
+                wanted: "a number of at least 1 (required when x-overflow rejects publishes)",
             }),
         }
     }
@@ -367,7 +367,7 @@ mod tests {
         );
         assert_eq!(
             refused(MAX_AGE, text("1D")),
-            "invalid arg 'x-max-age': it needs 'x-queue-type: stream'"
+            "invalid arg 'x-max-age': requires 'x-queue-type: stream'"
         );
         assert_eq!(
             refused(MAX_AGE, text("long")),

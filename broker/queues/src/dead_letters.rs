@@ -306,7 +306,7 @@ fn way_of(streams: &Streams, stream: &StreamRef) -> Option<Way> {
 fn is_for_ever(error: &Error, queue: &str) -> bool {
     let is_for_ever = matches!(error, Error::MessageTooLarge | Error::HeaderTooLarge);
     if is_for_ever {
-        tracing::warn!(queue, %error, "a dead letter is dropped");
+        tracing::warn!(queue, %error, "dropping a dead-lettered message");
     }
     is_for_ever
 }

@@ -49,13 +49,13 @@ fn all() -> Box<str> {
 
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum PolicyError {
-    #[error("a policy needs a name")]
+    #[error("policy name is required")]
     Nameless,
-    #[error("pattern {0:?} can not be used: {1}")]
+    #[error("invalid pattern {0:?}: {1}")]
     Pattern(Box<str>, regex::Error),
-    #[error("{0:?} can have no policy; allowed: queues, classic_queues, quorum_queues, streams, all")]
+    #[error("a policy cannot apply to {0:?}; allowed: queues, classic_queues, quorum_queues, streams, all")]
     ApplyTo(Box<str>),
-    #[error("a policy can not set '{0}': it stays as the queue was declared")]
+    #[error("a policy cannot set '{0}': it is fixed when the queue is declared")]
     Fixed(&'static str),
     #[error(transparent)]
     Argument(#[from] ArgumentError),
@@ -338,19 +338,19 @@ mod tests {
     #[test]
     fn what_can_not_be_used_is_named() {
         let refused = |policy: Policy| policy.read().err().unwrap().to_string();
-        assert!(refused(policy("p", "(", 0, json!({}))).starts_with("pattern \"(\" can not be used"));
+        assert!(refused(policy("p", "(", 0, json!({}))).starts_with("invalid pattern \"(\""));
         assert_eq!(
             refused(policy("p", "", 0, json!({ "new": 1 }))),
             "unknown arg 'x-new'"
         );
         assert_eq!(
             refused(policy("p", "", 0, json!({ "max-priority": 5 }))),
-            "a policy can not set 'x-max-priority': it stays as the queue was declared"
+            "a policy cannot set 'x-max-priority': it is fixed when the queue is declared"
         );
         let of_exchanges = Policy {
             apply_to: "exchanges".into(),
             ..policy("p", "", 0, json!({}))
         };
-        assert!(refused(of_exchanges).starts_with("\"exchanges\" can have no policy"));
+        assert!(refused(of_exchanges).starts_with("a policy cannot apply to \"exchanges\""));
     }
 }

@@ -186,7 +186,7 @@ impl Queues {
                 Error::StreamNotFound => Ok(()),
                 error => Err(error),
             }) {
-                tracing::warn!("{stream:?} is not removed yet, although nobody uses it: {error}");
+                tracing::warn!("failed to delete unused queue {stream:?}: {error}");
             }
         });
     }
@@ -217,7 +217,7 @@ impl Queues {
             Err(error) => error != Error::StreamNotFound,
         };
         if is_there && let Err(error) = self.order(stream, Order::MakeConsumer).await {
-            tracing::warn!("{stream:?} has no consumer: {error}");
+            tracing::warn!("failed to create the consumer of {stream:?}: {error}");
             tokio::time::sleep(NO_CONSUMER).await;
         }
         is_there
@@ -323,7 +323,7 @@ impl Queues {
                 self.obey(asked).await.ok()
             }
             _ => {
-                tracing::warn!("a question of another node can not be read");
+                tracing::warn!("cannot decode a request from another node");
                 None
             }
         }

@@ -183,10 +183,7 @@ impl Catalog {
                 dead
             }
             None => {
-                tracing::warn!(
-                    seq,
-                    "a row of exchanges and bindings can not be read, and does not count"
-                );
+                tracing::warn!(seq, "ignoring an unreadable exchange or binding record");
                 Vec::new()
             }
         }

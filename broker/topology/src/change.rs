@@ -46,7 +46,7 @@ impl Topology {
     /// [`Refusal::Differs`], [`Refusal::Reserved`], [`Refusal::Kind`], [`Refusal::TooLong`], [`Refusal::TooMany`],
     /// [`Refusal::Failed`]
     pub async fn declare(&self, name: &str, exchange: &Exchange) -> Result<(), Refusal> {
-        check_name("the exchange's name", name.as_bytes())?;
+        check_name("the exchange name", name.as_bytes())?;
         check_arguments(&exchange.arguments)?;
         exchange.parse_kind()?;
         let max = self.hub.limits().exchanges;
@@ -279,7 +279,7 @@ impl<'a> Wanted<'a> {
         if source.is_empty() || matches!(destination, Destination::Exchange("")) {
             return Err(Refusal::Reserved("".into()));
         }
-        check_name("the name of what is bound", name.as_bytes())?;
+        check_name("the destination name", name.as_bytes())?;
         check_name("the binding key", key)?;
         check_arguments(arguments.as_bytes())?;
         let mut fields = Vec::new();
@@ -323,7 +323,7 @@ fn check_name(what: &'static str, name: &[u8]) -> Result<(), Refusal> {
 }
 
 fn check_arguments(arguments: &[u8]) -> Result<(), Refusal> {
-    check_length("the table of arguments", arguments, MAX_ARGUMENTS_BYTES)
+    check_length("the arguments table", arguments, MAX_ARGUMENTS_BYTES)
 }
 
 fn check_length(what: &'static str, bytes: &[u8], max_bytes: usize) -> Result<(), Refusal> {

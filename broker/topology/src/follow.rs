@@ -35,7 +35,7 @@ pub(crate) async fn run(topology: Weak<Topology>) {
             Ok((writer, answer)) => follow(&topology, writer, answer).await,
             Err(error) => error,
         };
-        tracing::debug!(%ended, "exchanges and bindings are read anew");
+        tracing::debug!(%ended, "reloading exchanges and bindings");
         tokio::time::sleep(PAUSE).await;
     }
 }

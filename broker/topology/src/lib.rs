@@ -119,7 +119,7 @@ impl Topologies {
     /// Answers the topologies of another node; `None`: they have to ask elsewhere.
     pub async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
         let Ok((account, question)) = Question::decode(&question) else {
-            tracing::warn!("a question of another node about exchanges can not be read");
+            tracing::warn!("cannot decode a topology request from another node");
             return None;
         };
         match question {

@@ -34,7 +34,7 @@ async fn routes(topology: &Topology, node: u64, seq: u64) {
             Ok(Ok(Some(_))) => return,
             // It is not there.
             Ok(Ok(None) | Err(Error::NotAvailable)) | Err(_) => {}
-            Ok(Err(error)) => tracing::debug!(node, %error, "another node does not say by what it routes"),
+            Ok(Err(error)) => tracing::debug!(node, %error, "failed to get another node's topology version"),
         }
         match hub.left(account, node).await {
             Ok(Duration::ZERO) => return,

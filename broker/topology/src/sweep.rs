@@ -61,7 +61,7 @@ pub(crate) async fn run(topology: Weak<Topology>) {
             return;
         };
         if let Err(error) = topology.sweep().await {
-            tracing::debug!(account = &*topology.account, %error, "rows that count no more stay for now");
+            tracing::debug!(account = &*topology.account, %error, "failed to remove obsolete topology records; will retry");
         }
     }
 }

@@ -199,7 +199,7 @@ pub(crate) fn refuse(
         return Err(refusal.of(method));
     }
     count(&connection.local.front.counts.channel_errors);
-    tracing::info!("{} - channel {number} ends: {refusal}", connection.label(conn));
+    tracing::info!("{} - channel {number} closed: {refusal}", connection.label(conn));
     leave(connection, conn, number);
     connection.with_client(|client| {
         let channel = Channel {

@@ -99,7 +99,10 @@ impl mainstem_front::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open.count() > config.max_connections {
-            tracing::error!("{} - maximum connections exceeded", connection.label(conn));
+            tracing::error!(
+                "{} - maximum connections exceeded (amqp.max_connections)",
+                connection.label(conn)
+            );
             return connection.close(CloseReason::Refused);
         }
         conn.set_picks(true);
@@ -147,7 +150,7 @@ impl mainstem_front::Session for Session {
         }
         if let CloseReason::Told(told) = reason {
             count(&counts.errors);
-            tracing::info!("{} - told: {}", connection.label(conn), told.refusal);
+            tracing::info!("{} - connection error: {}", connection.label(conn), told.refusal);
         }
         tracing::debug!(
             "{} - connection closed: {}",

@@ -73,7 +73,7 @@ pub(crate) fn consume(
         None => 0,
         Some(value) => value
             .integer()
-            .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': it is not a number"))?,
+            .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
     };
     let name = queue::name_of(connection, number, consume.queue)?;
     rights::of_queue(connection, conn, Right::Read, &name)?;
@@ -127,7 +127,7 @@ pub(crate) fn consume(
                     Some(offset.unwrap_or_default())
                 }
                 false if offset.is_some() => {
-                    let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is no stream");
+                    let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is not a stream");
                     return Err(Refusal::precondition(text));
                 }
                 false => None,
@@ -175,7 +175,7 @@ fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
         },
     };
     let what = "first, last, next, an offset, a timestamp or an interval such as 7D";
-    offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': it is not {what}")))
+    offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': expected {what}")))
 }
 
 /// What is asked of those who read a log, as with RabbitMQ.

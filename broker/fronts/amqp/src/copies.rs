@@ -194,7 +194,7 @@ impl Tap for Copies {
             queues.extend(streams.find(&self.account, &stream_of(name)));
         });
         if let Err(refusal) = routed {
-            tracing::debug!("a live message goes to no queue: {refusal}");
+            tracing::debug!("failed to route a message from another protocol to queues: {refusal}");
         }
         let level = (queues.len() > 1).then(|| streams.try_level_2()).flatten();
         for entry in run.entries {

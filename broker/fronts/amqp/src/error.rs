@@ -63,7 +63,7 @@ impl Refusal {
     pub(crate) fn no_queues() -> Self {
         Self::new(
             ReplyCode::RESOURCE_ERROR,
-            "there are no queues: streams are turned off",
+            "queues are unavailable: streams are disabled (streams.enabled)",
         )
     }
 
@@ -80,7 +80,7 @@ impl Refusal {
         match error {
             Error::StreamNotFound => Self::no_queue(queue, vhost),
             error => Self::precondition(format!(
-                "queue '{queue}' in vhost '{vhost}' can not be used now: {error}"
+                "queue '{queue}' in vhost '{vhost}' is unavailable: {error}"
             )),
         }
     }
@@ -102,13 +102,15 @@ impl CloseReason {
     /// The words for logs.
     pub fn name(&self) -> String {
         match self {
-            Self::Ended(Ended::Closed) => "closed by the client without a word".to_owned(),
+            Self::Ended(Ended::Closed) => "client unexpectedly closed the connection".to_owned(),
             Self::Ended(Ended::Read(why) | Ended::Write(why)) => why.clone(),
-            Self::Ended(Ended::Behind { .. }) => "too much waits for it".to_owned(),
+            Self::Ended(Ended::Behind { .. }) => {
+                "pending bytes limit exceeded (limits.max_pending)".to_owned()
+            }
             Self::Closed => "closed by the client".to_owned(),
-            Self::WriteDeadline => "takes nothing any more".to_owned(),
-            Self::OtherProtocol => "speaks another protocol".to_owned(),
-            Self::Refused => "not let in".to_owned(),
+            Self::WriteDeadline => "write timed out (amqp.write_deadline)".to_owned(),
+            Self::OtherProtocol => "unsupported protocol header".to_owned(),
+            Self::Refused => "handshake failed or timed out".to_owned(),
             Self::Told(told) => told.refusal.to_string(),
         }
     }

@@ -21,7 +21,7 @@ use crate::store::Store;
 pub(crate) async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
     let known = store.topologies.of(account).await;
     known.map_err(|error| {
-        let text = format!("exchanges can not be used now: {error}");
+        let text = format!("exchanges are unavailable: {error}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })
 }

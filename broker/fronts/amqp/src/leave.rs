@@ -42,7 +42,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
                 && store.queues.life_of(&stream).owner == Some(owner)
                 && let Err(error) = queue::remove(&store, &name, &stream).await
             {
-                tracing::warn!("{stream:?} outlives its connection: {error}");
+                tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
             }
             drop(departure);
         });
@@ -73,7 +73,7 @@ fn delete_unread(store: Arc<Store>, name: Box<str>, stream: StreamRef) {
                         continue;
                     }
                     if let Err(error) = queue::remove(&store, &name, &stream).await {
-                        tracing::warn!("{stream:?} is still there without readers: {error}");
+                        tracing::warn!("failed to auto-delete {stream:?}: {error}");
                     }
                     return;
                 }

@@ -55,7 +55,7 @@ impl Exchanges {
                 if let Ok(topology) = topologies.of(queue.account()).await
                     && let Err(error) = topology.forget_queue(&name_of(&queue)).await
                 {
-                    tracing::warn!("bindings of {queue:?} outlive it: {error}");
+                    tracing::warn!("failed to remove the bindings of deleted queue {queue:?}: {error}");
                 }
                 return;
             }

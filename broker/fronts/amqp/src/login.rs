@@ -28,7 +28,7 @@ impl Login {
                 let mut parts = response.split(|&byte| byte == 0);
                 match (parts.next(), parts.next(), parts.next(), parts.next()) {
                     (Some(_), Some(user), Some(password), None) => (text(user), text(password)),
-                    _ => return Err(bad("the response of PLAIN is not a user and a password")),
+                    _ => return Err(bad("invalid PLAIN response: expected a username and password")),
                 }
             }
             "AMQPLAIN" => {
@@ -91,7 +91,7 @@ pub(crate) fn check(
                     }
                     Ok(false) => then(connection, conn, None),
                     Err(_) => {
-                        let why = "too many log in at once: try again";
+                        let why = "too many concurrent authentication attempts: try again";
                         Err(CloseReason::told(ReplyCode::RESOURCE_ERROR, why))
                     }
                 });

@@ -65,7 +65,7 @@ pub(crate) fn method(
         Method::ExchangeBind(bind) => exchanges::bind_exchange(connection, conn, number, bind, id),
         Method::ExchangeUnbind(unbind) => exchanges::unbind_exchange(connection, conn, number, unbind, id),
         method => {
-            let text = format!("{} is no method for a broker", method.name());
+            let text = format!("method {} is not valid from a client", method.name());
             Err(Refusal::new(ReplyCode::COMMAND_INVALID, text))
         }
     }

@@ -32,32 +32,32 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_amqp_refused_total",
-                "Clients that did not show who they are.",
+                "Clients that failed authentication.",
                 &counts.refused,
             ),
             (
                 "mainstem_amqp_errors_total",
-                "Connections that the broker closed for an error.",
+                "Connections closed by the broker because of an error.",
                 &counts.errors,
             ),
             (
                 "mainstem_amqp_channel_errors_total",
-                "Channels that the broker closed for an error.",
+                "Channels closed by the broker because of an error.",
                 &counts.channel_errors,
             ),
             (
                 "mainstem_amqp_slow_consumers_total",
-                "Connections that were cut because they did not keep up.",
+                "Clients disconnected as slow consumers.",
                 &counts.slow_consumers,
             ),
             (
                 "mainstem_amqp_stalled_publishers_total",
-                "Times that a publisher was held back.",
+                "Times a publisher was paused by backpressure.",
                 &counts.stalls,
             ),
             (
                 "mainstem_amqp_unroutable_messages_total",
-                "Messages that no queue took.",
+                "Messages not routed to any queue.",
                 &counts.unroutable,
             ),
         ];
@@ -77,11 +77,11 @@ impl MetricSource for Metrics {
             let here = self.0.node.ask_all(|_| held_here()).await;
             let sum = here.into_iter().fold([0; 3], add);
             let names = [
-                ("mainstem_amqp_channels", "Open channels of clients of this node."),
-                ("mainstem_amqp_consumers", "Consumers of clients of this node."),
+                ("mainstem_amqp_channels", "Open channels on this node."),
+                ("mainstem_amqp_consumers", "Consumers connected to this node."),
                 (
                     "mainstem_amqp_unacknowledged_messages",
-                    "Messages of queues that clients of this node have and did not acknowledge.",
+                    "Unacknowledged queue messages delivered to clients of this node.",
                 ),
             ];
             let of_clients = names.into_iter().zip(sum);

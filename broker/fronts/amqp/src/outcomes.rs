@@ -28,7 +28,7 @@ fn tell(told: Vec<Outcome>) {
         };
         if let Some(error) = &error {
             tracing::debug!(
-                "{} - a message is not stored: {error}",
+                "{} - failed to store a message: {error}",
                 pair.connection.label(&pair.conn)
             );
         }

@@ -84,7 +84,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>, subject: &str, id: Id) -> Re
     let worker = &connection.local.worker;
     let subscribed = worker.subscribe(conn, subject.as_bytes(), None, &id.write());
     subscribed.map_err(|error| {
-        let text = format!("the connection can not have more now: {error:?}");
+        let text = format!("failed to create a subscription for the connection: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })?;
     Ok(())
@@ -110,7 +110,7 @@ async fn forget_lost(store: &Store) {
         }
         for queue in lost {
             if let Err(error) = topology.forget_queue(&queue).await {
-                tracing::warn!("bindings of {queue:?} outlive it: {error}");
+                tracing::warn!("failed to remove the bindings of deleted queue {queue:?}: {error}");
             }
         }
     }
@@ -151,7 +151,9 @@ pub(crate) async fn sweep(store: Weak<Store>) {
                         } else if is_lost
                             && let Err(error) = queue::remove(&store, &name_of(&stream), &stream).await
                         {
-                            tracing::warn!("{stream:?} outlives its connection: {error}");
+                            tracing::warn!(
+                                "failed to delete {stream:?} after its connection closed: {error}"
+                            );
                         }
                     }
                 }

@@ -106,7 +106,7 @@ pub(crate) fn header(
         .map(|text| String::from_utf8_lossy(text.0))
         && expiration.parse::<u64>().is_err()
     {
-        let text = format!("invalid expiration '{expiration}': it is not a number of milliseconds");
+        let text = format!("invalid expiration '{expiration}': expected a number of milliseconds");
         return Err(Refusal::precondition(text));
     }
     let len = header.body_bytes as usize;
@@ -133,7 +133,9 @@ fn check_held(connection: &Connection, number: u16, len: usize) -> Result<(), Re
     match is_over {
         Some(true) => Err(Refusal::new(
             ReplyCode::RESOURCE_ERROR,
-            format!("the channels of the connection hold more than {most} bytes"),
+            format!(
+                "connection buffer limit of {most} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
+            ),
         )),
         _ => Ok(()),
     }
@@ -258,7 +260,7 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
 pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
     match bytes > MAX_COPIED_BYTES {
         true => Err(Refusal::precondition(format!(
-            "the copies for queues that can not share a message take more than {MAX_COPIED_BYTES} bytes"
+            "per-queue message copies exceed the limit of {MAX_COPIED_BYTES} bytes"
         ))),
         false => Ok(()),
     }
@@ -342,7 +344,7 @@ pub(crate) fn send(
         };
         if let Some(error) = refused {
             tracing::info!(
-                "{} - {stream:?} takes no message: {error}",
+                "{} - {stream:?} rejected a message: {error}",
                 connection.label(conn)
             );
             if let Some(awaited) = awaited {

@@ -105,7 +105,7 @@ pub(crate) fn task<T: Send + 'static>(
         let lost = || {
             Err(Refusal::new(
                 ReplyCode::INTERNAL_ERROR,
-                "the broker did not finish this",
+                "operation did not complete",
             ))
         };
         let done = done
@@ -364,7 +364,7 @@ pub(crate) async fn remove(store: &Arc<Store>, name: &str, stream: &StreamRef) -
     };
     if let Err(error) = forgotten {
         // They lead nowhere, until there is such a queue again.
-        tracing::warn!("bindings of {stream:?} are still there: {error}");
+        tracing::warn!("failed to remove the bindings of {stream:?}: {error}");
     }
     Ok(())
 }

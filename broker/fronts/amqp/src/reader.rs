@@ -72,7 +72,7 @@ pub(crate) fn begin(
         client.last_reader += 1;
         (client.readers.len() < most).then_some(client.last_reader)
     });
-    let too_many = || Refusal::new(ReplyCode::NOT_ALLOWED, "too many consumers");
+    let too_many = || Refusal::new(ReplyCode::NOT_ALLOWED, "too many consumers (amqp.max_consumers)");
     let number = number.flatten().ok_or_else(too_many)?;
     let side = match kind {
         Kind::Getter => Side::AmqpGet,
@@ -82,7 +82,7 @@ pub(crate) fn begin(
     let id = Id::Queue(number).write();
     let subscribed = local.worker.subscribe(conn, inbox.as_bytes(), None, &id);
     subscribed.map_err(|error| {
-        let text = format!("queue '{queue}' can not be read: {error:?}");
+        let text = format!("cannot consume from queue '{queue}': {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })?;
     local.own.readers.borrow_mut().insert(conn.id());
@@ -113,7 +113,7 @@ pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, number: u32, out: &
         // It would be lost: so all that the client has comes back.
         connection.close(CloseReason::told(
             ReplyCode::INTERNAL_ERROR,
-            "a message came at a bad time",
+            "delivery failed: session is busy",
         ));
         return Picked::Written(0);
     };

@@ -49,7 +49,7 @@ pub(crate) fn consume(
     let worker = &connection.local.worker;
     let subscribed = worker.subscribe(conn, subject.as_bytes(), None, &id);
     subscribed.map_err(|error| {
-        let text = format!("answers can not be had: {error:?}");
+        let text = format!("cannot subscribe to replies: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })?;
     if !no_wait {

@@ -193,7 +193,7 @@ fn to_queues(
                 Ok(stream) => queues.push(stream),
                 Err(Error::StreamNotFound) => {}
                 Err(error) => {
-                    let text = format!("it is not known where the message goes: {error}");
+                    let text = format!("cannot route the message: {error}");
                     return Err(Refusal::new(ReplyCode::RESOURCE_ERROR, text));
                 }
             }

@@ -61,7 +61,7 @@ fn reload_worker(old: &Authenticator) {
         if !auth.still_holds(&identity, old) {
             pair.connection.close(CloseReason::told(
                 ReplyCode::CONNECTION_FORCED,
-                "the user is gone or another one",
+                "user was deleted or its credentials changed",
             ));
         } else if let Some(now) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
             pair.conn.set_permissions(now.permissions);

@@ -150,7 +150,7 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
     let Part::Method(method) = Expected::Method.read(frame)? else {
         return Err(CloseReason::told(
             ReplyCode::UNEXPECTED_FRAME,
-            "channel 0 takes methods only",
+            "content frames are not allowed on channel 0",
         ));
     };
     let id = method.id();
@@ -172,7 +172,7 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
             handshake::update_secret(connection, conn, &update)
         }
         (_, method) => {
-            let text = format!("{} is not expected now", method.name());
+            let text = format!("unexpected method {}", method.name());
             Err(Refusal::new(ReplyCode::COMMAND_INVALID, text).of(id))
         }
     }

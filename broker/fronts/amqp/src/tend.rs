@@ -139,7 +139,7 @@ fn tend(local: &Rc<Local>) {
         });
         let (is_new, late) = looked.unwrap_or_default();
         if late.is_some() {
-            let why = "nobody knows whether the transaction is committed: its messages may come again";
+            let why = "transaction outcome is unknown: its messages may be redelivered";
             pair.connection
                 .close(CloseReason::told(ReplyCode::INTERNAL_ERROR, why));
         } else if is_new {

@@ -65,7 +65,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     if let Some(heartbeat) = heartbeat {
         let until = last_inbound + 2 * heartbeat;
         if now >= until {
-            let why = "no heartbeat came in time";
+            let why = "missed heartbeats from client";
             return connection.close(CloseReason::told(ReplyCode::CONNECTION_FORCED, why));
         }
         let mut beat = next_beat.unwrap_or(now);

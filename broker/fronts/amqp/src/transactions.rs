@@ -49,7 +49,7 @@ impl Transaction {
         self.acts.push(act);
         match self.bytes > most {
             true => Err(Refusal::precondition(format!(
-                "the transaction holds more than {most} bytes"
+                "transaction size limit exceeded (amqp.max_transaction is {most} bytes)"
             ))),
             false => Ok(()),
         }
@@ -166,7 +166,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Refusal> {
         .worker
         .subscribe(conn, filter.as_bytes(), None, &id);
     subscribed.map_err(|error| {
-        let text = format!("a transaction can not be confirmed: {error:?}");
+        let text = format!("cannot confirm the transaction: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })?;
     Ok(())

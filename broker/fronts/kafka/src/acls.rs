@@ -58,7 +58,7 @@ impl Desk<'_> {
         else {
             return DescribeAclsResponse {
                 error: ErrorCode::SECURITY_DISABLED,
-                error_message: Some("there are no users: everybody may do everything".to_owned()),
+                error_message: Some("authorization is disabled: no users are configured".to_owned()),
                 ..DescribeAclsResponse::default()
             };
         };

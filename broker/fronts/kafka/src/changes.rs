@@ -18,7 +18,7 @@ use crate::manage::{AT_ONCE, Doing, Wish, complete, find, make, may_create, plan
 use crate::orders::{Change, Order};
 use crate::topics::{self, MAX_PARTITIONS, Topic};
 
-pub(crate) const PLACED: &str = "the cluster places partitions itself";
+pub(crate) const PLACED: &str = "manual replica assignment is not supported";
 
 pub(crate) async fn create(desk: &Desk<'_>, request: &CreateTopicsRequest) -> CreateTopicsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -56,7 +56,7 @@ async fn create_one(
     let (client, streams) = (desk.client, &desk.store.streams);
     let refuse = |error, why: &str| Err((error, why.to_owned()));
     if !topics::is_valid(&wanted.name) {
-        let why = "a topic has letters, digits, and . _ -";
+        let why = "topic names may contain only ASCII letters, digits, '.', '_' and '-'";
         return refuse(ErrorCode::INVALID_TOPIC_EXCEPTION, why);
     }
     if !may_create(client, &wanted.name) {
@@ -69,7 +69,7 @@ async fn create_one(
         .look_up(client.account(), &topics::stream_of(&wanted.name, 0))
         .await
     {
-        Ok(_) => return refuse(ErrorCode::TOPIC_ALREADY_EXISTS, "the topic is there already"),
+        Ok(_) => return refuse(ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists"),
         Err(Error::StreamNotFound) => {}
         Err(error) => return Err(refused(error)),
     }
@@ -202,8 +202,10 @@ async fn grow(desk: &Desk<'_>, wanted: &GrownTopic, validate_only: bool) -> Resu
         .filter(|count| (1..=MAX_PARTITIONS).contains(count));
     let Some(partitions) = count.filter(|_| topic.is_own()) else {
         let why = match topic.is_own() {
-            true => format!("a topic has 1 to {MAX_PARTITIONS} partitions"),
-            false => "it is a stream of its own, and one partition".to_owned(),
+            true => format!("partition count must be between 1 and {MAX_PARTITIONS}"),
+            false => {
+                "cannot add partitions: the topic is a stream that was not created through Kafka".to_owned()
+            }
         };
         return Err((ErrorCode::INVALID_PARTITIONS, why));
     };

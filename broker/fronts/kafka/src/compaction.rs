@@ -77,8 +77,8 @@ pub(crate) async fn tend(store: &Store) {
         .await
         {
             match error {
-                Error::StoreBroken(_) => tracing::warn!(?stream, %error, "a partition is not compacted"),
-                _ => tracing::debug!(?stream, %error, "a partition is compacted later"),
+                Error::StoreBroken(_) => tracing::warn!(?stream, %error, "partition compaction failed"),
+                _ => tracing::debug!(?stream, %error, "partition compaction failed; will retry"),
             }
         }
     }

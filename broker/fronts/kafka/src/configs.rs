@@ -66,7 +66,7 @@ fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Opti
         (APPEND | SUBTRACT, Some(list)) => Ok((config.name, Some(list))),
         _ => Err((
             ErrorCode::INVALID_CONFIG,
-            format!("{:.100} has one value, which can be set", config.name),
+            format!("{:.100} supports only the SET and DELETE operations", config.name),
         )),
     }
 }
@@ -103,7 +103,7 @@ async fn result(
 ) -> AlteredResourceResult {
     let changed = match change {
         Ok(_) if kind != TOPIC => {
-            let why = "brokers have a configuration file";
+            let why = "broker settings can only be changed in the configuration file";
             Err((ErrorCode::INVALID_REQUEST, why.to_owned()))
         }
         Ok(change) => change_topic(client, streams, &name, change, validate_only).await,

@@ -9,33 +9,33 @@ use wire_kafka::{ErrorCode, Malformed};
 /// Why a connection ends. Kafka has no word for any of it: clients see the connection close, and the log says why.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Ended {
-    #[error("the client is gone")]
+    #[error("closed by the client")]
     Closed,
-    #[error("the connection broke: {0}")]
+    #[error("connection error: {0}")]
     Broken(#[from] io::Error),
-    #[error("the client does not read what it asked for")]
+    #[error("write timed out (kafka.write_deadline)")]
     Slow,
-    #[error("nothing was asked for a long time")]
+    #[error("idle connection timed out (kafka.idle_timeout)")]
     Idle,
-    #[error("the client took too long to log in")]
+    #[error("authentication timed out (kafka.connect_timeout)")]
     LoginTimeout,
-    #[error("a request of {length} bytes; kafka.max_request allows {max_bytes}")]
+    #[error("request of {length} bytes exceeds the limit of {max_bytes} (see kafka.max_request)")]
     TooLong { length: usize, max_bytes: usize },
-    #[error("a request can not be read: {0}")]
+    #[error("malformed request: {0}")]
     Malformed(#[from] Malformed),
-    #[error("request {key} in version {version} is not served")]
+    #[error("unsupported request: API key {key}, version {version}")]
     Unknown { key: i16, version: i16 },
-    #[error("{0} before a login")]
+    #[error("unexpected {0} request before authentication")]
     NoLogin(&'static str),
     #[error("authentication error")]
     Refused,
-    #[error("the user is gone or another one")]
+    #[error("user was deleted or its credentials changed")]
     UserGone,
-    #[error("as many connections as there may be")]
+    #[error("connection limit reached (kafka.max_connections or the account's max_connections)")]
     TooMany,
-    #[error("there are no streams any more")]
+    #[error("streams are no longer available")]
     NoStreams,
-    #[error("the server stops")]
+    #[error("server is shutting down")]
     Stopping,
 }
 

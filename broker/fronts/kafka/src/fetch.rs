@@ -243,7 +243,7 @@ impl Records {
             match messages::without(data, record.first_seq, &record.gone, usize::MAX) {
                 Ok(Some(left)) if self.has_room(left.len(), false) => self.push(left.into()),
                 Ok(_) => {}
-                Err(error) => tracing::warn!("a batch of which records were removed is passed over: {error}"),
+                Err(error) => tracing::warn!("skipping an unreadable batch with deleted records: {error}"),
             }
         } else if self.has_room(data.len(), false) {
             let placed = batch.placed(messages::offset_of(record.first_seq));

@@ -72,27 +72,27 @@ pub(crate) fn take<'a>(
 ) -> Result<Taken<'a>, Refusal> {
     let (batch, rest) = Batch::read(records)?;
     if batch.bytes().len() > max_bytes {
-        let why = format!("a batch is {max_bytes} bytes at most");
+        let why = format!("batch is too large (kafka.max_batch is {max_bytes} bytes)");
         return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
     }
     batch.check()?;
     if batch.count() > MAX_RECORDS {
-        let why = format!("a batch has {MAX_RECORDS} records at most");
+        let why = format!("batch exceeds the limit of {MAX_RECORDS} records");
         return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
     }
     if !rest.is_empty() || batch.is_control() {
-        let why = "a partition gets one batch at a time, and no markers";
+        let why = "expected exactly one batch per partition; control batches are not allowed";
         return Err(Refusal::new(ErrorCode::INVALID_RECORD, why));
     }
     if batch.has_append_time() {
-        let why = "producers give records the time of their making";
+        let why = "producers must use the CreateTime timestamp type";
         return Err(Refusal::new(ErrorCode::INVALID_TIMESTAMP, why));
     }
     let is_numbered = batch.producer_id() >= 0 && batch.producer_epoch() >= 0 && batch.base_sequence() >= 0;
     if (batch.producer_id() >= 0 || batch.is_transactional()) && !is_numbered {
         return Err(Refusal::new(
             ErrorCode::INVALID_RECORD,
-            "its producer, epoch or sequence is missing",
+            "producer id, epoch or sequence is missing",
         ));
     }
     if Compaction::of(&topic.config).is_some() {
@@ -129,7 +129,7 @@ fn check_keys(batch: &Batch<'_>) -> Result<(), Refusal> {
             records,
             ..Refusal::new(
                 ErrorCode::INVALID_RECORD,
-                "each record of a compacted topic has a key",
+                "records of a compacted topic must have a key",
             )
         }),
     }
@@ -139,6 +139,10 @@ fn check_keys(batch: &Batch<'_>) -> Result<(), Refusal> {
 fn unpacked(batch: &Batch<'_>, max_bytes: usize) -> Result<Vec<u8>, Refusal> {
     let unpacked = messages::without(batch.bytes(), 1, &[], max_bytes);
     let unpacked = unpacked.map_err(|error| Refusal::new(ErrorCode::CORRUPT_MESSAGE, error.to_string()))?;
-    let too_long = || format!("a batch of so many records is {max_bytes} bytes at most, uncompressed");
+    let too_long = || {
+        format!(
+            "a batch with this many records must not exceed {max_bytes} bytes uncompressed (kafka.max_batch)"
+        )
+    };
     unpacked.ok_or_else(|| Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, too_long()))
 }

@@ -142,7 +142,7 @@ pub(crate) async fn authenticate(
         Login::None | Login::Failed => {
             return Ok(SaslAuthenticateResponse {
                 error: ErrorCode::ILLEGAL_SASL_STATE,
-                error_message: Some("a handshake comes first".to_owned()),
+                error_message: Some("SaslHandshake is required before authentication".to_owned()),
                 ..SaslAuthenticateResponse::default()
             });
         }
@@ -154,7 +154,7 @@ pub(crate) async fn authenticate(
         count(&client.front.counts.refused, 1);
         return Ok(SaslAuthenticateResponse {
             error: ErrorCode::SASL_AUTHENTICATION_FAILED,
-            error_message: Some("user and password are not known".to_owned()),
+            error_message: Some("invalid username or password".to_owned()),
             ..SaslAuthenticateResponse::default()
         });
     };

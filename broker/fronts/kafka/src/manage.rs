@@ -61,7 +61,7 @@ pub(crate) fn plan(
         count => u32::try_from(count).unwrap_or(0),
     };
     if !(1..=MAX_PARTITIONS).contains(&partitions) {
-        let why = format!("a topic has 1 to {MAX_PARTITIONS} partitions");
+        let why = format!("partition count must be between 1 and {MAX_PARTITIONS}");
         return Err((ErrorCode::INVALID_PARTITIONS, why));
     }
     let num_replicas = match wish.replicas {
@@ -69,7 +69,7 @@ pub(crate) fn plan(
         0 => {
             return Err((
                 ErrorCode::INVALID_REPLICATION_FACTOR,
-                "a topic has a replica".into(),
+                "replication factor must be at least 1".into(),
             ));
         }
         count => count.into(),
@@ -149,7 +149,7 @@ async fn add(client: &Client, streams: &Streams, topic: &Topic, partition: u32) 
                 .await?
         }
         None => {
-            let why = format!("there is a stream {} that is no partition", config.name);
+            let why = format!("stream {} already exists and is not a partition", config.name);
             return Err((ErrorCode::TOPIC_ALREADY_EXISTS, why));
         }
     }

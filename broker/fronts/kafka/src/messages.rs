@@ -46,7 +46,7 @@ pub(crate) fn unpack(
         }
     };
     if let Err(error) = read(stored.data, &mut each) {
-        tracing::warn!("records of a batch are passed over: {error}");
+        tracing::warn!("skipping records of a batch: {error}");
         passed_over += u64::from(stored.messages.saturating_sub(number.max(from)));
     }
     passed_over

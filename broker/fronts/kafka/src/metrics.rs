@@ -40,12 +40,12 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_kafka_refused_total",
-                "Clients that did not show who they are.",
+                "Clients that failed authentication.",
                 &counts.refused,
             ),
             (
                 "mainstem_kafka_requests_total",
-                "Requests of clients.",
+                "Client requests.",
                 &counts.requests,
             ),
             (
@@ -55,7 +55,7 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_kafka_bytes_in_total",
-                "Bytes of batches that clients produced, as they were compressed.",
+                "Bytes of batches that clients produced, after compression.",
                 &counts.bytes_in,
             ),
             (
@@ -65,7 +65,7 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_kafka_unreadable_records_total",
-                "Records that clients of other protocols were not shown, because they can not be read or are too large.",
+                "Records not delivered to clients of other protocols because they are unreadable or too large.",
                 &counts.unreadable,
             ),
             (
@@ -118,12 +118,12 @@ fn coordinated(store: &Store) -> [Family; 4] {
     let gauges = [
         (
             "mainstem_kafka_groups",
-            "Groups of consumers that this node coordinates.",
+            "Consumer groups that this node coordinates.",
             groups.len(),
         ),
         (
             "mainstem_kafka_group_members",
-            "Members of these groups.",
+            "Members of the consumer groups that this node coordinates.",
             members,
         ),
         (
@@ -133,7 +133,7 @@ fn coordinated(store: &Store) -> [Family; 4] {
         ),
         (
             "mainstem_kafka_oldest_transaction_seconds",
-            "How long the oldest of them has been open.",
+            "Age of the oldest open transaction that this node coordinates.",
             oldest_s,
         ),
     ];
@@ -160,7 +160,7 @@ async fn lags(store: &Store) -> Family {
     lags.sort_unstable();
     let mut family = Family::gauge(
         "mainstem_kafka_group_lag",
-        "Offsets between what a group has committed and the end of a topic.",
+        "Consumer lag: offsets between a group's committed position and the end of a topic.",
     );
     lags.iter()
         .take(MAX_LAGS)

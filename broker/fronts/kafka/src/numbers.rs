@@ -118,7 +118,7 @@ impl Numbers {
         let chain = match goes_on {
             Some(chain) => chain.clone(),
             None if line.is_too_early(first) || (line.failed.is_none() && line.under_way > 0) => {
-                return Err(not_now("a batch before it failed, and is to be sent again first"));
+                return Err(not_now("an earlier batch failed and must be retried first"));
             }
             None => {
                 let chain = streams.chain(stream);

@@ -155,7 +155,7 @@ impl Change {
         if self.partitions > 0 {
             let before = topics::partitions_of(&config);
             if self.partitions <= before {
-                let why = format!("the topic has {before} partitions, and can only have more");
+                let why = format!("the topic has {before} partitions; the count can only be increased");
                 return Err((ErrorCode::INVALID_PARTITIONS, why));
             }
             let count = self.partitions.to_string().into();

@@ -98,12 +98,12 @@ fn check<'a>(
     topic: Option<&'a Topic>,
 ) -> Result<&'a Topic, Refusal> {
     if !matches!(request.acks, -1..=1) {
-        let why = "acks is 0, 1 or all";
+        let why = "acks must be 0, 1 or all";
         return Err(Refusal::new(ErrorCode::INVALID_REQUIRED_ACKS, why));
     }
     let topic = topic.ok_or(Error::StreamNotFound)?;
     if topic.subject().is_none() {
-        let why = "the stream captures several subjects, and a record names none";
+        let why = "the stream captures several subjects, and a record does not specify one";
         return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
     }
     match client

@@ -51,7 +51,7 @@ pub(crate) fn enlistment(enlistment: &Enlistment) -> Bytes {
 pub(crate) async fn answer(front: &Arc<Front>, question: &[u8]) -> Option<Bytes> {
     let mut reader = Reader::new(question);
     let (MARK, VERSION) = (reader.u8().ok()?, reader.u8().ok()?) else {
-        tracing::warn!("a question of another node can not be read");
+        tracing::warn!("cannot decode a request from another node");
         return None;
     };
     match reader.u8().ok()? {

@@ -102,6 +102,6 @@ fn each(stored: &Fetched, since_ms: i64, show: &mut dyn FnMut(Scanned<'_>) -> Co
         }),
     });
     if let Err(error) = read {
-        tracing::debug!("records of a batch are passed over: {error}");
+        tracing::debug!("skipping records of a batch: {error}");
     }
 }

@@ -233,12 +233,12 @@ fn if_any(limit: i64) -> i64 {
 /// Why it can not be had.
 pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
     let setting = SETTINGS.iter().find(|setting| setting.name == name);
-    let setting = setting.ok_or_else(|| format!("the setting {name:.100} is not there"))?;
+    let setting = setting.ok_or_else(|| format!("unknown topic config {name:.100}"))?;
     let value = value.map_or_else(|| (setting.show)(&by_default(config)), str::to_owned);
     unpark_limits(config);
     let taken = (setting.take)(config, &value);
     park_limits(config);
-    taken.ok_or_else(|| format!("{name} can not be {:?}", format!("{value:.100}")))
+    taken.ok_or_else(|| format!("invalid value for {name}: {:?}", format!("{value:.100}")))
 }
 
 /// All settings are as by default.

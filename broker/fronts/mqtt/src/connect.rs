@@ -69,7 +69,7 @@ pub(crate) fn connect(
     packet: &Connect<'_>,
 ) -> Result<(), CloseReason> {
     if connection.session.borrow().version.is_some() {
-        return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, "a second CONNECT"));
+        return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, "duplicate CONNECT"));
     }
     connection.session.borrow_mut().version = Some(packet.version);
     conn.set_encoder(encoder::of(packet.version));
@@ -123,7 +123,7 @@ pub(crate) fn admit(
     if !hello.will.as_ref().is_none_or(may_publish) {
         return Err(CloseReason::told(
             ReasonCode::NOT_AUTHORIZED,
-            "the will may not be published",
+            "not authorized to publish to the will topic",
         ));
     }
     let key = (identity.account.id, hello.id.clone());
@@ -337,7 +337,7 @@ fn enter(
             && subscribe::begin(connection, conn, &subjects, *options, Some(0)).is_err()
         {
             tracing::warn!(
-                "{} - a subscription of the session is refused now",
+                "{} - a stored subscription was rejected on session resume",
                 connection.label(conn)
             );
         } else if is_shared(filter) && options.qos != QoS::AtMostOnce {

@@ -101,7 +101,10 @@ impl mainstem_front::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open.count() > config.max_connections {
-            tracing::error!("{} - maximum connections exceeded", connection.label(conn));
+            tracing::error!(
+                "{} - maximum connections exceeded (mqtt.max_connections)",
+                connection.label(conn)
+            );
             return connection.close(CloseReason::code(ReasonCode::QUOTA_EXCEEDED));
         }
         let timeout = Duration::from_millis(config.connect_timeout_ms);

@@ -102,7 +102,7 @@ impl Store {
         let question = match Question::decode(&question) {
             Ok(question) => question,
             Err(error) => {
-                tracing::warn!("a question of another node can not be read: {error}");
+                tracing::warn!("cannot decode a request from another node: {error}");
                 return None;
             }
         };

@@ -24,7 +24,7 @@ pub enum CloseReason {
 }
 
 /// Another node has the session: what is known of it here counts no more.
-pub(crate) const ELSEWHERE: &str = "the client is at another node";
+pub(crate) const ELSEWHERE: &str = "session taken over on another node";
 
 impl CloseReason {
     pub(crate) fn told(code: ReasonCode, why: impl Into<Cow<'static, str>>) -> Self {
@@ -42,9 +42,9 @@ impl CloseReason {
         match self {
             Self::Ended(Ended::Closed) => "closed by the client",
             Self::Ended(Ended::Read(why) | Ended::Write(why)) => why,
-            Self::Ended(Ended::Behind { .. }) => "too much waits for it",
+            Self::Ended(Ended::Behind { .. }) => "pending bytes limit exceeded (limits.max_pending)",
             Self::Disconnected { .. } => "disconnected",
-            Self::WriteDeadline => "takes nothing any more",
+            Self::WriteDeadline => "write timed out (mqtt.write_deadline)",
             Self::Told { why, .. } => why,
         }
     }
@@ -83,7 +83,7 @@ impl Close for CloseReason {
     fn websocket(&self) -> (u16, &'static str) {
         match self {
             Self::Ended(_) | Self::Disconnected { .. } => (1000, ""),
-            Self::WriteDeadline => (1008, "too slow"),
+            Self::WriteDeadline => (1008, "slow consumer"),
             Self::Told { code, .. } => match *code {
                 ReasonCode::SERVER_SHUTTING_DOWN => (1001, code.name()),
                 ReasonCode::MALFORMED_PACKET | ReasonCode::PROTOCOL_ERROR => (1002, code.name()),

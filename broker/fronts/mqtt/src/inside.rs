@@ -108,7 +108,10 @@ impl Front {
         if store.streams.place(account, SESSIONS.name).is_none() {
             let account = self.node.accounts.get_or_create(account);
             if let Err(error) = store.shelf(&account).await {
-                tracing::debug!(account = account.name, "no sessions yet: {error}");
+                tracing::debug!(
+                    account = account.name,
+                    "session store is not available yet: {error}"
+                );
             }
         }
         match store.streams.place(account, SESSIONS.name) {

@@ -52,7 +52,7 @@ pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
             };
             if let Err(error) = store.say_alive(&shelf.sessions).await {
                 let account = &*shelf.account.name;
-                tracing::debug!(account, "nobody hears that this node has clients: {error}");
+                tracing::debug!(account, "failed to store this node's MQTT heartbeat: {error}");
             }
             // Who does not say in time that it lives counts as gone.
             LOOK.min(Duration::from_millis(store.grace_ms.load(Ordering::Relaxed) / 3))
@@ -74,7 +74,7 @@ pub(crate) async fn run(store: Weak<Store>) {
             let account = &*shelf.account.name;
             let seen = accounts.entry(account.into()).or_default();
             if let Err(error) = store.look_after(&shelf, seen).await {
-                tracing::debug!(account, "sessions of MQTT are looked after later: {error}");
+                tracing::debug!(account, "MQTT session maintenance failed; will retry: {error}");
             }
         }
         pause = LOOK.max(began.elapsed() * SHARE).min(look);
@@ -226,7 +226,7 @@ impl Store {
             return self.forget(account, stored.seq).await;
         }
         if let Err(error) = self.rewrite(shelf, stored, &record).await {
-            tracing::debug!(account, "a session's record was not changed: {error}");
+            tracing::debug!(account, "failed to update a session record: {error}");
         }
     }
 
@@ -297,7 +297,7 @@ impl Store {
             let of_retained = [RETAINED.prefix.as_bytes(), &subject].concat();
             let kept = self.publish(&shelf.retained, &of_retained, body, Conditions::default());
             if let Err(error) = kept.await {
-                tracing::warn!("a will is not retained: {error}");
+                tracing::warn!("failed to retain a will message: {error}");
             }
         }
         let mut is_new = true;

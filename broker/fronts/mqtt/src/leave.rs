@@ -138,7 +138,7 @@ fn write(
             ticket
         };
         if let Err(error) = saved::put(connection, client, &record, ticket) {
-            tracing::debug!("a session's record is written later: {error}");
+            tracing::debug!("failed to write a session record; will retry: {error}");
         }
     }
     let is_written = outcome.is_some();
@@ -162,7 +162,7 @@ fn write(
             parted = store.part_late(&shelf, &subject, of, &record).await;
         }
         if let Err(error) = parted {
-            tracing::debug!("a session's record was not changed: {error}");
+            tracing::debug!("failed to update a session record: {error}");
         }
     });
     is_written

@@ -22,7 +22,7 @@ impl Store {
                     account,
                     lost,
                     in_all = before + lost,
-                    "an MQTT session is full, and loses its oldest messages: see mqtt.max_session_messages and mqtt.max_session_bytes"
+                    "an MQTT session is full; dropping its oldest messages: see mqtt.max_session_messages and mqtt.max_session_bytes"
                 );
             }
         }
@@ -104,7 +104,7 @@ impl Store {
             Err(error) => Err(error),
         };
         if let Err(error) = &written {
-            tracing::debug!(account, "a session stays as long as it is: {error}");
+            tracing::debug!(account, "failed to trim a session's queue: {error}");
         }
         written.is_ok()
     }

@@ -166,7 +166,12 @@ impl Store {
             false => self.ask(account, kept, &question).await.map(drop),
         };
         if let Err(error) = removed {
-            tracing::debug!(account, seq, "a message of {} stays: {error}", kept.name);
+            tracing::debug!(
+                account,
+                seq,
+                "failed to delete a message from {}: {error}",
+                kept.name
+            );
         }
     }
 }

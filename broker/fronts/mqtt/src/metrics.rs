@@ -31,27 +31,27 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_mqtt_refused_total",
-                "Clients that did not show who they are.",
+                "Clients that failed authentication.",
                 &counts.refused,
             ),
             (
                 "mainstem_mqtt_slow_consumers_total",
-                "Connections that were cut because they did not keep up.",
+                "Clients disconnected as slow consumers.",
                 &counts.slow_consumers,
             ),
             (
                 "mainstem_mqtt_stalled_publishers_total",
-                "Times that a publisher was held back.",
+                "Times a publisher was paused by backpressure.",
                 &counts.stalls,
             ),
             (
                 "mainstem_mqtt_denied_messages_total",
-                "Messages that their clients may not publish.",
+                "Publishes denied by authorization.",
                 &counts.denied,
             ),
             (
                 "mainstem_mqtt_wills_total",
-                "Wills that went out when a connection ended.",
+                "Will messages published when a connection ended.",
                 &counts.wills,
             ),
         ];
@@ -68,7 +68,7 @@ impl MetricSource for Metrics {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let dropped = Family::counter(
             "mainstem_mqtt_dropped_messages_total",
-            "Messages that a client did not get: longer than it takes, expired before it took them, or too many while it was away.",
+            "Messages dropped: larger than the client's maximum packet size, expired, or over the offline session limit.",
         )
         .with(&[("reason", "too_large")], read(&counts.dropped))
         .with(&[("reason", "expired")], read(&counts.expired));
@@ -85,10 +85,7 @@ impl MetricSource for Metrics {
 fn sums(here: &Here, held: &Held) -> Vec<Family> {
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
-    let clients = Family::gauge(
-        "mainstem_mqtt_clients",
-        "Clients that are let in, by version of the protocol.",
-    );
+    let clients = Family::gauge("mainstem_mqtt_clients", "Connected clients, by protocol version.");
     let of_version = VERSIONS.iter().zip(here.clients);
     let clients = of_version.fold(clients, |clients, (version, count)| {
         clients.with(&[("version", version_name(*version))], count)
@@ -97,29 +94,29 @@ fn sums(here: &Here, held: &Held) -> Vec<Family> {
         clients,
         Family::gauge(
             "mainstem_mqtt_sessions",
-            "Sessions that outlive their connections: of clients of this node, and, on the node that looks after them, of those away.",
+            "Persistent sessions: those connected to this node, plus offline sessions on the node that manages them.",
         )
         .with(&[("state", "connected")], here.kept)
         .with(&[("state", "away")], held.away),
         gauge(
             "mainstem_mqtt_inflight_messages",
-            "Messages of QoS 1 and 2 that clients have not acknowledged.",
+            "QoS 1 and 2 messages that clients have not acknowledged.",
             here.inflight,
         ),
         gauge(
             "mainstem_mqtt_queued_messages",
-            "Messages that wait in memory for clients with as many under way as they take.",
+            "Messages queued in memory for clients whose in-flight window is full.",
             here.queued,
         ),
-        gauge("mainstem_mqtt_subscriptions", "Subscriptions of clients of this node.", here.subscriptions),
+        gauge("mainstem_mqtt_subscriptions", "Client subscriptions on this node.", here.subscriptions),
         gauge(
             "mainstem_mqtt_retained_messages",
-            "Retained messages, on the node that answers for them.",
+            "Retained messages, reported by their stream's leader.",
             held.retained,
         ),
         gauge(
             "mainstem_mqtt_stored_messages",
-            "Messages that are kept for sessions, on the node that answers for them.",
+            "Messages stored for sessions, reported by their stream's leader.",
             held.messages,
         ),
     ]

@@ -69,7 +69,7 @@ fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>, CloseReas
     if topic.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_LEVELS) {
         return Err(CloseReason::told(
             ReasonCode::TOPIC_NAME_INVALID,
-            "the topic is too long",
+            "topic exceeds mqtt.max_topic or mqtt.max_topic_levels",
         ));
     }
     let mut subject = Vec::with_capacity(topic.len());
@@ -208,7 +208,7 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
     if packet.topic_alias > most {
         return Err(CloseReason::code(ReasonCode::TOPIC_ALIAS_INVALID));
     }
-    let unknown = || CloseReason::told(ReasonCode::PROTOCOL_ERROR, "a topic alias that was never given");
+    let unknown = || CloseReason::told(ReasonCode::PROTOCOL_ERROR, "unknown topic alias");
     known.flatten().ok_or_else(unknown)
 }
 
@@ -236,7 +236,7 @@ fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Res
     {
         return Err(CloseReason::told(
             ReasonCode::PROTOCOL_ERROR,
-            "the same message again and again",
+            "too many retransmissions of the same message",
         ));
     }
     if is_answered {

@@ -62,7 +62,7 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
     let scram = connection.session.borrow_mut().scram.take();
     let scram = scram.filter(|scram| scram.mechanism.name() == packet.method);
     let Some(scram) = scram else {
-        let why = "an AUTH with another method than CONNECT";
+        let why = "AUTH method does not match CONNECT";
         return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
     };
     let mechanism = scram.mechanism;
@@ -76,7 +76,7 @@ pub(crate) fn auth(connection: &Connection, conn: &Rc<Conn>, packet: &Auth<'_>) 
         }
         _ => Err(CloseReason::told(
             ReasonCode::PROTOCOL_ERROR,
-            "an AUTH out of turn",
+            "unexpected AUTH packet",
         )),
     }
 }
@@ -153,7 +153,7 @@ fn proved(
         return admit(connection, conn, *hello, identity);
     }
     if connection.with_client(|client| client.identity.user == identity.user) != Some(true) {
-        let why = "it was another user before";
+        let why = "re-authentication cannot change the user";
         return Err(CloseReason::told(ReasonCode::NOT_AUTHORIZED, why));
     }
     enter(connection, mechanism, Stage::In);

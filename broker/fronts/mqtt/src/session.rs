@@ -149,7 +149,7 @@ fn packets(
         match (&packet, version) {
             (Packet::Auth(_) | Packet::Disconnect(_), _) => used += len,
             (_, Some(_)) if !is_known => {
-                let why = "another packet than AUTH before CONNACK";
+                let why = "only AUTH is allowed before CONNACK";
                 return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
             }
             (Packet::Publish(message), Some(version)) if publish::is_plain(message) => {
@@ -318,7 +318,7 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
             if now >= deadline {
                 return connection.close(CloseReason::told(
                     ReasonCode::PROTOCOL_ERROR,
-                    "no CONNECT or AUTH came",
+                    "timed out waiting for CONNECT or AUTH (mqtt.connect_timeout)",
                 ));
             }
             deadline

@@ -98,7 +98,7 @@ pub(crate) fn join(connection: &Connection, conn: &Rc<Conn>, filter: &str, optio
         let worker = &connection.local.worker;
         if let Err(error) = worker.subscribe(conn, inboxes.as_bytes(), None, &id) {
             tracing::warn!(
-                "{} - a shared subscription gets nothing: {error:?}",
+                "{} - failed to start a shared subscription: {error:?}",
                 connection.label(conn)
             );
         }
@@ -306,7 +306,7 @@ fn over(connection: &Connection, conn: &Rc<Conn>, (place, request): (usize, u64)
     let (worker, conn) = (connection.local.worker.index(), conn.id());
     store.runtime.clone().spawn(async move {
         if let Err(error) = store.make_share(&shelf.account.name, &filter).await {
-            tracing::warn!("a shared subscription can not go on: {error}");
+            tracing::warn!("shared subscription failed: {error}");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         store.node.call(worker, move |_| {

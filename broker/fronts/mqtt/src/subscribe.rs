@@ -26,7 +26,7 @@ pub(crate) fn subscribe(
     if packet.filters().any(is_absurd) {
         return Err(CloseReason::told(
             ReasonCode::MALFORMED_PACKET,
-            "a filter of too many levels",
+            "topic filter exceeds mqtt.max_topic_levels",
         ));
     }
     let mut answer = Answer {
@@ -313,7 +313,7 @@ pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) {
         {
             remove(connection, conn, &filter);
             tracing::info!(
-                "{} - a subscription has ended: not authorized",
+                "{} - subscription removed: not authorized",
                 connection.label(conn)
             );
         }

@@ -99,7 +99,7 @@ pub(crate) async fn follow(store: Weak<Store>, captured: Arc<Captured>) {
         }
         // It may have missed some.
         captured.wanted.store(Arc::default());
-        tracing::debug!(account, "sessions of MQTT are looked through again");
+        tracing::debug!(account, "rescanning MQTT sessions");
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -312,10 +312,7 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
             }
         }
         (_, Err(_)) => {
-            tracing::error!(
-                "{} - too many password checks are waiting",
-                connection.label(conn)
-            );
+            tracing::error!("{} - too many pending password checks", connection.label(conn));
             Err(CloseReason::AuthenticationTimeout)
         }
         _ => Err(ops::connect::violation(connection, conn)),

@@ -27,7 +27,7 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
     if id.starts_with(LIVE) {
         return Ok(done(connection, conn, frame));
     }
-    let unknown = || Refusal::session(format!("no message {id:?} waits for its acknowledgement"));
+    let unknown = || Refusal::session(format!("message {id:?} is not pending acknowledgement"));
     let numbers = id
         .split_once('.')
         .and_then(|(reader, number)| Some((reader.parse().ok()?, number.parse().ok()?)));
@@ -104,7 +104,7 @@ pub(crate) fn apply(
         Some(false)
     });
     match (is_done.flatten(), frame) {
-        (None, _) => Err(Refusal::session("no such message waits for its acknowledgement")),
+        (None, _) => Err(Refusal::session("message is not pending acknowledgement")),
         (Some(true), Some(frame)) => {
             session::answered(connection, conn, frame);
             Ok(())
@@ -124,5 +124,5 @@ fn listen(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Refusal> {
         .local
         .worker
         .subscribe(conn, filter.as_bytes(), None, &id);
-    subscribed.map_err(|error| Refusal::session(format!("receipts can not be had: {error:?}")))
+    subscribed.map_err(|error| Refusal::session(format!("cannot subscribe to receipts: {error:?}")))
 }

@@ -57,7 +57,9 @@ pub(crate) fn connect(
                         admit(connection, conn, &hello, identity)
                     }
                     Ok(false) => Err(refused(connection, conn)),
-                    Err(_) => Err(CloseReason::refused("too many log in at once: try again")),
+                    Err(_) => Err(CloseReason::refused(
+                        "too many concurrent authentication attempts: try again",
+                    )),
                 });
                 then
             }));
@@ -69,7 +71,7 @@ pub(crate) fn connect(
 fn refused(connection: &Connection, conn: &Rc<Conn>) -> CloseReason {
     count(&connection.local.front.counts.refused);
     tracing::error!("{} - authentication error", connection.label(conn));
-    CloseReason::refused("login and passcode are not known")
+    CloseReason::refused("invalid login or passcode")
 }
 
 fn check(connection: &Connection, auth: &Authenticator, frame: &Frame<'_>) -> Verdict {
@@ -125,12 +127,12 @@ fn admit(
     };
     if let Some(host) = hello.host.as_deref().filter(|host| is_other(host)) {
         return Err(CloseReason::refused(format!(
-            "the user is not one of the account {host:?}"
+            "user does not belong to account {host:?}"
         )));
     }
     if !account.try_connect() {
         return Err(CloseReason::refused(
-            "the account has as many connections as it may",
+            "account connection limit reached (auth.accounts[].max_connections)",
         ));
     }
     conn.set_account(account.id);

@@ -87,8 +87,13 @@ impl mainstem_front::Session for Session {
         tracing::debug!("{} - client connection created", connection.label(conn));
         let config = front.config.load();
         if config.max_connections > 0 && front.open.count() > config.max_connections {
-            tracing::error!("{} - maximum connections exceeded", connection.label(conn));
-            return connection.close(CloseReason::refused("too many connections"));
+            tracing::error!(
+                "{} - maximum connections exceeded (stomp.max_connections)",
+                connection.label(conn)
+            );
+            return connection.close(CloseReason::refused(
+                "too many connections (stomp.max_connections)",
+            ));
         }
         let timeout = Duration::from_millis(config.connect_timeout_ms);
         connection
@@ -134,7 +139,7 @@ impl mainstem_front::Session for Session {
         }
         if let CloseReason::Told(told) = reason {
             count(&counts.errors);
-            tracing::info!("{} - told: {}", connection.label(conn), told.message);
+            tracing::info!("{} - connection error: {}", connection.label(conn), told.message);
         }
         tracing::debug!(
             "{} - connection closed: {}",

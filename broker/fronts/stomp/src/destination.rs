@@ -64,7 +64,7 @@ impl Destination {
                 // A slash in the name of a queue of RabbitMQ.
                 let name = name.replace("%2F", "/");
                 if name.len() > MAX_QUEUE_BYTES {
-                    return bad("has a name of more than 200 bytes");
+                    return bad("has a name longer than 200 bytes");
                 }
                 Ok(Self::Queue(Wish {
                     name: name.into(),
@@ -74,16 +74,18 @@ impl Destination {
             }
             "/exchange/" => match name.split_once('/').unwrap_or((name, "")) {
                 ("", _) => bad("has no name"),
-                ("amq.topic", "") => bad("has no key"),
+                ("amq.topic", "") => bad("has no routing key"),
                 ("amq.topic", key) => Ok(Self::Topic(key.into())),
-                (_, key) if key.len() > wire_amqp::MAX_SHORT_BYTES => bad("has a key of more than 255 bytes"),
+                (_, key) if key.len() > wire_amqp::MAX_SHORT_BYTES => {
+                    bad("has a routing key longer than 255 bytes")
+                }
                 (exchange, key) => Ok(Self::Exchange(Route {
                     exchange: exchange.replace("%2F", "/").into(),
                     key: key.replace("%2F", "/").into(),
                 })),
             },
             REPLY => Ok(Self::Reply(name.into())),
-            TEMPORARY => bad("can stand in reply-to only"),
+            TEMPORARY => bad("is only valid in reply-to"),
             _ => Ok(Self::Topic(name.into())),
         }
     }
@@ -133,7 +135,7 @@ pub(crate) fn filters_of(name: &str) -> Result<Vec<Vec<u8>>, Refusal> {
                 return Ok(has_parent.then_some(before).into_iter().chain([filter]).collect());
             }
             ">" | "#" => {
-                let why = "has # or > before its end, which is not there";
+                let why = "may have # or > only as its last segment";
                 return Err(Refusal::Destination(name.into(), why));
             }
             level => address::dotted_to_subject(level.as_bytes(), &mut filter),

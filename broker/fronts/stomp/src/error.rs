@@ -54,18 +54,18 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     Selector(#[from] SelectorError),
     #[error(
-        "unknown destination {0:?}: it begins with /topic/, /queue/, /amq/queue/, /exchange/, /reply-queue/"
+        "unknown destination {0:?}: must start with /topic/, /queue/, /amq/queue/, /exchange/ or /reply-queue/"
     )]
     UnknownDestination(String),
-    #[error("no permission for {0:?}")]
+    #[error("permission denied for {0:?}")]
     Forbidden(String),
     #[error("the destination {0:?} {1}")]
     Destination(String, &'static str),
-    #[error("there is no queue {0:?}")]
+    #[error("queue {0:?} not found")]
     NoQueue(String),
-    #[error("the queue {0:?} is deleted: its subscription gets nothing more")]
+    #[error("queue {0:?} was deleted: subscription cancelled")]
     Deleted(String),
-    #[error("the name {0:?} is in use by a queue that is not one of a subscription to this topic")]
+    #[error("the name {0:?} is in use by a queue that is not a subscription to this topic")]
     OtherQueue(String),
     #[error(transparent)]
     Argument(#[from] ArgumentError),
@@ -75,7 +75,7 @@ pub(crate) enum Refusal {
     Exchange(#[from] mainstem_topology::Refusal),
     #[error("{0}")]
     Session(Cow<'static, str>),
-    #[error("the queue can not be used now: {0}")]
+    #[error("queue is unavailable: {0}")]
     Streams(Error),
 }
 
@@ -85,7 +85,7 @@ impl Refusal {
     }
 
     pub(crate) fn no_queues() -> Self {
-        Self::session("there are no queues: streams are turned off")
+        Self::session("queues are unavailable: streams are disabled (streams.enabled)")
     }
 
     /// Ends the connection for a frame.
@@ -137,10 +137,10 @@ impl CloseReason {
         match self {
             Self::Ended(Ended::Closed) => "closed by the client",
             Self::Ended(Ended::Read(why) | Ended::Write(why)) => why,
-            Self::Ended(Ended::Behind { .. }) => "too much waits for it",
+            Self::Ended(Ended::Behind { .. }) => "pending bytes limit exceeded (limits.max_pending)",
             Self::Disconnected => "disconnected",
-            Self::WriteDeadline => "takes nothing any more",
-            Self::UnknownVersion => "no version in common",
+            Self::WriteDeadline => "write timed out (stomp.write_deadline)",
+            Self::UnknownVersion => "unsupported protocol version",
             Self::Told(told) => &told.message,
         }
     }
@@ -174,10 +174,10 @@ impl Close for CloseReason {
     fn websocket(&self) -> (u16, &'static str) {
         match self {
             Self::Ended(_) | Self::Disconnected => (1000, ""),
-            Self::WriteDeadline => (1008, "too slow"),
-            Self::UnknownVersion => (1002, "no version in common"),
+            Self::WriteDeadline => (1008, "slow consumer"),
+            Self::UnknownVersion => (1002, "unsupported protocol version"),
             Self::Told(told) => match told.kind {
-                Kind::Stopping => (1001, "the server stops"),
+                Kind::Stopping => (1001, "server is shutting down"),
                 Kind::Protocol => (1002, "protocol error"),
                 Kind::TooLong => (1009, "frame too long"),
                 Kind::Refused => (1008, "refused"),

@@ -43,10 +43,10 @@ pub(crate) fn route(
     };
     let refuse = |why| Err(Refusal::Destination(route.to_string(), why));
     if topology.is_internal(&route.exchange) {
-        return refuse("is of an internal exchange");
+        return refuse("refers to an internal exchange");
     }
     if topology.delays(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
-        return refuse("delays messages of AMQP clients only");
+        return refuse("supports x-delay only from AMQP clients");
     }
     let fields = headers.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
     let fields = fields.map(|(name, value)| (&**name, Value::Text(value.as_bytes())));
@@ -95,7 +95,9 @@ pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish
             .local
             .worker
             .subscribe(conn, subject.as_bytes(), None, &id);
-        subscribed.map_err(|error| Refusal::session(format!("no queue can be had for it: {error:?}")))?;
+        subscribed.map_err(|error| {
+            Refusal::session(format!("cannot create the subscription's queue: {error:?}"))
+        })?;
     }
     let number = connection.with_client(|client| client.last_reader);
     Ok(Wish {
@@ -159,7 +161,7 @@ pub(crate) fn leave(connection: &Connection, client: &Client) {
         let store = Arc::clone(&store);
         store.runtime.clone().spawn(async move {
             if let Err(error) = remove(&store, &stream).await {
-                tracing::warn!("{stream:?} outlives its connection: {error}");
+                tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
             }
         });
     }

@@ -27,7 +27,7 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_stomp_refused_total",
-                "Clients that did not show who they are.",
+                "Clients that failed authentication.",
                 &counts.refused,
             ),
             (
@@ -37,12 +37,12 @@ impl MetricSource for Metrics {
             ),
             (
                 "mainstem_stomp_slow_consumers_total",
-                "Connections that were cut because they did not keep up.",
+                "Clients disconnected as slow consumers.",
                 &counts.slow_consumers,
             ),
             (
                 "mainstem_stomp_stalled_publishers_total",
-                "Times that a publisher was held back.",
+                "Times a publisher was paused by backpressure.",
                 &counts.stalls,
             ),
         ];
@@ -59,13 +59,13 @@ impl MetricSource for Metrics {
         families.push(
             Family::counter(
                 "mainstem_stomp_expired_messages_total",
-                "Messages of queues whose time was over before a client took them.",
+                "Queue messages that expired before delivery.",
             )
             .with(&[], expired.map_or(0, |(_, count)| *count)),
         );
         let dead = Family::counter(
             "mainstem_queue_dead_messages_total",
-            "Messages of queues that nobody got any more: on the node that led the queue, by reason.",
+            "Queue messages dead-lettered or discarded, by reason; counted on the queue's leader.",
         );
         families.push(toll.iter().fold(dead, |dead, (reason, count)| {
             dead.with(&[("reason", reason)], *count)
@@ -85,12 +85,12 @@ impl MetricSource for Metrics {
                 .fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1));
             families.push(gauge(
                 "mainstem_stomp_subscriptions",
-                "Subscriptions of clients of this node.",
+                "Client subscriptions on this node.",
                 subscriptions,
             ));
             families.push(gauge(
                 "mainstem_stomp_unacknowledged_messages",
-                "Messages of queues that clients of this node have and did not acknowledge.",
+                "Unacknowledged queue messages delivered to clients of this node.",
                 held,
             ));
             families

@@ -45,7 +45,7 @@ pub(crate) fn readable(
     let store = connection.local.front.store();
     let owner = store.and_then(|store| store.queues.life_of(&stream).owner);
     if owner.is_some_and(|owner| owner != exchanges::owner(connection, conn)) {
-        let why = "belongs to another connection alone";
+        let why = "is exclusive to another connection";
         return Err(Refusal::Destination(frame.require("destination")?.into(), why));
     }
     Ok(Some(stream))

@@ -80,7 +80,7 @@ pub(crate) fn begin(
     let subscribed = local
         .worker
         .subscribe(conn, inbox.as_bytes(), None, &Id::Queue(number).write());
-    subscribed.map_err(|error| Refusal::session(format!("the subscription can not be had: {error:?}")))?;
+    subscribed.map_err(|error| Refusal::session(format!("cannot create the subscription: {error:?}")))?;
     local.own.readers.borrow_mut().insert(conn.id());
     let topics = mainstem_queues::topics_of(&stream);
     let inbox = inbox.into();
@@ -105,7 +105,7 @@ pub(crate) fn begin(
 pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, number: u32, out: &mut Vec<u8>) -> Picked {
     let Ok(mut session) = connection.session.try_borrow_mut() else {
         // It would be lost: so all that the client has comes back.
-        connection.close(CloseReason::refused("a message came at a bad time"));
+        connection.close(CloseReason::refused("delivery failed: session is busy"));
         return Picked::Written(0);
     };
     let (Some(client), Some(conn)) = (session.client.as_deref_mut(), connection.conn()) else {

@@ -116,7 +116,7 @@ pub(crate) fn send(
     let bytes = message.bytes(ways.len(), frame.body);
     if ways.len() > 1 && bytes > MAX_COPIED_BYTES {
         let why = format!(
-            "copies for {} queues are more than {MAX_COPIED_BYTES} bytes",
+            "message copies for {} queues exceed the limit of {MAX_COPIED_BYTES} bytes",
             ways.len()
         );
         return Err(Refusal::session(why));
@@ -183,7 +183,7 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         && text.trim().parse::<u64>().is_err()
     {
         return Err(Refusal::session(format!(
-            "expiration can't be {text:?}: a number of milliseconds"
+            "invalid expiration {text:?}: expected a number of milliseconds"
         )));
     }
     let reply_to = frame.headers.get("reply-to");
@@ -244,7 +244,7 @@ fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) ->
     let mut subject = format!("_INBOX.stomp.{:x}.{}.", connection.local.front.start, conn.id()).into_bytes();
     address::to_token(name.as_bytes(), &mut subject);
     if subject.len() > MAX_REPLY_BYTES {
-        return Err(Refusal::Destination(key.into(), "has too long a name"));
+        return Err(Refusal::Destination(key.into(), "has a name that is too long"));
     }
     let id = Id::Live(Live {
         key,
@@ -253,13 +253,15 @@ fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) ->
     });
     let most = connection.local.front.config.load().max_subscriptions;
     if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * most {
-        return Err(Refusal::session("too many subscriptions"));
+        return Err(Refusal::session(
+            "too many subscriptions (stomp.max_subscriptions)",
+        ));
     }
     let subscribed = connection
         .local
         .worker
         .subscribe(conn, &subject, None, &id.write());
-    subscribed.map_err(|error| Refusal::session(format!("{key:?} can not be had: {error:?}")))?;
+    subscribed.map_err(|error| Refusal::session(format!("cannot subscribe to {key:?}: {error:?}")))?;
     Ok(subject)
 }
 

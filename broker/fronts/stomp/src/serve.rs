@@ -41,7 +41,7 @@ impl Served for Front {
     }
 
     async fn end_clients(self: &Arc<Self>, timeout: Duration) {
-        let why = "the server stops: come back to another one";
+        let why = "server is shutting down: reconnect to another node";
         close_all::<Session>(self, &CloseReason::told(Kind::Stopping, why, None)).await;
         gone(&**self, timeout).await;
     }
@@ -55,8 +55,9 @@ fn reload_worker(old: &Authenticator) {
             continue;
         };
         if !auth.still_holds(&identity, old) {
-            pair.connection
-                .close(CloseReason::refused("the user is gone or another one"));
+            pair.connection.close(CloseReason::refused(
+                "user was deleted or its credentials changed",
+            ));
         } else if let Some(now) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
             pair.conn.set_permissions(now.permissions);
             subscribe::recheck(&pair.connection, &pair.conn);

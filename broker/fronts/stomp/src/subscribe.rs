@@ -37,12 +37,12 @@ pub(crate) fn subscribe(
         })
         .unwrap_or_default();
     if is_known {
-        return Err(Refusal::session(format!(
-            "there is a subscription {key:?} already"
-        )));
+        return Err(Refusal::session(format!("subscription {key:?} already exists")));
     }
     if count >= connection.local.front.config.load().max_subscriptions {
-        return Err(Refusal::session("too many subscriptions"));
+        return Err(Refusal::session(
+            "too many subscriptions (stomp.max_subscriptions)",
+        ));
     }
     let written = frame.headers.get("selector").filter(|text| !text.is_empty());
     let selector = written.as_deref().map(Selector::parse).transpose()?;
@@ -57,7 +57,7 @@ pub(crate) fn subscribe(
             .is_none_or(|rights| rights.may_subscribe(filter, None))
     };
     let subscribed = match Destination::parse(&text)? {
-        Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "can be sent to only")),
+        Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
         Destination::Topic(name) => {
             let filters = destination::filters_of(&name)?;
             if filters
@@ -117,7 +117,7 @@ pub(crate) fn subscribe(
                 .as_ref()
                 .is_some_and(|text| text.len() > MAX_SELECTOR_BYTES)
             {
-                let why = format!("the selector of a queue is longer than {MAX_SELECTOR_BYTES} bytes");
+                let why = format!("queue selector exceeds the limit of {MAX_SELECTOR_BYTES} bytes");
                 return Err(Refusal::session(why));
             }
             let selection = select(written.as_deref().map(Into::into));
@@ -147,7 +147,7 @@ fn read(
         key: has_id.then(|| key.into()),
         destination: (&*destination).into(),
         mode: frame.ack_mode()?,
-        prefetch: number_of(frame, "prefetch-count", "a number of messages; 0: no limit")?,
+        prefetch: number_of(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
         priority: number_of(frame, "x-priority", "a number")?,
         offset: offset(frame)?,
         selection,
@@ -165,7 +165,7 @@ fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> R
         None => format!("{key}@{topic}"),
     };
     if name.len() > MAX_QUEUE_BYTES {
-        let why = "and the id are too long together for a durable subscription";
+        let why = "combined with the id is too long for a durable subscription name";
         return Err(Refusal::Destination(topic.into(), why));
     }
     Ok(Wish {
@@ -197,7 +197,8 @@ fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
         return Ok(Offset::default());
     };
     let what = "first, last, next, offset=5, timestamp=1700000000 or an interval such as 7D";
-    Offset::read(text.trim()).ok_or_else(|| Refusal::session(format!("{OFFSET} can't be {text:?}: {what}")))
+    Offset::read(text.trim())
+        .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {what}")))
 }
 
 /// The number in a header; 0: there is none.
@@ -205,7 +206,7 @@ fn number_of<N: FromStr + Default>(frame: &Frame<'_>, name: &str, what: &str) ->
     let Some(text) = frame.headers.get(name) else {
         return Ok(N::default());
     };
-    let bad = |_| Refusal::session(format!("{name} can't be {text:?}: {what}"));
+    let bad = |_| Refusal::session(format!("invalid {name} {text:?}: expected {what}"));
     text.trim().parse().map_err(bad)
 }
 
@@ -225,8 +226,7 @@ fn listen(
             ..live
         });
         let subscribed = connection.local.worker.subscribe(conn, filter, None, &id.write());
-        subscribed
-            .map_err(|error| Refusal::session(format!("the subscription can not be had: {error:?}")))?;
+        subscribed.map_err(|error| Refusal::session(format!("cannot create the subscription: {error:?}")))?;
         ids.push(id.write());
     }
     Ok(ids)
@@ -245,7 +245,7 @@ pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) {
     let live = subscriptions.iter().map(|subscription| subscription.filter());
     let mut filters = live.chain(of_queues.iter().flatten().map(|filter| &**filter));
     if !filters.all(|filter| rights.may_subscribe(filter, None)) {
-        let why = "the user may not have one of the subscriptions any more";
+        let why = "a subscription is no longer authorized";
         connection.close(CloseReason::refused(why));
     }
 }
@@ -260,7 +260,7 @@ pub(crate) fn unsubscribe(
         .with_client(|client| client.subscriptions.remove(&*key))
         .flatten()
     {
-        None => return Err(Refusal::session(format!("there is no subscription {key:?}"))),
+        None => return Err(Refusal::session(format!("subscription {key:?} not found"))),
         Some(Subscribed::Live { ids, .. }) => {
             for subscription in ids.iter().filter_map(|id| conn.subscription(id)) {
                 connection.local.worker.unsubscribe(&subscription);
@@ -312,7 +312,7 @@ where
                 Ok(())
             }
             Err(error) => {
-                let why = format!("the subscription's queue can not be removed now: {error}");
+                let why = format!("failed to delete the subscription's queue: {error}");
                 Err(CloseReason::told(Kind::Refused, why, receipt.map(Into::into)))
             }
         });

@@ -136,7 +136,7 @@ fn tend(local: &Rc<Local>) {
         });
         let (is_new, late) = looked.unwrap_or_default();
         if let Some(receipt) = late {
-            let why = "nobody knows whether the message is acknowledged: it may come again";
+            let why = "acknowledgement outcome is unknown: the message may be redelivered";
             pair.connection
                 .close(CloseReason::told(Kind::Refused, why, receipt));
         } else if is_new {

@@ -66,8 +66,8 @@ fn failed(connection: &Connection, number: u64, error: &Error) {
         .with_client(|client| client.receipts.failed(number))
         .flatten();
     let why = match error {
-        Error::OutcomeUnknown => "nobody knows whether the message is stored: send it again".to_owned(),
-        error => format!("the message is not stored: {error}"),
+        Error::OutcomeUnknown => "the message may not have been stored: send it again".to_owned(),
+        error => format!("failed to store the message: {error}"),
     };
     connection.close(CloseReason::told(Kind::Refused, why, receipt));
 }

@@ -52,14 +52,16 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
             let limit = connection.local.front.config.load().connect_timeout_ms;
             let deadline = connection.facts.start + Duration::from_millis(limit);
             if now >= deadline && !is_waiting {
-                return connection.close(CloseReason::refused("no CONNECT came"));
+                return connection.close(CloseReason::refused(
+                    "timed out waiting for CONNECT (stomp.connect_timeout)",
+                ));
             }
             deadline.max(now + SOON)
         }
         Some((patience, beat)) => {
             let until = patience.map(|patience| last_inbound + patience);
             if until.is_some_and(|until| now >= until) {
-                return connection.close(CloseReason::refused("no heart-beat came"));
+                return connection.close(CloseReason::refused("heart-beat timeout"));
             }
             let next_beat = match (beat, next_beat) {
                 (Some(beat), Some(at)) if now >= at => {

@@ -54,7 +54,7 @@ impl Act {
 }
 
 fn unknown(name: &str) -> Refusal {
-    Refusal::session(format!("there is no transaction {name:?}"))
+    Refusal::session(format!("transaction {name:?} not found"))
 }
 
 pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
@@ -65,7 +65,7 @@ pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>)
             return Some(Refusal::session("too many open transactions"));
         }
         let before = open.insert((&*name).into(), Vec::new());
-        before.map(|_| Refusal::session(format!("there is a transaction {name:?} already")))
+        before.map(|_| Refusal::session(format!("transaction {name:?} already exists")))
     });
     refused.flatten().map_or(Ok(done(connection, conn, frame)), Err)
 }
@@ -94,7 +94,7 @@ fn add(connection: &Connection, name: &str, act: Act) -> Result<(), Refusal> {
         acts.push(act);
         match transactions.bytes > most {
             true => Err(Refusal::session(format!(
-                "the open transactions hold more than {most} bytes"
+                "open transactions exceed the size limit (stomp.max_transaction is {most} bytes)"
             ))),
             false => Ok(()),
         }

@@ -87,10 +87,10 @@ impl<'a> ContentHeader<'a> {
         let weight: u16 = reader.field()?;
         let body_bytes = reader.field()?;
         if class != of.class {
-            return Err(unexpected("the header is of another class than its method"));
+            return Err(unexpected("content header class does not match the method"));
         }
         if weight != 0 {
-            return Err(ProtocolError::frame("the weight of a header is not 0"));
+            return Err(ProtocolError::frame("content header weight must be 0"));
         }
         let properties = reader.field()?;
         reader.end()?;
@@ -148,15 +148,13 @@ impl Expected {
                 let len = frame.payload.len() as u64;
                 let left_bytes = left_bytes
                     .checked_sub(len)
-                    .ok_or(ProtocolError::frame("the body is longer than its header says").of(of))?;
+                    .ok_or(ProtocolError::frame("body exceeds the size in the content header").of(of))?;
                 *self = Self::after(of, left_bytes);
                 Ok(Part::Body(frame.payload))
             }
-            (Self::Method, _) => Err(unexpected("a method is expected, and another frame came")),
-            (Self::Header(of), _) => Err(unexpected("a header is expected, and another frame came").of(of)),
-            (Self::Body { of, .. }, _) => {
-                Err(unexpected("a body is expected, and another frame came").of(of))
-            }
+            (Self::Method, _) => Err(unexpected("expected a method frame")),
+            (Self::Header(of), _) => Err(unexpected("expected a content header frame").of(of)),
+            (Self::Body { of, .. }, _) => Err(unexpected("expected a content body frame").of(of)),
         }
     }
 

@@ -9,7 +9,7 @@ type Result<T> = std::result::Result<T, ProtocolError>;
 /// The longest short string.
 pub const MAX_SHORT_BYTES: usize = u8::MAX as usize;
 
-const SHORT: ProtocolError = ProtocolError::frame("the frame ends before its fields do");
+const SHORT: ProtocolError = ProtocolError::frame("truncated frame");
 
 /// A short string that need not be UTF-8: `correlation-id` and the like are often ids as bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn end(self) -> Result<()> {
         match self.is_empty() {
             true => Ok(()),
-            false => Err(ProtocolError::frame("bytes follow the last field of the frame")),
+            false => Err(ProtocolError::frame("trailing bytes in frame")),
         }
     }
 }

@@ -85,7 +85,7 @@ pub fn parse(data: &[u8], max_payload_bytes: usize) -> Result<Parsed<'_>, Protoc
         Some(2) => FrameKind::Header,
         Some(3) => FrameKind::Body,
         Some(8) => FrameKind::HeartBeat,
-        Some(_) => return Err(ProtocolError::frame("the frame has an unknown type")),
+        Some(_) => return Err(ProtocolError::frame("unknown frame type")),
     };
     let &[_, high, low, a, b, c, d, ref rest @ ..] = data else {
         return Ok(Parsed::Incomplete {
@@ -95,10 +95,12 @@ pub fn parse(data: &[u8], max_payload_bytes: usize) -> Result<Parsed<'_>, Protoc
     let channel = u16::from_be_bytes([high, low]);
     let len = u32::from_be_bytes([a, b, c, d]) as usize;
     if len > max_payload_bytes {
-        return Err(ProtocolError::frame("the frame is longer than frame-max"));
+        return Err(ProtocolError::frame("frame size exceeds frame-max"));
     }
     if kind == FrameKind::HeartBeat && (channel, len) != (0, 0) {
-        return Err(ProtocolError::frame("a heartbeat with a channel or a payload"));
+        return Err(ProtocolError::frame(
+            "heartbeat frame must be empty and on channel 0",
+        ));
     }
     match rest.get(len) {
         Some(&FRAME_END) => {
@@ -112,9 +114,7 @@ pub fn parse(data: &[u8], max_payload_bytes: usize) -> Result<Parsed<'_>, Protoc
                 len + FRAME_OVERHEAD_BYTES,
             ))
         }
-        Some(_) => Err(ProtocolError::frame(
-            "the frame does not end where its length says",
-        )),
+        Some(_) => Err(ProtocolError::frame("invalid frame end marker")),
         None => Ok(Parsed::Incomplete {
             total: len + FRAME_OVERHEAD_BYTES,
         }),
@@ -156,14 +156,17 @@ mod tests {
             Ok(Parsed::Frame(frame, 11))
         );
         for (data, what) in [
-            (&b"\x04"[..], "the frame has an unknown type"),
-            (b"\x03\0\x01\0\0\0\x04", "the frame is longer than frame-max"),
+            (&b"\x04"[..], "unknown frame type"),
+            (b"\x03\0\x01\0\0\0\x04", "frame size exceeds frame-max"),
+            (b"\x03\0\x01\0\0\0\x01a\0", "invalid frame end marker"),
             (
-                b"\x03\0\x01\0\0\0\x01a\0",
-                "the frame does not end where its length says",
+                b"\x08\0\x01\0\0\0\0",
+                "heartbeat frame must be empty and on channel 0",
             ),
-            (b"\x08\0\x01\0\0\0\0", "a heartbeat with a channel or a payload"),
-            (b"\x08\0\0\0\0\0\x01", "a heartbeat with a channel or a payload"),
+            (
+                b"\x08\0\0\0\0\0\x01",
+                "heartbeat frame must be empty and on channel 0",
+            ),
         ] {
             assert_eq!(parse(data, 3), Err(ProtocolError::frame(what)), "{data:x?}");
         }

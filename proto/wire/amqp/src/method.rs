@@ -85,7 +85,7 @@ macro_rules! methods {
     };
 }
 
-const UNKNOWN: ProtocolError = ProtocolError::new(ReplyCode::NOT_IMPLEMENTED, "the method is unknown");
+const UNKNOWN: ProtocolError = ProtocolError::new(ReplyCode::NOT_IMPLEMENTED, "unknown method");
 
 // `ticket` means nothing since 0-9-1.
 methods! {

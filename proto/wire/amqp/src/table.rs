@@ -165,9 +165,7 @@ impl Value<'_> {
 /// Walks all values once, so that whoever reads them later finds no mistake.
 fn check(raw: &[u8], has_names: bool, depth: usize) -> Result<()> {
     if depth > MAX_DEPTH {
-        return Err(ProtocolError::frame(
-            "too many tables and arrays are within each other",
-        ));
+        return Err(ProtocolError::frame("tables and arrays are nested too deeply"));
     }
     let mut reader = Reader::new(raw);
     while !reader.is_empty() {

@@ -138,7 +138,7 @@ fn tables_have_a_depth() {
     assert!(Method::parse(&nested(MAX_DEPTH)).is_ok());
     for depth in [MAX_DEPTH + 1, 10_000] {
         let error = Method::parse(&nested(depth)).unwrap_err();
-        assert_eq!(error.what, "too many tables and arrays are within each other");
+        assert_eq!(error.what, "tables and arrays are nested too deeply");
     }
 }
 
@@ -260,7 +260,7 @@ fn a_violation_as_the_client_hears_it() {
     encode::close(&mut wire, &error);
     let close = ConnectionClose {
         reply_code: 540,
-        reply_text: "NOT_IMPLEMENTED - the method is unknown",
+        reply_text: "NOT_IMPLEMENTED - unknown method",
         class_id: 60,
         method_id: 1,
     };

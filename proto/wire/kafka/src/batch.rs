@@ -27,15 +27,15 @@ pub(crate) const CONTROL: i16 = 1 << 5;
 /// Why bytes are no batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidBatch {
-    #[error("the batch ends too early")]
+    #[error("truncated batch")]
     Short,
-    #[error("batches of version {0} are not taken")]
+    #[error("unsupported batch format version {0}")]
     Version(i8),
-    #[error("the checksum is not right")]
+    #[error("checksum mismatch")]
     Checksum,
-    #[error("a batch of {count} records can not end with offset {last}")]
+    #[error("invalid last offset {last} for a batch of {count} records")]
     Count { count: i32, last: i32 },
-    #[error("compression {0} is not known")]
+    #[error("unknown compression type {0}")]
     Compression(i16),
 }
 

@@ -10,13 +10,13 @@ const MAX_TEXT_BYTES: usize = i16::MAX as usize;
 /// Why bytes are no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    #[error("it ends too early")]
+    #[error("unexpected end of data")]
     Short,
-    #[error("a length is not possible")]
+    #[error("invalid length")]
     Length,
-    #[error("a text is not UTF-8")]
+    #[error("string is not valid UTF-8")]
     Text,
-    #[error("something stands behind its end")]
+    #[error("unexpected trailing bytes")]
     Rest,
 }
 

@@ -16,9 +16,9 @@ const PIECE_BYTES: usize = 8 << 10;
 pub enum InvalidRecords {
     #[error(transparent)]
     Batch(#[from] InvalidBatch),
-    #[error("records can not be unpacked: {0}")]
+    #[error("cannot decompress records: {0}")]
     Unpack(#[from] io::Error),
-    #[error("a record is none: {0}")]
+    #[error("invalid record: {0}")]
     Record(#[from] Malformed),
 }
 

@@ -62,7 +62,7 @@ pub fn parse(
     if total > max_packet_bytes {
         return Err(ProtocolError::new(
             ReasonCode::PACKET_TOO_LARGE,
-            "the packet is longer than the server accepts",
+            "packet exceeds the server's maximum packet size (see mqtt.max_packet)",
         ));
     }
     let Some(body) = data.get(start..total) else {
@@ -92,15 +92,15 @@ fn check_other_first(first: u8, version: Option<Version>) -> Result<(), Protocol
         // Which flags are right depends on the version, which stands behind them.
         (kind::CONNECT, None) => return Ok(()),
         (_, None) => return Err(ProtocolError::protocol("the first packet is not a CONNECT")),
-        (kind::CONNECT, Some(_)) => return Err(ProtocolError::protocol("a second CONNECT")),
+        (kind::CONNECT, Some(_)) => return Err(ProtocolError::protocol("duplicate CONNECT")),
         (kind::PUBREL | kind::SUBSCRIBE | kind::UNSUBSCRIBE, _) => 0b0010,
         (kind::PUBACK | kind::PUBREC | kind::PUBCOMP | kind::PINGREQ | kind::DISCONNECT, _) => 0,
         (kind::AUTH, Some(Version::V5)) => 0,
-        _ => return Err(ProtocolError::protocol("a packet that clients do not send")),
+        _ => return Err(ProtocolError::protocol("packet type is not valid from a client")),
     };
     // In 3.1 they are a QoS and a DUP flag, or mean nothing.
     if first & 0x0f != flags && version != Some(Version::V3_1) {
-        return Err(ProtocolError::malformed("the flags of the first byte are wrong"));
+        return Err(ProtocolError::malformed("invalid fixed header flags"));
     }
     Ok(())
 }
@@ -147,7 +147,7 @@ fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result
         code = reason_code(reader.u8()?)?;
         if !codes.contains(&code) {
             return Err(ProtocolError::protocol(
-                "a reason code does not belong to this packet",
+                "reason code is not valid for this packet type",
             ));
         }
         if !reader.is_empty() {
@@ -159,7 +159,7 @@ fn ack(mut reader: Reader<'_>, version: Version, codes: &[ReasonCode]) -> Result
 }
 
 fn reason_code(value: u8) -> Result<ReasonCode, ProtocolError> {
-    ReasonCode::from_u8(value).ok_or(ProtocolError::protocol("a reason code is unknown"))
+    ReasonCode::from_u8(value).ok_or(ProtocolError::protocol("unknown reason code"))
 }
 
 fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>, ProtocolError> {
@@ -191,7 +191,7 @@ fn disconnect(mut reader: Reader<'_>, version: Version) -> Result<Disconnect<'_>
 fn auth(mut reader: Reader<'_>) -> Result<Auth<'_>, ProtocolError> {
     const ALLOWED: Allowed = Allowed::new(&[id::AUTHENTICATION_METHOD, id::AUTHENTICATION_DATA, id::REASON]);
 
-    let no_method = ProtocolError::protocol("an AUTH without a method");
+    let no_method = ProtocolError::protocol("AUTH without an authentication method");
     if reader.is_empty() {
         return Err(no_method);
     }
@@ -201,7 +201,7 @@ fn auth(mut reader: Reader<'_>) -> Result<Auth<'_>, ProtocolError> {
         ReasonCode::CONTINUE_AUTHENTICATION | ReasonCode::RE_AUTHENTICATE
     ) {
         return Err(ProtocolError::protocol(
-            "a reason code that clients do not send in an AUTH",
+            "AUTH reason code is not valid from a client",
         ));
     }
     let mut method = None;

@@ -128,11 +128,11 @@ pub(crate) fn properties<'a>(
         let bit = 1 << id;
         if allowed.0 & bit == 0 {
             return Err(ProtocolError::malformed(
-                "a property does not belong to this packet",
+                "property is not valid for this packet type",
             ));
         }
         if seen & bit != 0 && id != id::USER {
-            return Err(ProtocolError::protocol("a property is there twice"));
+            return Err(ProtocolError::protocol("duplicate property"));
         }
         seen |= bit;
         take(field)?;
@@ -168,9 +168,7 @@ fn read<'a>(reader: &mut Reader<'a>) -> Result<(u8, Field<'a>), ProtocolError> {
         id::TOPIC_ALIAS => Field::TopicAlias(reader.u16()?),
         id::MAXIMUM_PACKET_SIZE => Field::MaximumPacketSize(reader.u32()?),
         _ => {
-            return Err(ProtocolError::malformed(
-                "a property is unknown, or only a server sends it",
-            ));
+            return Err(ProtocolError::malformed("unknown or server-only property"));
         }
     };
     Ok((id, field))
@@ -180,7 +178,7 @@ fn flag(reader: &mut Reader<'_>) -> Result<bool, ProtocolError> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(ProtocolError::protocol("a property is neither 0 nor 1")),
+        _ => Err(ProtocolError::protocol("property value must be 0 or 1")),
     }
 }
 

@@ -4,7 +4,7 @@ use crate::ProtocolError;
 
 type Result<T> = std::result::Result<T, ProtocolError>;
 
-const SHORT: ProtocolError = ProtocolError::malformed("the packet ends before its fields do");
+const SHORT: ProtocolError = ProtocolError::malformed("truncated packet");
 
 /// What is left of a packet's body.
 #[derive(Clone, Copy)]
@@ -86,23 +86,21 @@ impl<'a> Reader<'a> {
         if self.is_empty() {
             Ok(())
         } else {
-            Err(ProtocolError::malformed(
-                "bytes follow the last field of the packet",
-            ))
+            Err(ProtocolError::malformed("trailing bytes in packet"))
         }
     }
 }
 
 fn text(bytes: &[u8]) -> Result<&str> {
     if memchr::memchr(0, bytes).is_some() {
-        return Err(ProtocolError::malformed("a text has the character U+0000"));
+        return Err(ProtocolError::malformed("string contains U+0000"));
     }
     utf8(bytes)
 }
 
 #[inline]
 pub(crate) fn utf8(bytes: &[u8]) -> Result<&str> {
-    std::str::from_utf8(bytes).map_err(|_| ProtocolError::malformed("a text is not UTF-8"))
+    std::str::from_utf8(bytes).map_err(|_| ProtocolError::malformed("string is not valid UTF-8"))
 }
 
 /// The number that `bytes` start with, and its length; `None`: they end before it does.
@@ -121,7 +119,7 @@ fn long_var_int(bytes: &[u8]) -> Result<Option<(u32, usize)>> {
         value |= u32::from(byte & 0x7f) << (7 * at);
         if byte == 0 && at > 0 {
             return Err(ProtocolError::malformed(
-                "a number is written with more bytes than it needs",
+                "variable byte integer is not minimally encoded",
             ));
         }
         if byte & 0x80 == 0 {
@@ -131,7 +129,9 @@ fn long_var_int(bytes: &[u8]) -> Result<Option<(u32, usize)>> {
     if bytes.len() < 4 {
         Ok(None)
     } else {
-        Err(ProtocolError::malformed("a number is longer than 4 bytes"))
+        Err(ProtocolError::malformed(
+            "variable byte integer is longer than 4 bytes",
+        ))
     }
 }
 

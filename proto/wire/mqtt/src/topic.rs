@@ -30,7 +30,7 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), ProtocolError> {
         return check_levels(filter);
     }
     let (_, filter) = shared(filter).ok_or(ProtocolError::protocol(
-        "a shared subscription is not $share/NAME/FILTER",
+        "shared subscription must have the form $share/NAME/FILTER",
     ))?;
     check_levels(filter)
 }
@@ -43,11 +43,13 @@ fn check_levels(filter: &str) -> Result<(), ProtocolError> {
     while let Some(level) = levels.next() {
         if level.len() > 1 && level.contains(['+', '#']) {
             return Err(ProtocolError::malformed(
-                "a wildcard does not have a level to itself",
+                "wildcard must occupy an entire topic level",
             ));
         }
         if level == "#" && levels.peek().is_some() {
-            return Err(ProtocolError::malformed("levels follow the wildcard #"));
+            return Err(ProtocolError::malformed(
+                "wildcard # must be the last topic level",
+            ));
         }
     }
     Ok(())

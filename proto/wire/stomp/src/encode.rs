@@ -64,7 +64,7 @@ pub fn unknown_version(out: &mut Vec<u8>) {
     let known = Version::ALL.map(Version::name);
     out.extend_from_slice(b"ERROR\n");
     header(out, Form::Plain, "version", &known.join(","));
-    header(out, Form::Plain, "message", "no version in common");
+    header(out, Form::Plain, "message", "unsupported protocol version");
     text(
         out,
         &format!("Supported protocol versions are {}", known.join(" ")),
@@ -172,7 +172,7 @@ mod tests {
         );
         assert_eq!(
             written(unknown_version),
-            "ERROR\nversion:1.0,1.1,1.2\nmessage:no version in common\ncontent-type:text/plain\ncontent-length:43\n\n\
+            "ERROR\nversion:1.0,1.1,1.2\nmessage:unsupported protocol version\ncontent-type:text/plain\ncontent-length:43\n\n\
              Supported protocol versions are 1.0 1.1 1.2\0"
         );
     }

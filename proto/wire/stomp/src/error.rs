@@ -12,7 +12,7 @@ pub enum ProtocolError {
     UnknownCommand(String),
     #[error("the first frame is {0}, not CONNECT")]
     NotConnected(Command),
-    #[error("{0} on a connection that has a session")]
+    #[error("unexpected {0}: already connected")]
     Connected(Command),
     /// Headers are counted from 1.
     #[error("header {number} {what}")]
@@ -21,17 +21,17 @@ pub enum ProtocolError {
     NoEmptyLine,
     #[error("content-length is not a number: {0:?}")]
     ContentLength(String),
-    #[error("no NUL follows the {content_length} bytes that content-length announces")]
+    #[error("missing NUL after the body (content-length is {content_length})")]
     NoNul { content_length: usize },
-    #[error("header {number} is longer than {max_bytes} bytes")]
+    #[error("header {number} is longer than {max_bytes} bytes (stomp.max_header)")]
     LineTooLong { number: usize, max_bytes: usize },
-    #[error("the frame has more than {max} headers")]
+    #[error("the frame has more than {max} headers (stomp.max_headers)")]
     TooManyHeaders { max: usize },
-    #[error("the frame is longer than {max_bytes} bytes")]
+    #[error("the frame is longer than {max_bytes} bytes (see stomp.max_frame)")]
     FrameTooLong { max_bytes: usize },
-    #[error("{command} without the header {header}")]
+    #[error("{command} requires the {header} header")]
     Missing { command: Command, header: &'static str },
-    #[error("{header} can't be {value:?}: {expected}")]
+    #[error("invalid {header} {value:?}: expected {expected}")]
     Value {
         header: &'static str,
         value: String,

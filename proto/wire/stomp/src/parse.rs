@@ -205,10 +205,10 @@ impl Parser {
         }
         match self.version {
             Some(Version::V1_2) if memchr::memchr(b'\r', line).is_some() => {
-                Err("has a carriage return that is not written as \\r")
+                Err("has a carriage return that is not escaped as \\r")
             }
             Some(version @ (Version::V1_1 | Version::V1_2)) if !is_escaped_well(line, version) => {
-                Err("has a backslash that begins no escape sequence of this version")
+                Err("has an escape sequence that is invalid in this STOMP version")
             }
             _ => Ok(()),
         }

@@ -57,7 +57,7 @@ impl HeartBeat {
         parsed.ok_or_else(|| ProtocolError::Value {
             header: "heart-beat",
             value: value.to_owned(),
-            expected: "two numbers of milliseconds, as in 10000,10000",
+            expected: "two intervals in milliseconds, such as 10000,10000",
         })
     }
 

@@ -68,9 +68,7 @@ impl desk::Clerk for Clerk {
             return Some(queues::list(&store, account, &asked.body).await);
         }
         let Some(account) = account else {
-            return Some(Err(
-                "this could be of several accounts: name one with --account".to_owned()
-            ));
+            return Some(Err("account is ambiguous: specify one with --account".to_owned()));
         };
         let body = &asked.body;
         let done = match asked.verb {

@@ -147,7 +147,11 @@ pub(super) async fn bind(
             Destination::Queue(&destination)
         }
         Some("exchange") => Destination::Exchange(&destination),
-        Some(other) => return Err(format!("{other:?} can not be bound; allowed: queue, exchange")),
+        Some(other) => {
+            return Err(format!(
+                "invalid binding destination type {other:?}; allowed: queue, exchange"
+            ));
+        }
     };
     let arguments = table::write(&wanted.arguments)?;
     let arguments = Table::new(&arguments).map_err(|error| error.to_string())?;

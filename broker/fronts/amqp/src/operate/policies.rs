@@ -35,7 +35,7 @@ pub(super) async fn remove(store: &Arc<Store>, account: Box<str>, body: &[u8]) -
     let removed = tokio::spawn(async move { queues.remove_policy(&account, &name).await });
     match removed.await {
         Ok(Ok(true)) => Ok(json!({})),
-        Ok(Ok(false)) => Err(format!("there is no policy {shown:?}")),
+        Ok(Ok(false)) => Err(format!("policy {shown:?} not found")),
         Ok(Err(error)) => Err(error.to_string()),
         Err(panic) => Err(panic.to_string()),
     }

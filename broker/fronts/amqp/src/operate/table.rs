@@ -46,7 +46,7 @@ pub(super) fn write(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>, Stri
             },
             Value::Array(_) | Value::Object(_) => {
                 return Err(format!(
-                    "argument {name:?}: lists and tables are not taken here; allowed: a text, a number, true, false"
+                    "argument {name:?}: arrays and tables are not supported; allowed: a string, a number, true, false"
                 ));
             }
         };

@@ -26,27 +26,27 @@ pub(crate) async fn families(store: &Store) -> Vec<Family> {
         gauge("mainstem_queues", "Queues that this node leads.", totals.queues),
         gauge(
             "mainstem_queue_left_out",
-            "Queues among them that the sums below leave out, as there are too many.",
+            "Queues led by this node that are omitted from the totals because there are too many.",
             totals.left_out,
         ),
         gauge(
             "mainstem_queue_ready_messages",
-            "Messages of queues that wait for a client.",
+            "Queue messages ready for delivery.",
             totals.counts.ready,
         ),
         gauge(
             "mainstem_queue_unacknowledged_messages",
-            "Messages of queues that clients have and did not acknowledge.",
+            "Queue messages delivered but not acknowledged.",
             totals.counts.held,
         ),
         gauge(
             "mainstem_queue_redelivered_messages",
-            "Messages among them that were delivered more than once.",
+            "Unacknowledged queue messages that were delivered more than once.",
             totals.counts.redelivered,
         ),
         gauge(
             "mainstem_queue_consumers",
-            "Consumers of queues.",
+            "Queue consumers.",
             totals.counts.readers,
         ),
     ]

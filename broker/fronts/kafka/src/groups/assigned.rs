@@ -92,7 +92,7 @@ impl AssignedGroup {
             self.join(&mut beat, at)?;
         }
         let Some(member) = self.members.get_mut(&beat.member) else {
-            return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "it is no member, and has to join");
+            return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "unknown member: rejoin the group");
         };
         let mut answer = ConsumerGroupHeartbeatResponse {
             member: Some(beat.member.clone()),
@@ -124,7 +124,7 @@ impl AssignedGroup {
         if beat.rebalance_timeout_ms < 0 || (beat.topics.is_none() && beat.pattern.is_none()) {
             return refuse(
                 ErrorCode::INVALID_REQUEST,
-                "who joins names its topics and its rebalance timeout",
+                "a joining member must specify its topics and rebalance timeout",
             );
         }
         if beat.member.is_empty() {
@@ -139,7 +139,7 @@ impl AssignedGroup {
             Some((_, member)) if member.epoch != AWAY => {
                 return refuse(
                     ErrorCode::UNRELEASED_INSTANCE_ID,
-                    "another member has this instance id",
+                    "instance id is in use by another member",
                 );
             }
             Some((id, _)) => id.clone(),
@@ -148,7 +148,10 @@ impl AssignedGroup {
         match self.members.remove(&before) {
             Some(before) => self.is_stale |= new.succeed(before, &mut self.held),
             None if self.members.len() >= MAX_MEMBERS => {
-                return refuse(ErrorCode::GROUP_MAX_SIZE_REACHED, "it is full");
+                return refuse(
+                    ErrorCode::GROUP_MAX_SIZE_REACHED,
+                    "group has reached its maximum size",
+                );
             }
             None => self.is_stale = true,
         }

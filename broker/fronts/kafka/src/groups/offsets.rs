@@ -138,7 +138,7 @@ pub(crate) async fn each(
             .unwrap_or_default();
         match (place(&message.subject), Committed::decode(&message.payload)) {
             (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
-            _ => tracing::warn!("a committed offset of group {group:?} can not be read"),
+            _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
         }
     });
     read.await

@@ -41,7 +41,10 @@ impl Desk<'_> {
     pub(crate) async fn find_coordinator(&self, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
         let found = match request.kind {
             0 | 1 => self.coordinator().await,
-            _ => Err((ErrorCode::INVALID_REQUEST, "there are no share groups".to_owned())),
+            _ => Err((
+                ErrorCode::INVALID_REQUEST,
+                "share groups are not supported".to_owned(),
+            )),
         };
         let (error, why, (node_id, host, port)) = match found {
             Ok(node) => (ErrorCode::NONE, None, node),
@@ -79,11 +82,11 @@ impl Desk<'_> {
         let node = match streams.place_when_led(&stream).await {
             Place::Here => id_of(streams.node_id()),
             Place::There(node) => id_of(node),
-            Place::Nowhere => return Err(not_now("nobody leads the stream of offsets")),
+            Place::Nowhere => return Err(not_now("the offsets stream has no leader")),
         };
         let brokers = self.brokers().await;
         let broker = brokers.into_iter().find(|broker| broker.id == node);
-        let broker = broker.ok_or_else(|| not_now("its address is not known"))?;
+        let broker = broker.ok_or_else(|| not_now("coordinator address is unknown"))?;
         Ok((broker.id, broker.host, broker.port.into()))
     }
 
@@ -149,7 +152,7 @@ impl Desk<'_> {
             members if members.classic.len() == 0 => members.assigned.beat(request, &at),
             _ => Err((
                 ErrorCode::GROUP_ID_NOT_FOUND,
-                "the group has members of the classic protocol: stop them first".to_owned(),
+                "the group has members using the classic protocol: stop them first".to_owned(),
             )),
         });
         answer.unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {

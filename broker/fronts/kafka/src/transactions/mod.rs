@@ -105,7 +105,7 @@ impl Store {
             futures_util::stream::iter(due).for_each_concurrent(AT_ONCE, |(account, id)| async move {
                 let tended = async { Turn::take(self, &account, &id).await?.tend().await };
                 if let Err(ErrorCode(code)) = tended.await {
-                    tracing::debug!(%account, ?id, code, "a transaction is looked after again later");
+                    tracing::debug!(%account, ?id, code, "transaction maintenance failed; will retry");
                 }
             });
         tended.await;
@@ -131,10 +131,7 @@ impl Book {
                 offsets::name(&message.subject),
                 Transaction::decode(&message.payload),
             ) else {
-                return tracing::warn!(
-                    seq = message.seq,
-                    "what is stored of a transaction can not be read"
-                );
+                return tracing::warn!(seq = message.seq, "cannot decode stored transaction state");
             };
             let slot = Arc::clone(lock(&self.slots).entry(id).or_default());
             *lock(&slot.known) = Known {

@@ -178,7 +178,7 @@ impl<'a> Turn<'a> {
             })
             .await?;
             let timeout_ms = known.transaction.timeout_ms;
-            tracing::warn!(%account, id = ?self.id, timeout_ms, "a Kafka transaction took too long, and is aborted");
+            tracing::warn!(%account, id = ?self.id, timeout_ms, "aborting a Kafka transaction that timed out");
         } else if is_idle(&known.transaction, now_ms) {
             let filter = Some(offsets::token(self.id).into());
             let purge = PurgeOptions {

@@ -102,10 +102,10 @@ impl Clerk {
         };
         let filters = || {
             let filter = question.filter.as_deref().unwrap_or("#");
-            retained::subjects(filter).ok_or_else(|| format!("{filter:?} is no topic filter"))
+            retained::subjects(filter).ok_or_else(|| format!("{filter:?} is not a valid topic filter"))
         };
         if account.is_none() && matches!(asked.verb, KICK | REMOVE) {
-            return Err("this could be of several accounts: name one with --account".to_owned());
+            return Err("account is ambiguous: specify one with --account".to_owned());
         }
         let store = front.store();
         let data = match asked.verb {
@@ -138,7 +138,7 @@ impl Clerk {
                     }
                 }
                 if kicked > 0 || forgotten > 0 {
-                    tracing::info!(client_id = &*client_id, "an operator has cut a client of MQTT");
+                    tracing::info!(client_id = &*client_id, "MQTT client disconnected by an operator");
                 }
                 serde_json::json!({ "kicked": kicked, "forgotten": forgotten })
             }
@@ -147,7 +147,7 @@ impl Clerk {
                     .node
                     .accounts
                     .get(asked.account)
-                    .ok_or("the account is gone")?;
+                    .ok_or("account no longer exists")?;
                 let order = Order {
                     client_id: client_id()?,
                     account: account.map(|account| account.id),
@@ -164,7 +164,7 @@ impl Clerk {
             RETAINED => {
                 let (filters, after) = (filters()?, question.after.as_deref());
                 let from = match after {
-                    Some(after) => retained::mark(after).ok_or("after is no place in the list")?,
+                    Some(after) => retained::mark(after).ok_or("after is not a valid pagination cursor")?,
                     None => Default::default(),
                 };
                 let Some(store) = &store else {
@@ -197,7 +197,9 @@ fn json(value: impl Serialize) -> serde_json::Value {
 pub(super) fn cursor(after: Option<&str>) -> Result<Cursor, String> {
     match after {
         None => Ok(Cursor::default()),
-        Some(after) => Cursor::parse(after).ok_or_else(|| format!("{after:?} is no place in the list")),
+        Some(after) => {
+            Cursor::parse(after).ok_or_else(|| format!("{after:?} is not a valid pagination cursor"))
+        }
     }
 }
 

@@ -64,7 +64,7 @@ pub(crate) async fn check(front: Weak<Front>, store: Weak<Store>) {
     };
     match misfits(&front, &store).await {
         Ok(misfits) => misfits.say(),
-        Err(error) => tracing::debug!("stored sessions of MQTT were not looked at: {error}"),
+        Err(error) => tracing::debug!("failed to check stored MQTT sessions: {error}"),
     }
 }
 
@@ -146,39 +146,39 @@ impl Misfits {
     fn say(&self) {
         let warn = |count: u64, text: &str| {
             if count > 0 {
-                tracing::warn!("stored for MQTT: {count} {text}");
+                tracing::warn!("stored MQTT state: {count} {text}");
             }
         };
         let of = self.sessions_with_denied;
         warn(
             self.denied,
             &format!(
-                "subscriptions, of {of} sessions, that their users may not have any more: they end when the clients are back"
+                "subscriptions in {of} sessions are no longer authorized: they are removed when the clients reconnect"
             ),
         );
         warn(
             self.too_long,
-            "subscriptions that are longer than mqtt.max_topic and mqtt.max_topic_levels allow now: they stay",
+            "subscriptions exceed mqtt.max_topic or mqtt.max_topic_levels: they are kept",
         );
         warn(
             self.too_many,
-            "sessions with more subscriptions than mqtt.max_subscriptions allows now: they stay, and get no more",
+            "sessions exceed mqtt.max_subscriptions: existing subscriptions are kept, new ones are rejected",
         );
         warn(
             self.nobodys,
-            "sessions of users that are gone: nobody can take them up, and they hold messages until they expire",
+            "sessions belong to deleted users: they cannot be resumed, and hold messages until they expire",
         );
         warn(
             self.unreadable,
-            "sessions that a newer version has written: their clients begin anew",
+            "sessions were written by a newer version: their clients get a clean session",
         );
         warn(
             self.limited,
-            "streams with limits that were set by somebody else: messages may go before sessions have them",
+            "streams have externally set limits: messages may be discarded before delivery to sessions",
         );
         warn(
             self.alone,
-            "streams with fewer than three replicas, though there are nodes for them: `nats stream edit NAME --replicas 3`",
+            "streams have fewer than three replicas although enough nodes exist: run `nats stream edit NAME --replicas 3`",
         );
     }
 }

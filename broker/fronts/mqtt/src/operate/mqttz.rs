@@ -57,7 +57,7 @@ fn wanted(front: &Front, request: &Request) -> Result<Wanted, String> {
         Some("elsewhere") => Some(State::Elsewhere),
         Some(other) => {
             return Err(format!(
-                "state: {other:?} is none; allowed: connected, away, elsewhere, any"
+                "state: invalid value {other:?}; allowed: connected, away, elsewhere, any"
             ));
         }
     };
@@ -66,7 +66,7 @@ fn wanted(front: &Front, request: &Request) -> Result<Wanted, String> {
         Some(name) => {
             let all = front.node.accounts.all();
             let found = all.iter().find(|account| account.name == name).cloned();
-            Some(found.ok_or_else(|| format!("account: there is no {name:?}"))?)
+            Some(found.ok_or_else(|| format!("account: {name:?} not found"))?)
         }
     };
     let limit = query.uint("limit").map_err(|problem| problem.to_string())?;

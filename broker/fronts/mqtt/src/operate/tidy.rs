@@ -39,7 +39,9 @@ pub(crate) async fn run(store: Weak<Store>) {
                 match store.tidy(account, *from).await {
                     Ok(Some(next)) => (*from, is_more) = (next, true),
                     Ok(None) => {}
-                    Err(error) => tracing::debug!(account, "retained messages are tidied later: {error}"),
+                    Err(error) => {
+                        tracing::debug!(account, "retained message cleanup failed; will retry: {error}")
+                    }
                 }
             }
             if !is_more {
@@ -62,7 +64,7 @@ impl Store {
             {
                 tracing::debug!(
                     account = account.name,
-                    "sessions of MQTT are looked after later: {error}"
+                    "MQTT session maintenance failed; will retry: {error}"
                 );
             }
         }

@@ -97,7 +97,7 @@ pub(crate) async fn asked(jetstream: Arc<JetStream>, question: Bytes) -> Option<
     let request = match decode(&jetstream, &question) {
         Ok(request) => request,
         Err(error) => {
-            tracing::warn!("a request of another node can not be read: {error}");
+            tracing::warn!("cannot decode a request from another node: {error}");
             return None;
         }
     };
@@ -132,7 +132,7 @@ fn encode(request: &Request) -> Bytes {
 
 #[derive(Debug, thiserror::Error)]
 enum Malformed {
-    #[error("version {0} is not known")]
+    #[error("unknown version {0}")]
     Version(u8),
     #[error("a name is not UTF-8")]
     Name(#[from] std::str::Utf8Error),

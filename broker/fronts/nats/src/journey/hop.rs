@@ -94,7 +94,7 @@ pub(crate) fn asked(front: &Arc<Front>, source: Source, run: &Run<'_>) {
         let question = match serde_json::from_slice::<Question>(run.body(entry)) {
             Ok(question) => question,
             Err(error) => {
-                tracing::warn!("a question of another node can not be read: {error}");
+                tracing::warn!("cannot decode a request from another node: {error}");
                 continue;
             }
         };

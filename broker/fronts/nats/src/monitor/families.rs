@@ -23,7 +23,7 @@ fn of_server(server: &ServerSnapshot) -> Vec<Family> {
         |name: &'static str, help: &'static str, value: usize| Family::gauge(name, help).with(&[], value);
     let of_connections = "mainstem_nats_connections";
     vec![
-        Family::gauge("mainstem_nats_info", "The NATS front: always 1.").with(
+        Family::gauge("mainstem_nats_info", "NATS server information: always 1.").with(
             &[
                 ("server_id", server.server_id.as_str()),
                 ("server_name", &server.server_name),
@@ -34,7 +34,7 @@ fn of_server(server: &ServerSnapshot) -> Vec<Family> {
         gauge(of_connections, "Open client connections.", server.connections),
         gauge(
             "mainstem_nats_max_connections",
-            "Client connections at most; 0: no limit.",
+            "Maximum client connections; 0: no limit.",
             server.nats.max_connections,
         ),
         gauge(
@@ -69,22 +69,22 @@ fn of_server(server: &ServerSnapshot) -> Vec<Family> {
         ),
         counter(
             "mainstem_nats_slow_consumers_total",
-            "Clients cut for reading too slowly.",
+            "Clients disconnected as slow consumers.",
             server.slow_consumers,
         ),
         counter(
             "mainstem_nats_stale_connections_total",
-            "Clients cut for not answering PING.",
+            "Clients disconnected for not responding to PING.",
             server.stale_connections,
         ),
         counter(
             "mainstem_nats_stalled_publishers_total",
-            "Times that a publisher was held back for a slow subscriber.",
+            "Times a publisher was stalled by a slow subscriber.",
             server.stalled_clients,
         ),
         counter(
             "mainstem_nats_long_subjects_total",
-            "Deliveries that were left out because their subject is longer than clients read.",
+            "Deliveries skipped because the subject is too long for clients to parse.",
             encoder::too_long(),
         ),
     ]
@@ -108,23 +108,23 @@ fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
         family(
             Family::counter(
                 "mainstem_account_in_messages_total",
-                "Messages an account's clients sent.",
+                "Messages received from an account's clients.",
             ),
             |account| account.traffic.in_messages.into(),
         ),
         family(
-            Family::counter("mainstem_account_in_bytes_total", "Bytes of those messages."),
+            Family::counter("mainstem_account_in_bytes_total", "Bytes stored in a stream."),
             |account| account.traffic.in_bytes.into(),
         ),
         family(
             Family::counter(
                 "mainstem_account_out_messages_total",
-                "Messages an account's clients were sent.",
+                "Messages delivered to an account's clients.",
             ),
             |account| account.traffic.out_messages.into(),
         ),
         family(
-            Family::counter("mainstem_account_out_bytes_total", "Bytes of those messages."),
+            Family::counter("mainstem_account_out_bytes_total", "Bytes stored in a stream."),
             |account| account.traffic.out_bytes.into(),
         ),
     ]
@@ -161,43 +161,49 @@ fn of_peers(cluster: &ClusterSnapshot) -> Vec<Family> {
     };
     vec![
         family(
-            Family::gauge("mainstem_peer_up", "1: messages for another node are sent."),
+            Family::gauge("mainstem_peer_up", "1 if the route to the peer node is up."),
             |route| u64::from(route.is_up),
         ),
         family(
-            Family::counter("mainstem_peer_in_messages_total", "Messages from another node."),
+            Family::counter(
+                "mainstem_peer_in_messages_total",
+                "Messages received from a peer node.",
+            ),
             |route| route.traffic.in_messages,
         ),
         family(
-            Family::counter("mainstem_peer_in_bytes_total", "Bytes of those messages."),
+            Family::counter("mainstem_peer_in_bytes_total", "Bytes stored in a stream."),
             |route| route.traffic.in_bytes,
         ),
         family(
-            Family::counter("mainstem_peer_out_messages_total", "Messages to another node."),
+            Family::counter(
+                "mainstem_peer_out_messages_total",
+                "Messages sent to a peer node.",
+            ),
             |route| route.traffic.out_messages,
         ),
         family(
-            Family::counter("mainstem_peer_out_bytes_total", "Bytes of those messages."),
+            Family::counter("mainstem_peer_out_bytes_total", "Bytes stored in a stream."),
             |route| route.traffic.out_bytes,
         ),
         family(
             Family::counter(
                 "mainstem_peer_dropped_messages_total",
-                "Messages for another node that were dropped: too much waited, or it was not reached.",
+                "Messages for a peer node that were dropped because the buffer was full or the peer was unreachable.",
             ),
             |route| route.dropped,
         ),
         family(
             Family::gauge(
                 "mainstem_peer_pending_bytes",
-                "Bytes that wait for another node, or are on their way and not handled there.",
+                "Bytes queued for a peer node, or sent and not yet processed by it.",
             ),
             |route| route.pending_bytes,
         ),
         family(
             Family::gauge(
                 "mainstem_peer_rtt_microseconds",
-                "Round trip to another node, with the handling of all that was sent before.",
+                "Round-trip time to a peer node, including processing of earlier messages.",
             ),
             |route| route.rtt.map_or(0, |rtt| rtt.as_micros() as u64),
         ),

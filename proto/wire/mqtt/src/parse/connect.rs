@@ -27,7 +27,7 @@ pub(super) fn connect(first: u8, body: &[u8]) -> Result<Connect<'_>, ProtocolErr
 fn protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), ProtocolError> {
     let name = reader.binary()?;
     if !matches!(name, b"MQTT" | b"MQIsdp") {
-        return Err(ProtocolError::protocol("another protocol than MQTT"));
+        return Err(ProtocolError::protocol("invalid protocol name"));
     }
     let level = reader.u8()?;
     let version = match (name, level & !BRIDGE) {
@@ -37,7 +37,7 @@ fn protocol(reader: &mut Reader<'_>) -> Result<(Version, bool), ProtocolError> {
         _ => {
             return Err(ProtocolError::new(
                 ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
-                "a version of MQTT that the server does not speak",
+                "unsupported MQTT version",
             ));
         }
     };
@@ -83,7 +83,7 @@ fn with_version(
     if needs_id && connect.client_id.is_empty() {
         return Err(ProtocolError::new(
             ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
-            "an empty client id",
+            "client id must not be empty",
         ));
     }
     if flags & WILL != 0 {
@@ -103,15 +103,15 @@ fn with_version(
 
 fn check_flags(first: u8, flags: u8, version: Version) -> Result<(), ProtocolError> {
     let what = if version != Version::V3_1 && first & 0x0f != 0 {
-        "the flags of the first byte are wrong"
+        "invalid fixed header flags"
     } else if version != Version::V3_1 && flags & RESERVED != 0 {
         "the reserved flag of a CONNECT is set"
     } else if flags & WILL == 0 && flags & WILL_OPTIONS != 0 {
-        "a CONNECT has options of a will, and no will"
+        "will QoS or will retain is set without the will flag"
     } else if QoS::from_bits(flags >> 3 & 0b11).is_none() {
-        "a will with a QoS of 3"
+        "invalid will QoS 3"
     } else if version != Version::V5 && flags & (USERNAME | PASSWORD) == PASSWORD {
-        "a password without a user name"
+        "password without a user name"
     } else {
         return Ok(());
     };
@@ -135,8 +135,10 @@ fn connection_properties<'a>(
 
     connect.user = properties(reader, ALLOWED, |field| {
         match field {
-            Field::ReceiveMaximum(0) => return Err(ProtocolError::protocol("a receive maximum of 0")),
-            Field::MaximumPacketSize(0) => return Err(ProtocolError::protocol("a maximum packet size of 0")),
+            Field::ReceiveMaximum(0) => return Err(ProtocolError::protocol("receive maximum must not be 0")),
+            Field::MaximumPacketSize(0) => {
+                return Err(ProtocolError::protocol("maximum packet size must not be 0"));
+            }
             Field::SessionExpiry(seconds) => connect.session_expiry_s = seconds,
             Field::ReceiveMaximum(messages) => connect.receive_maximum = messages,
             Field::MaximumPacketSize(bytes) => connect.max_packet_bytes = bytes,
@@ -177,7 +179,7 @@ fn will<'a>(flags: u8, reader: &mut Reader<'a>, version: Version) -> Result<Will
     };
     let topic = topic::name(reader.binary()?)?;
     if topic.is_empty() {
-        return Err(ProtocolError::protocol("a will without a topic"));
+        return Err(ProtocolError::protocol("will topic must not be empty"));
     }
     Ok(Will {
         qos: QoS::from_bits(flags >> 3 & 0b11).unwrap_or_default(),

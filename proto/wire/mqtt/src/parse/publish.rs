@@ -10,9 +10,9 @@ const RETAIN: u8 = 0b0001;
 #[inline]
 pub(super) fn check_flags(first: u8) -> Result<(), ProtocolError> {
     match QoS::from_bits(first >> 1 & 0b11) {
-        None => Err(ProtocolError::malformed("a QoS of 3")),
+        None => Err(ProtocolError::malformed("invalid QoS 3")),
         Some(QoS::AtMostOnce) if first & DUP != 0 => {
-            Err(ProtocolError::malformed("a message of QoS 0 with the DUP flag"))
+            Err(ProtocolError::malformed("DUP flag must not be set for QoS 0"))
         }
         Some(_) => Ok(()),
     }
@@ -32,7 +32,7 @@ pub(super) fn publish(first: u8, body: &[u8], version: Version) -> Result<Publis
         _ => (Properties::default(), 0),
     };
     if topic.is_empty() && topic_alias == 0 {
-        return Err(ProtocolError::protocol("a message without a topic"));
+        return Err(ProtocolError::protocol("topic name must not be empty"));
     }
     Ok(Publish {
         dup: first & DUP != 0,
@@ -72,14 +72,14 @@ fn some_properties<'a>(reader: &mut Reader<'a>) -> Result<(Properties<'a>, u16),
     let properties = properties(reader, ALLOWED, |field| match field {
         Field::TopicAlias(0) => Err(ProtocolError::new(
             ReasonCode::TOPIC_ALIAS_INVALID,
-            "a topic alias of 0",
+            "topic alias must not be 0",
         )),
         Field::TopicAlias(alias) => {
             topic_alias = alias;
             Ok(())
         }
         Field::SubscriptionId(_) => Err(ProtocolError::protocol(
-            "a client's message with a subscription id",
+            "PUBLISH from a client must not have a subscription identifier",
         )),
         _ => Ok(()),
     })?;

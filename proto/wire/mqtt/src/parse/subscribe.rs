@@ -7,7 +7,7 @@ use crate::{
     Filter, Properties, ProtocolError, QoS, RetainHandling, Subscribe, Unsubscribe, Version, shared,
 };
 
-const NO_FILTER: ProtocolError = ProtocolError::protocol("a packet without a topic filter");
+const NO_FILTER: ProtocolError = ProtocolError::protocol("at least one topic filter is required");
 
 /// The text names no code for an id of 0; here other brokers call the packet malformed.
 fn packet_id(reader: &mut Reader<'_>) -> Result<u16, ProtocolError> {
@@ -22,7 +22,7 @@ pub(super) fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subs
     let mut subscription_id = 0;
     let user = match version {
         Version::V5 => properties(&mut reader, ALLOWED, |field| match field {
-            Field::SubscriptionId(0) => Err(ProtocolError::protocol("a subscription id of 0")),
+            Field::SubscriptionId(0) => Err(ProtocolError::protocol("subscription identifier must not be 0")),
             Field::SubscriptionId(id) => {
                 subscription_id = id;
                 Ok(())
@@ -39,7 +39,9 @@ pub(super) fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subs
         let filter = filter(&mut reader, version)?;
         check_filter(filter.filter)?;
         if filter.no_local && shared(filter.filter).is_some() {
-            return Err(ProtocolError::protocol("a shared subscription with \"no local\""));
+            return Err(ProtocolError::protocol(
+                "No Local is not allowed on a shared subscription",
+            ));
         }
     }
     Ok(Subscribe {
@@ -85,13 +87,12 @@ fn filter<'a>(reader: &mut Reader<'a>, version: Version) -> Result<Filter<'a>, P
             "reserved bits of the subscription options are set",
         ));
     }
-    let qos =
-        QoS::from_bits(options & 0b11).ok_or(ProtocolError::protocol("a subscription with a QoS of 3"))?;
+    let qos = QoS::from_bits(options & 0b11).ok_or(ProtocolError::protocol("invalid subscription QoS 3"))?;
     let retain_handling = match options >> 4 {
         0 => RetainHandling::Send,
         1 => RetainHandling::SendIfNew,
         2 => RetainHandling::DontSend,
-        _ => return Err(ProtocolError::protocol("a retain handling of 3")),
+        _ => return Err(ProtocolError::protocol("invalid retain handling 3")),
     };
     Ok(Filter {
         filter,

@@ -119,13 +119,13 @@ fn what_subscribers_say() {
     assert_eq!(frame.receipt().as_deref(), Some("7"));
     assert_eq!(frame.require("id").as_deref(), Ok("0"));
     let missing = frame.require("selector").unwrap_err();
-    assert_eq!(missing.to_string(), "SUBSCRIBE without the header selector");
+    assert_eq!(missing.to_string(), "SUBSCRIBE requires the selector header");
 
     let frame = only(b"SUBSCRIBE\nack:never\n\n\0", Some(Version::V1_2));
     let unknown = frame.ack_mode().unwrap_err();
     assert_eq!(
         unknown.to_string(),
-        "ack can't be \"never\": auto, client or client-individual"
+        "invalid ack \"never\": expected auto, client or client-individual"
     );
 
     let wire = b"ACK\nid:a\nmessage-id:m\n\n\0";
@@ -164,7 +164,7 @@ fn violations() {
         (
             Some(Version::V1_2),
             b"STOMP\n",
-            "STOMP on a connection that has a session",
+            "unexpected STOMP: already connected",
         ),
         (Some(Version::V1_2), b"MESSAGE\n", "unknown command \"MESSAGE\""),
         (Some(Version::V1_2), b"\rSEND\n", "unknown command \"\\rSEND\""),
@@ -178,17 +178,17 @@ fn violations() {
         (
             Some(Version::V1_2),
             b"SEND\na:\\t\n",
-            "header 1 has a backslash that begins no escape sequence of this version",
+            "header 1 has an escape sequence that is invalid in this STOMP version",
         ),
         (
             Some(Version::V1_1),
             b"SEND\na:\\r\n",
-            "header 1 has a backslash that begins no escape sequence of this version",
+            "header 1 has an escape sequence that is invalid in this STOMP version",
         ),
         (
             Some(Version::V1_2),
             b"SEND\na:b\rc\n",
-            "header 1 has a carriage return that is not written as \\r",
+            "header 1 has a carriage return that is not escaped as \\r",
         ),
         (
             Some(Version::V1_2),
@@ -208,32 +208,32 @@ fn violations() {
         (
             Some(Version::V1_2),
             b"SEND\ncontent-length:2\n\nabc\0",
-            "no NUL follows the 2 bytes that content-length announces",
+            "missing NUL after the body (content-length is 2)",
         ),
         (
             Some(Version::V1_2),
             b"SEND\ncontent-length:99999999999999999999999\n\n",
-            "the frame is longer than 200 bytes",
+            "the frame is longer than 200 bytes (see stomp.max_frame)",
         ),
         (
             Some(Version::V1_2),
             b"SEND\ncontent-length:175\n\n",
-            "the frame is longer than 200 bytes",
+            "the frame is longer than 200 bytes (see stomp.max_frame)",
         ),
         (
             Some(Version::V1_2),
             long.as_bytes(),
-            "header 1 is longer than 60 bytes",
+            "header 1 is longer than 60 bytes (stomp.max_header)",
         ),
         (
             Some(Version::V1_2),
             many.as_bytes(),
-            "the frame has more than 5 headers",
+            "the frame has more than 5 headers (stomp.max_headers)",
         ),
         (
             Some(Version::V1_2),
             large.as_bytes(),
-            "the frame is longer than 200 bytes",
+            "the frame is longer than 200 bytes (see stomp.max_frame)",
         ),
     ] {
         let outcome = parser(version).parse(wire);

@@ -16,7 +16,7 @@ const KEYWORDS: [&str; 11] = [
 pub(super) fn parse(text: &str) -> Result<Expression> {
     let mut lexer = Lexer::new(text);
     if text.len() > MAX_BYTES {
-        return Err(lexer.error(0, format!("it is longer than {MAX_BYTES} bytes")));
+        return Err(lexer.error(0, format!("length exceeds {MAX_BYTES} bytes")));
     }
     let (token, start) = lexer.next()?;
     let mut parser = Parser {
@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
     let condition = parser.condition(Parser::any)?;
     match parser.token {
         Token::End => Ok(condition),
-        _ => Err(parser.expected("an operator or the end")),
+        _ => Err(parser.expected("an operator or end of input")),
     }
 }
 
@@ -73,10 +73,10 @@ impl<'a> Parser<'a> {
     fn expected(&self, what: &str) -> SelectorError {
         let found = match &self.token {
             Token::Number(text) | Token::Word(text) => text,
-            Token::Text(_) => "a text",
+            Token::Text(_) => "a string",
             Token::Name(name) => name,
             Token::Symbol(symbol) => symbol,
-            Token::End => "the end",
+            Token::End => "end of input",
         };
         self.lexer
             .error(self.start, format!("expected {what}, found {found}"))
@@ -85,7 +85,7 @@ impl<'a> Parser<'a> {
     /// What `part` reads, one level deeper.
     fn nested(&mut self, part: impl FnOnce(&mut Self) -> Result<Expression>) -> Result<Expression> {
         if self.depth == MAX_DEPTH {
-            let what = format!("more than {MAX_DEPTH} parts are within each other");
+            let what = format!("nesting exceeds {MAX_DEPTH} levels");
             return Err(self.lexer.error(self.start, what));
         }
         self.depth += 1;
@@ -103,7 +103,7 @@ impl<'a> Parser<'a> {
             Kind::Number => "number",
             _ => "condition",
         };
-        Err(self.lexer.error(start, format!("this is not a {name}")))
+        Err(self.lexer.error(start, format!("expected a {name}")))
     }
 
     fn condition(&mut self, part: fn(&mut Self) -> Result<Expression>) -> Result<Expression> {
@@ -185,7 +185,7 @@ impl<'a> Parser<'a> {
             Expression::Header(name) => Ok(name),
             _ => Err(self
                 .lexer
-                .error(start, format!("a header stands before {operator}"))),
+                .error(start, format!("expected a header name before {operator}"))),
         }
     }
 
@@ -210,7 +210,9 @@ impl<'a> Parser<'a> {
                 item,
                 Expression::Text(_) | Expression::Integer(_) | Expression::Float(_)
             ) {
-                return Err(self.lexer.error(start, "IN lists texts and numbers"));
+                return Err(self
+                    .lexer
+                    .error(start, "IN accepts only string and number literals"));
             }
             items.push(item);
             if !self.take(",")? {
@@ -263,10 +265,12 @@ impl<'a> Parser<'a> {
         match (left.kind(), right.kind()) {
             (Kind::Header | Kind::Number, Kind::Header | Kind::Number) => {}
             (left, right) if left != right && left != Kind::Header && right != Kind::Header => {
-                return Err(self.lexer.error(start, "both sides are never of one type"));
+                return Err(self.lexer.error(start, "operands have incompatible types"));
             }
             _ if !is_equality => {
-                return Err(self.lexer.error(start, "only numbers have an order: use = or <>"));
+                return Err(self
+                    .lexer
+                    .error(start, "ordering comparisons require numbers: use = or <>"));
             }
             _ => {}
         }

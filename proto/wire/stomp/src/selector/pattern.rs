@@ -22,7 +22,7 @@ impl Pattern {
             parts.push(match letter {
                 _ if Some(letter) == escape => match letters.next() {
                     Some(next) if matches!(next, '_' | '%') || Some(next) == escape => Part::Letter(next),
-                    _ => return Err("the escape character stands before neither _ nor % nor itself"),
+                    _ => return Err("the escape character must be followed by _, % or itself"),
                 },
                 '_' => Part::AnyLetter,
                 '%' => Part::Any,

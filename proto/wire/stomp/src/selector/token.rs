@@ -58,7 +58,7 @@ impl<'a> Lexer<'a> {
                     self.at += symbol.len();
                     Token::Symbol(symbol)
                 }
-                None => return Err(self.error(start, format!("{first:?} means nothing here"))),
+                None => return Err(self.error(start, format!("unexpected character {first:?}"))),
             },
         };
         Ok((token, start))
@@ -72,7 +72,7 @@ impl<'a> Lexer<'a> {
             // One quote is one byte.
             let rest = &self.text[self.at + 1..];
             let Some(len) = rest.find(quote) else {
-                return Err(self.error(start, format!("this {quote} is not closed")));
+                return Err(self.error(start, format!("missing closing {quote}")));
             };
             text.push_str(&rest[..len]);
             self.at += 1 + len + 1;

@@ -67,7 +67,7 @@ impl Subscription {
                 Err(_) => {
                     return refuse(
                         ErrorCode::INVALID_REGULAR_EXPRESSION,
-                        "the pattern is none, or too large",
+                        "subscription regex is invalid or too large",
                     );
                 }
             },
@@ -132,11 +132,16 @@ impl Member {
         if !(self.said_epoch..=self.epoch).contains(&beat.epoch) {
             return refuse(
                 ErrorCode::FENCED_MEMBER_EPOCH,
-                "it has to give up all partitions, and join again",
+                "member is fenced: it must abandon all partitions and rejoin",
             );
         }
         let assignor = match beat.assignor.as_deref().map(Assignor::of) {
-            Some(None) => return refuse(ErrorCode::UNSUPPORTED_ASSIGNOR, "there are uniform and range"),
+            Some(None) => {
+                return refuse(
+                    ErrorCode::UNSUPPORTED_ASSIGNOR,
+                    "unsupported assignor; supported: uniform, range",
+                );
+            }
             said => said.flatten().or(self.assignor),
         };
         let changed = self.subscription.after(beat)?;

@@ -98,7 +98,7 @@ pub(crate) async fn begin(
             return Ok(false);
         }
         if open.len() >= MAX_TRACES {
-            return Err("there are too many traces at once");
+            return Err("too many concurrent traces");
         }
         open.insert(order.to.1.clone(), Instant::now());
     }

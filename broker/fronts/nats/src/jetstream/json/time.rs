@@ -34,7 +34,8 @@ impl Serialize for Time {
 impl<'de> Deserialize<'de> for Time {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <std::borrow::Cow<'de, str>>::deserialize(deserializer)?;
-        parse(&text).ok_or_else(|| serde::de::Error::custom(format_args!("{text:?} is no RFC 3339 time")))
+        parse(&text)
+            .ok_or_else(|| serde::de::Error::custom(format_args!("{text:?} is not an RFC 3339 timestamp")))
     }
 }
 

@@ -45,17 +45,17 @@ fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
     vec![
         Family::counter(
             "mainstem_nats_jetstream_api_requests_total",
-            "Requests to JetStream's API that were answered.",
+            "JetStream API requests completed.",
         )
         .with(&[], stats.total),
         Family::counter(
             "mainstem_nats_jetstream_api_errors_total",
-            "Requests of them that were answered with an error.",
+            "JetStream API requests that returned an error.",
         )
         .with(&[], stats.errors),
         Family::gauge(
             "mainstem_nats_jetstream_api_inflight",
-            "Requests to JetStream's API that wait or are worked on.",
+            "JetStream API requests queued or in progress.",
         )
         .with(&[], stats.inflight),
     ]
@@ -149,10 +149,12 @@ impl Shown {
                 })
         };
         vec![
-            family("mainstem_stream_messages", "Messages of a stream.", |info| {
-                info.state.msgs
-            }),
-            family("mainstem_stream_bytes", "Bytes of those messages.", |info| {
+            family(
+                "mainstem_stream_messages",
+                "Messages stored in a stream.",
+                |info| info.state.msgs,
+            ),
+            family("mainstem_stream_bytes", "Bytes stored in a stream.", |info| {
                 info.state.bytes
             }),
             family(
@@ -181,12 +183,12 @@ impl Shown {
         vec![
             family(
                 "mainstem_stream_pending",
-                "Messages that wait to be delivered, of all consumers of a stream.",
+                "Messages pending delivery, across all consumers of a stream.",
                 |behind| behind.pending,
             ),
             family(
                 "mainstem_stream_ack_pending",
-                "Messages that wait to be acknowledged, of all consumers of a stream.",
+                "Messages pending acknowledgement, across all consumers of a stream.",
                 |behind| behind.ack_pending,
             ),
             family(
@@ -214,22 +216,22 @@ impl Shown {
         vec![
             family(
                 "mainstem_consumer_pending",
-                "Messages that wait to be delivered by a consumer.",
+                "Messages pending delivery by a consumer.",
                 |info, _| info.num_pending,
             ),
             family(
                 "mainstem_consumer_ack_pending",
-                "Messages that were delivered and wait to be acknowledged.",
+                "Messages delivered and pending acknowledgement.",
                 |info, _| info.num_ack_pending as u64,
             ),
             family(
                 "mainstem_consumer_redelivered",
-                "Messages of those that were delivered more than once.",
+                "Unacknowledged messages that were delivered more than once.",
                 |info, _| info.num_redelivered as u64,
             ),
             family(
                 "mainstem_consumer_lag",
-                "Sequences from the last that is acknowledged with all before it to the stream's last.",
+                "Sequences between the consumer's ack floor and the stream's last sequence.",
                 lag,
             ),
         ]
