@@ -118,9 +118,9 @@ pub enum Outcome {
 /// Why bytes are not a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCommand {
-    #[error("command kind {0} is not known")]
+    #[error("unknown command type {0}")]
     Kind(u8),
-    #[error("a field has a value that is not known")]
+    #[error("unknown field value")]
     Value,
     #[error(transparent)]
     Config(#[from] InvalidConfig),

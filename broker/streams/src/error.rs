@@ -21,13 +21,13 @@ pub enum StoreRefusal {
 /// Why a stream does not take what a writer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriterRefusal {
-    #[error("another writer has taken its place")]
+    #[error("producer was fenced by a newer producer")]
     Fenced,
-    #[error("it is not the next one that the writer has numbered")]
+    #[error("producer sequence number is out of order")]
     OutOfOrder,
-    #[error("it belongs to no open transaction of the writer")]
+    #[error("message is not part of an open transaction of the producer")]
     NoTransaction,
-    #[error("too many transactions are open, or this one is too long")]
+    #[error("too many open transactions, or the transaction is too large")]
     TooMuch,
 }
 
@@ -91,13 +91,13 @@ pub enum Error {
     #[error("the stream is being moved")]
     Moving,
     /// 10008: the node was removed from the cluster, and its number is not used again.
-    #[error("the node is no part of the cluster any more")]
+    #[error("the node is no longer a member of the cluster")]
     NodeGone,
     /// 10008: the node was started later than this already, with the same number: its folder is an older one.
-    #[error("the node's folder was rolled back")]
+    #[error("the node's data directory was rolled back")]
     NodeRolledBack,
     /// What was asked for may still take effect. Clients of NATS get no answer then.
-    #[error("the outcome is not known")]
+    #[error("the outcome is unknown")]
     OutcomeUnknown,
     /// 10109
     #[error("invalid operation on sealed stream")]

@@ -43,14 +43,14 @@ fn find_any(entry: &[u8], ordinal: usize) -> Result<Found<'_>, StorageError> {
     let reader = EntryReader::new(entry).map_err(|error| damaged(error.to_string()))?;
     let command = reader
         .command(ordinal)
-        .ok_or_else(|| damaged(format!("an entry has no command {ordinal}")))?;
+        .ok_or_else(|| damaged(format!("log entry has no command {ordinal}")))?;
     if command.is_empty() {
         return Ok(Found::Nothing);
     }
     match record_in(&reader, ordinal).map_err(|error| damaged(error.to_string()))? {
         Some((_, Record::Native(native))) => Ok(Found::Message(native)),
         Some((_, Record::Batch(batch))) => Ok(Found::Batch(batch)),
-        _ => Err(damaged("a command publishes no message of its own".into())),
+        _ => Err(damaged("command contains no message".into())),
     }
 }
 

@@ -16,9 +16,9 @@ const PLACED_VERSION: u8 = 3;
 /// Why bytes are not a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidConfig {
-    #[error("version {0} is not known")]
+    #[error("unknown version {0}")]
     Version(u8),
-    #[error("a field has a value that is not known")]
+    #[error("unknown field value")]
     Value,
     #[error(transparent)]
     Truncated(#[from] Truncated),

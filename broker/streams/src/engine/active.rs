@@ -89,7 +89,7 @@ impl Engine {
             .machine
             .with(|view| restore(view, outlet, (key, handle), times));
         let consumer = restored.unwrap_or_else(|error| {
-            tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "a consumer can not be taken up");
+            tracing::error!(stream = key.0.0, consumer = key.1.0, %error, "cannot restore consumer");
             None
         })?;
         let waits = !consumer.pending.is_empty();
@@ -157,7 +157,7 @@ impl Engine {
         consumer.configure(config);
         consumer.used_ns = self.now_ns;
         if is_other && let Err(error) = machine.with(|view| begin_anew(view, consumer)) {
-            tracing::error!(consumer = ?consumer.handle, %error, "it is not known what its new filters leave of its first messages");
+            tracing::error!(consumer = ?consumer.handle, %error, "cannot determine the consumer's initial messages after a filter change");
         }
         // Who listens now has none of them.
         for seq in again {

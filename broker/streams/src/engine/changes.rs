@@ -229,7 +229,7 @@ impl Engine {
             .chain(consumer.exhausted.iter().copied());
         let gone = self.parts.machine.with(|view| view.not_there(key.0, known));
         let gone = gone.unwrap_or_else(|error| {
-            tracing::error!(consumer = ?consumer.handle, %error, "it is not known which of its messages are still there");
+            tracing::error!(consumer = ?consumer.handle, %error, "cannot determine which of the consumer's pending messages still exist");
             Vec::new()
         });
         self.forget_all(key, &gone, reason);

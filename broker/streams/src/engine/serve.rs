@@ -168,7 +168,7 @@ impl Engine {
 
     pub(super) fn broken(&mut self, key: Key, error: &StorageError) {
         if let Some(consumer) = self.consumers.get(&key) {
-            tracing::error!(consumer = ?consumer.handle, %error, "a message can not be read: deliveries stop here");
+            tracing::error!(consumer = ?consumer.handle, %error, "cannot read message: delivery is stalled");
         }
         self.hold(key, BROKEN_NS);
     }

@@ -61,9 +61,9 @@ pub(crate) const OF_STREAMS: [Kind; 11] = [
 /// Why a row can not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidRow {
-    #[error("row version {0} is not known")]
+    #[error("unknown row version {0}")]
     Version(u8),
-    #[error("a row has a value that is not known")]
+    #[error("unknown value in row")]
     Value,
     #[error(transparent)]
     Config(#[from] InvalidConfig),

@@ -28,7 +28,9 @@ impl View {
             return Err(error.clone());
         }
         // Should it panic, what is left is half of an entry.
-        self.broken = Some(StorageError::Io(format!("applying entry {index} did not end")));
+        self.broken = Some(StorageError::Io(format!(
+            "applying entry {index} did not complete"
+        )));
         match self.apply_all(index, data) {
             Ok(outcomes) => {
                 self.broken = None;

@@ -175,7 +175,7 @@ impl View {
                 number,
                 has = ?stream.summary(),
                 wanted = ?summary,
-                "what arrived of the stream is not what was sent"
+                "received stream data does not match what was sent"
             );
             return Ok(BAD);
         }

@@ -97,7 +97,7 @@ impl Context {
             file: PathBuf::from(format!("the log of group {}", self.rows.group())),
             offset: position.index,
             what: format!(
-                "entry {} has no message at place {} (sequence {})",
+                "entry {} has no message at position {} (sequence {})",
                 position.index, position.ordinal, position.seq
             ),
         }
@@ -117,7 +117,7 @@ impl Context {
         StorageError::Damaged {
             file: PathBuf::from(format!("the state of group {}", self.rows.group())),
             offset: seq,
-            what: format!("message {seq} of stream {} is in no block", stream.0),
+            what: format!("message {seq} of stream {} is missing from the index", stream.0),
         }
     }
 }

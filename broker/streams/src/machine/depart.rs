@@ -189,7 +189,7 @@ impl Leaving {
                     return Ok(ControlFlow::Break(()));
                 }
                 looked_at += 1;
-                let seen = Seen::decode(value).map_err(|error| rows.damaged("a message id", error))?;
+                let seen = Seen::decode(value).map_err(|error| rows.damaged("message ID", error))?;
                 if let Some((bucket, id)) = msg_id::bucket_and_id(key)
                     && seen.seq >= mark.seq
                 {

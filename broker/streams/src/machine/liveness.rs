@@ -26,7 +26,7 @@ impl Liveness for GroupMachine {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
         let bytes = self.look(|view| view.cx.live.bytes(&view.cx.rows, range.clone()));
         bytes.unwrap_or_else(|error| {
-            tracing::error!(group = self.group().0, %error, "can not tell what of the log is needed");
+            tracing::error!(group = self.group().0, %error, "cannot determine the live bytes in the log");
             u64::MAX
         })
     }
@@ -40,7 +40,7 @@ impl Liveness for GroupMachine {
         match stripped {
             Ok(stripped) => stripped.and_then(|stripped| replace_payload(entry, &stripped)),
             Err(error) => {
-                tracing::error!(group = self.group().0, index, %error, "an entry is kept whole");
+                tracing::error!(group = self.group().0, index, %error, "cannot compact log entry: keeping it unchanged");
                 Some(entry.clone())
             }
         }

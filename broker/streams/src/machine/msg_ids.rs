@@ -33,7 +33,7 @@ impl MsgIds {
         for (bucket, _) in self.buckets.iter().rev() {
             let key = msg_id::key(rows.group(), stream, *bucket, id);
             if let Some(value) = rows.get(&key)? {
-                let seen = Seen::decode(&value).map_err(|error| rows.damaged("a message id", error))?;
+                let seen = Seen::decode(&value).map_err(|error| rows.damaged("message ID", error))?;
                 let is_young = now_ns.saturating_sub(seen.timestamp_ns) < window_ns;
                 return Ok(is_young.then_some(seen.seq));
             }

@@ -23,7 +23,7 @@ impl View {
     pub(super) fn open(mut cx: Context) -> Result<Self, StorageError> {
         let number = cx.rows.group();
         let read_time =
-            |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("the time", error));
+            |value: &[u8]| group::decode(value).map_err(|error| cx.rows.damaged("last timestamp", error));
         let last_ns = cx
             .rows
             .get(&group::key(number))?
@@ -121,7 +121,7 @@ impl View {
 }
 
 fn read_stream(cx: &Context, key: &[u8], value: &[u8]) -> Result<StreamState, StorageError> {
-    let damaged = |error| cx.rows.damaged("a stream", error);
+    let damaged = |error| cx.rows.damaged("stream record", error);
     let id = stream::stream_of(key).ok_or_else(|| damaged(InvalidRow::Value))?;
     let row = StreamRow::decode(value).map_err(damaged)?;
     let state = cx
@@ -142,7 +142,7 @@ fn read_stream(cx: &Context, key: &[u8], value: &[u8]) -> Result<StreamState, St
 }
 
 fn read_consumer(cx: &Context, key: &[u8], value: &[u8]) -> Result<(StreamId, ConsumerState), StorageError> {
-    let damaged = |error| cx.rows.damaged("a consumer", error);
+    let damaged = |error| cx.rows.damaged("consumer record", error);
     let (stream, id) = consumer::ids_of(key).ok_or_else(|| damaged(InvalidRow::Value))?;
     let row = consumer::ConsumerRow::decode(value).map_err(damaged)?;
     Ok((stream, ConsumerState::from_row(id, row)))

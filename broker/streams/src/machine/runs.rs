@@ -53,7 +53,7 @@ fn find(runs: &[Run], seq: u64) -> Option<&Run> {
 
 fn decode(rows: &Rows, row: Option<Row>) -> Result<Option<Block>, StorageError> {
     let Some((_, value)) = row else { return Ok(None) };
-    let runs = run::decode(&value).map_err(|error| rows.damaged("a block of runs", error))?;
+    let runs = run::decode(&value).map_err(|error| rows.damaged("sequence index block", error))?;
     Ok(Some(Arc::new(runs)).filter(|runs| !runs.is_empty()))
 }
 
@@ -150,7 +150,7 @@ impl Runs {
         let first = rows.last_to(&run::key(rows.group(), stream, seq), &prefix)?;
         let from = first.map_or_else(|| prefix.clone(), |(key, _)| key);
         rows.scan_prefix_from(&from, &prefix, |_, value| {
-            let runs = run::decode(value).map_err(|error| rows.damaged("a block of runs", error))?;
+            let runs = run::decode(value).map_err(|error| rows.damaged("sequence index block", error))?;
             show_all(&runs)?;
             Ok(ControlFlow::Continue(()))
         })?;

@@ -498,5 +498,5 @@ fn load(rows: &Rows, stream: StreamId, subject: &[u8]) -> Result<Option<SubjectR
 }
 
 fn decode(rows: &Rows, value: &[u8]) -> Result<SubjectRow, StorageError> {
-    SubjectRow::decode(value).map_err(|error| rows.damaged("a subject", error))
+    SubjectRow::decode(value).map_err(|error| rows.damaged("subject record", error))
 }

@@ -243,7 +243,7 @@ impl StreamState {
 }
 
 fn decode(rows: &Rows, value: &[u8]) -> Result<WriterRow, StorageError> {
-    WriterRow::decode(value).map_err(|error| rows.damaged("a writer", error))
+    WriterRow::decode(value).map_err(|error| rows.damaged("producer record", error))
 }
 
 /// Writers from this id on, in order.

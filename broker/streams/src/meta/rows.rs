@@ -40,13 +40,13 @@ pub(super) enum Row {
 /// Why something of the meta group can not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Invalid {
-    #[error("version {0} is not known")]
+    #[error("unknown version {0}")]
     Version(u8),
-    #[error("kind {0} is not known")]
+    #[error("unknown record type {0}")]
     Kind(u8),
-    #[error("a key has a wrong length")]
+    #[error("invalid key length")]
     Key,
-    #[error("a name is not UTF-8")]
+    #[error("name is not valid UTF-8")]
     Name,
     #[error(transparent)]
     Truncated(#[from] Truncated),
@@ -57,7 +57,7 @@ pub(crate) enum Invalid {
 impl From<Invalid> for StorageError {
     fn from(invalid: Invalid) -> Self {
         Self::Damaged {
-            file: PathBuf::from("meta group"),
+            file: PathBuf::from("metadata group"),
             offset: 0,
             what: invalid.to_string(),
         }

@@ -21,13 +21,13 @@ const MAX_COMMANDS: u64 = 1 << 20;
 /// Why bytes are not a question or an answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Malformed {
-    #[error("version {0} is not known")]
+    #[error("unknown version {0}")]
     Version(u8),
-    #[error("kind {0} is not known")]
+    #[error("unknown message type {0}")]
     Kind(u8),
-    #[error("more elements than there can be")]
+    #[error("element count out of range")]
     Count,
-    #[error("a text is not UTF-8")]
+    #[error("string is not valid UTF-8")]
     Text,
     #[error(transparent)]
     Names(#[from] Invalid),

@@ -161,7 +161,7 @@ fn ask<T: Body>(
     async move {
         match asked.await {
             Ok(answer) => codec::decode_answered(&answer).unwrap_or_else(|error| {
-                tracing::warn!(node, %error, "an answer of another node can not be read");
+                tracing::warn!(node, %error, "malformed response from peer");
                 Answered::Unknown
             }),
             // Nothing was sent.

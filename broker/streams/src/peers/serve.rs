@@ -40,7 +40,7 @@ impl Handler for Desk {
                 ends,
             }) => propose(&streams, (group, term), published, (commands, ends), answer),
             Ok(Question::Names(command)) if !MetaCommand::is_valid(&command) => {
-                tracing::warn!(from, "a change of names by another node can not be read");
+                tracing::warn!(from, "malformed metadata change from peer");
                 send::<Changed>(answer, &Answered::Refused(Error::NotAvailable));
             }
             Ok(Question::Names(command)) => {
@@ -90,7 +90,7 @@ impl Handler for Desk {
                 tokio::spawn(async move { send::<u64>(answer, &streams.take_in(node).await) });
             }
             Err(error) => {
-                tracing::warn!(from, %error, "a question of another node can not be read");
+                tracing::warn!(from, %error, "malformed request from peer");
                 send::<u64>(answer, &Answered::Refused(Error::NotAvailable));
             }
         }

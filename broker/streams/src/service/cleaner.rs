@@ -64,7 +64,7 @@ impl Cleaner {
 impl Parts {
     fn clean(&self, runtime: &Handle, failed: &mut Failed) {
         if let Err(error) = self.keep_failed(failed) {
-            tracing::warn!(%error, "cleaning failed; it is tried again");
+            tracing::warn!(%error, "log compaction failed; will retry");
             return;
         }
         let mut checkpoint = || self.checkpoint(runtime, failed);
@@ -78,7 +78,7 @@ impl Parts {
                 );
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cleaning failed; it is tried again"),
+            Err(error) => tracing::warn!(%error, "log compaction failed; will retry"),
         }
     }
 

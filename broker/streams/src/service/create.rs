@@ -101,7 +101,7 @@ impl Streams {
                     tracing::warn!(
                         account,
                         stream,
-                        "a stream is made with one replica: the cluster has fewer than three nodes"
+                        "creating stream with one replica: the cluster has fewer than three nodes"
                     );
                     return Ok(());
                 }

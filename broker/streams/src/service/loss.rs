@@ -81,7 +81,7 @@ impl Hurt<'_> {
         if mainstem_raft::is_complete(self.log, self.group, |data| is_whole(data)).await? {
             self.rebuild().await?;
             said.push(format!(
-                "group {number}: its state is made anew from its log, which has everything"
+                "group {number}: rebuilding its state from the log, which is complete"
             ));
             return Ok(());
         }
@@ -132,8 +132,8 @@ impl Hurt<'_> {
             self.skip()?;
         }
         said.push(format!(
-            "names of streams: {added} were lost, and are known again from the streams themselves; \
-             names of memory streams are gone"
+            "stream metadata: {added} lost entries were recovered from the streams' data; metadata of \
+             memory streams is lost"
         ));
         Ok(())
     }
@@ -145,7 +145,9 @@ impl Hurt<'_> {
             self.delete(&[number.to_be_bytes().to_vec()])?;
             self.skip()?;
             said.extend(names.values().map(|name| {
-                format!("{name}: all its messages and consumers are lost, and it begins anew at its first sequence")
+                format!(
+                    "{name}: all messages and consumers are lost; the stream restarts at its first sequence"
+                )
             }));
             return Ok(());
         }
@@ -153,13 +155,13 @@ impl Hurt<'_> {
         let mut hurt = Vec::new();
         let ids: BTreeSet<StreamId> = rows.keys().chain(names.keys()).copied().collect();
         for id in ids {
-            let unnamed = format!("stream number {}", id.0);
+            let unnamed = format!("stream ID {}", id.0);
             let name = names.get(&id).unwrap_or(&unnamed);
             let has_state = self.state.get(&stream::state_key(number, id))?.is_some();
             if !rows.contains_key(&id) || !has_state {
                 self.delete(&keys::OF_STREAMS.map(|kind| of_stream(number, kind, id)))?;
                 said.push(format!(
-                    "{name}: all its messages and consumers are lost, and it begins anew at its first sequence"
+                    "{name}: all messages and consumers are lost; the stream restarts at its first sequence"
                 ));
                 continue;
             }
@@ -168,28 +170,27 @@ impl Hurt<'_> {
                 hurt.push(id);
             }
             if touches(Kind::Deleted) {
-                said.push(format!("{name}: messages that had been removed may be back"));
+                said.push(format!("{name}: deleted messages may reappear"));
             }
             if touches(Kind::Consumer) {
                 said.push(format!("{name}: consumers may be lost"));
             }
             if touches(Kind::Ledger) || touches(Kind::Writer) {
                 said.push(format!(
-                    "{name}: open transactions may count as committed, and producers may store twice"
+                    "{name}: open transactions may be treated as committed, and producers may write \
+                     duplicates"
                 ));
             }
             if touches(Kind::MsgId) {
                 said.push(format!(
-                    "{name}: ids of messages may be lost, and duplicates be stored"
+                    "{name}: message IDs may be lost, so duplicates may be stored"
                 ));
             }
         }
         for (id, gone) in self.machine()?.mend(&**self.state, &hurt)? {
-            let unnamed = format!("stream number {}", id.0);
+            let unnamed = format!("stream ID {}", id.0);
             let name = names.get(&id).unwrap_or(&unnamed);
-            said.push(format!(
-                "{name}: put together again from the log, {gone} messages are lost"
-            ));
+            said.push(format!("{name}: rebuilt from the log, {gone} messages are lost"));
         }
         Ok(())
     }

@@ -274,7 +274,7 @@ impl Streams {
         }
         self.meta_group.shutdown().await;
         if let Err(error) = self.state.flush() {
-            tracing::warn!(%error, "the state was not saved: a restart applies the log again");
+            tracing::warn!(%error, "failed to save state: the log will be replayed on restart");
         }
     }
 

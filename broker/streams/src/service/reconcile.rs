@@ -53,7 +53,7 @@ impl Streams {
             return;
         };
         if let Err(error) = self.reconcile_one(lane, &placed).await {
-            tracing::warn!(stream = %placed.config.name, account = %placed.account, %error, "not put right");
+            tracing::warn!(stream = %placed.config.name, account = %placed.account, %error, "failed to reconcile stream");
         }
     }
 
@@ -90,7 +90,7 @@ impl Streams {
         self.remove_strays(lane, &held).await;
         for stream in self.agreed_nameless(nameless).await {
             if let Err(error) = lane.door.call(&Command::DeleteStream { stream }).await {
-                tracing::warn!(stream = stream.0, %error, "a stream without a name was not removed");
+                tracing::warn!(stream = stream.0, %error, "failed to remove orphaned stream");
             }
         }
     }
@@ -117,7 +117,7 @@ impl Streams {
             let step = Step::Forget;
             let command = Command::Moving { stream, number, step };
             if let Err(error) = lane.door.call(&command).await {
-                tracing::warn!(stream = stream.0, %error, "a stream that is elsewhere was not removed");
+                tracing::warn!(stream = stream.0, %error, "failed to remove a stream assigned to another group");
             }
         }
     }
@@ -140,7 +140,7 @@ impl Streams {
                     let streams = named.len();
                     tracing::error!(
                         streams,
-                        "another node knows names of streams that are not known here: its streams stay"
+                        "a peer has stream metadata that this node lacks: keeping those streams"
                     );
                     return Vec::new();
                 }
@@ -290,7 +290,7 @@ async fn forget_memory_consumers(lane: &Lane) {
             .call(&Command::DeleteConsumer { stream, consumer })
             .await
         {
-            tracing::warn!(stream = stream.0, consumer = consumer.0, %error, "a memory consumer was not removed");
+            tracing::warn!(stream = stream.0, consumer = consumer.0, %error, "failed to remove memory consumer");
         }
     }
 }

@@ -77,13 +77,13 @@ pub enum StartError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     Group(mainstem_raft::StartError),
-    #[error("the folder is of a node whose number is not known any more: its file is missing")]
+    #[error("the node ID file is missing from the data directory")]
     NoNumber,
-    #[error("it is an older one than the cluster has known of this node")]
+    #[error("data directory is stale: it was rolled back")]
     RolledBack,
-    #[error("the node does not go on alone: {0}")]
+    #[error("forced recovery failed: {0}")]
     Recovery(String),
-    #[error("a thread can not be started: {0}")]
+    #[error("cannot start thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 

@@ -136,7 +136,7 @@ impl Streams {
         };
         match removed.and_then(done) {
             Err(error) if self.peers.is_some() => {
-                tracing::info!(stream = placed.id.0, %error, "what the stream held is removed later");
+                tracing::info!(stream = placed.id.0, %error, "removal of the stream's data is deferred");
             }
             removed => removed?,
         }

@@ -112,7 +112,7 @@ async fn a_state_is_made_anew_from_a_log_that_has_everything() {
             .restart_after(async |folder| {
                 let said = damage_and_mend(folder, percent).await;
                 assert!(
-                    said.iter().any(|line| line.contains("has everything")),
+                    said.iter().any(|line| line.contains("which is complete")),
                     "{said:?}"
                 );
             })

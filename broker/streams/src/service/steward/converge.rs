@@ -93,9 +93,9 @@ impl Streams {
         let Some(step) = self.step(lane, &record) else {
             return self.note_founders(&record, &lane.group.members()).await;
         };
-        tracing::debug!(group = number, ?step, "the group's members change");
+        tracing::debug!(group = number, ?step, "changing group membership");
         if let Err(error) = self.take(&lane.group, step).await {
-            tracing::info!(group = number, %error, "the group's members did not change, as far as is known");
+            tracing::info!(group = number, %error, "group membership change was not confirmed");
         }
     }
 
@@ -112,7 +112,7 @@ impl Streams {
             },
         };
         if let Err(error) = self.change_names(&change).await {
-            tracing::debug!(group = record.id, %error, "who begins the group was not noted");
+            tracing::debug!(group = record.id, %error, "failed to record the group's bootstrap members");
         }
     }
 }

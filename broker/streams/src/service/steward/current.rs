@@ -46,7 +46,7 @@ impl Streams {
             }
             let nobody_leads = found.iter().all(|found| *found == Err(ReadError::NoLeader));
             if nobody_leads && last_arrival.elapsed() > PATIENCE {
-                tracing::warn!(groups = ?missing, "nobody leads these groups: this node does not wait for them any longer");
+                tracing::warn!(groups = ?missing, "these groups have no leader: no longer waiting for them");
                 return;
             }
             tokio::time::sleep(LOOK).await;

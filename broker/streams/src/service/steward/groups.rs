@@ -245,7 +245,7 @@ impl Streams {
             self.hold_everywhere(peers, number, &members).await;
         }
         self.transfer(group, to).await.map_err(|error| {
-            tracing::warn!(group = number, to, %error, "the lead was not handed over");
+            tracing::warn!(group = number, to, %error, "leadership transfer failed");
             Error::NotAvailable.into()
         })
     }
@@ -268,7 +268,11 @@ impl Streams {
                 tokio::time::timeout(TELL_TIMEOUT, told).await,
                 Ok(Answered::Done(_))
             ) {
-                tracing::debug!(group, node = other.node, "the node may hand the group back early");
+                tracing::debug!(
+                    group,
+                    node = other.node,
+                    "peer did not confirm the leadership hold and may transfer leadership back early"
+                );
             }
         }
     }

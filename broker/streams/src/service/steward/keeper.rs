@@ -80,13 +80,13 @@ impl Streams {
                 tracing::error!(
                     node = old,
                     stream,
-                    "the stream can not be reached: only a node had it that is gone"
+                    "stream is unavailable: its only replica was on a lost node"
                 );
             }
             tracing::warn!(
                 old,
                 new,
-                "a node came back under another number: the old one is gone"
+                "a node rejoined with a new node ID: removing its old ID"
             );
             let state = NodeState::Gone;
             self.change_names(&MetaCommand::SetState { node: old, state })
@@ -197,7 +197,7 @@ impl Streams {
             Change::Members { group, to } => {
                 let from = self.meta.with_members(|members| members.group(group).cloned());
                 let Some(from) = from else { return Ok(()) };
-                tracing::info!(group, ?to, "the group gets other members");
+                tracing::info!(group, ?to, "reassigning the group's replicas");
                 MetaCommand::ChangeGroup {
                     from: GroupRecord::clone(&from),
                     to: GroupRecord {

@@ -27,7 +27,7 @@ impl Streams {
                 return;
             }
             if !std::mem::replace(&mut told, true) {
-                tracing::warn!(groups = ?waiting, "groups would have no quorum without this node: it waits for other nodes");
+                tracing::warn!(groups = ?waiting, "groups would lose quorum without this node: waiting for other nodes");
             }
             tokio::time::sleep(LOOK).await;
         }

@@ -52,7 +52,8 @@ impl Streams {
             }
             self.change_names(&MetaCommand::UseLevel(2)).await?;
             tracing::info!(
-                "formats of level 2 are in use from now on: versions that know level 1 only can not come back"
+                "format version 2 is now in use: releases that support only format version 1 can no longer \
+                 join"
             );
         }
         self.gate.is_open.store(true, Ordering::Relaxed);

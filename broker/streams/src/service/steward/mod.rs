@@ -203,7 +203,7 @@ impl Streams {
             if let Some(to) = able.find(|id| peers.is_connected(*id))
                 && let Err(error) = self.transfer(group, to).await
             {
-                tracing::debug!(group = group.id().0, to, %error, "the group was not handed over");
+                tracing::debug!(group = group.id().0, to, %error, "leadership transfer failed");
             }
         });
         // What is not handed over is elected by the others.
@@ -242,7 +242,7 @@ impl Streams {
                 continue;
             }
             if let Err(error) = self.transfer(&lane.group, *preferred).await {
-                tracing::info!(group = number, to = preferred, %error, "the group was not handed over");
+                tracing::info!(group = number, to = preferred, %error, "leadership transfer failed");
                 not_before.insert(number, Instant::now() + HAND_OVER_PAUSE);
             }
         }
@@ -269,8 +269,8 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_
             is_refused = true;
             tracing::error!(
                 node = own.id,
-                "this node was removed from the cluster, and takes no part in it any more: to come back, start it with another \
-                 data folder; this one stays as it is"
+                "this node was removed from the cluster: to rejoin, start it with a new data directory \
+                 (`data_dir`); the current one is left unchanged"
             );
         }
         let is_known = now
@@ -303,7 +303,7 @@ async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
     loop {
         let Some(now) = streams.upgrade() else { return };
         if let Err(error) = now.look_after(groups_per_node, &mut moves).await {
-            tracing::warn!(%error, "the cluster is not as it should be yet");
+            tracing::warn!(%error, "cluster reconciliation failed; will retry");
         }
         now.converge().await;
         drop(now);

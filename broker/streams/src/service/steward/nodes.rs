@@ -51,26 +51,24 @@ pub enum NodeOrder {
 /// Why nothing was done with a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
-    #[error("no node is called {0:?}")]
+    #[error("node {0:?} not found")]
     Unknown(Box<str>),
-    #[error("several nodes are called {0:?}: name one by its number")]
+    #[error("node name {0:?} is ambiguous: use the node ID")]
     Ambiguous(Box<str>),
-    #[error(
-        "node {0:?} was removed, and its number is not used again: it can come back with another data folder"
-    )]
+    #[error("node {0:?} was removed and its ID cannot be reused: it can rejoin with a new data directory")]
     Gone(Box<str>),
-    #[error("node {0:?} can not be reached: what it has can not be moved; force its removal")]
+    #[error("node {0:?} is unreachable, so its replicas cannot be moved: remove it with --force")]
     Unreachable(Box<str>),
-    #[error("node {0:?} is there: it is removed without force, and what it has is moved first")]
+    #[error("node {0:?} is online: remove it without --force, so that its replicas are moved first")]
     Reachable(Box<str>),
-    #[error("no other node takes replicas")]
+    #[error("no other node accepts replicas")]
     NoOther,
     #[error(
-        "node {0:?} can not be drained: every other node has a replica of these streams already, or can not be reached: {1}; \
-         start one more node first, or remove {0:?}, and they go on with fewer replicas"
+        "cannot drain node {0:?}: every other node is unreachable or already has a replica of these \
+         streams: {1}; add a node first, or remove {0:?} to continue with fewer replicas"
     )]
     Stuck(Box<str>, String),
-    #[error("without node {0:?} these groups have no majority: {1}")]
+    #[error("without node {0:?} these groups have no quorum: {1}")]
     Quorum(Box<str>, String),
     #[error("only node {0:?} has these streams, and they would be lost: {1}")]
     Lost(Box<str>, String),
@@ -174,7 +172,7 @@ impl Streams {
             node = id,
             name = node,
             ?state,
-            "an operator changed what is to become of a node"
+            "node state changed by an operator"
         );
         Ok(())
     }
@@ -221,23 +219,19 @@ impl Streams {
             let state = NodeState::Gone;
             self.change_names(&MetaCommand::SetState { node: id, state })
                 .await?;
-            tracing::warn!(
-                node = id,
-                name,
-                "an operator removed a node that can not be reached"
-            );
+            tracing::warn!(node = id, name, "unreachable node removed by an operator");
         }
         for (stream, name) in lost {
             self.change_names(&MetaCommand::Delete { id: stream }).await?;
             tracing::error!(
                 stream = name,
-                "the stream is lost with its only node, as the operator accepted"
+                "stream lost with its only node: the operator accepted the data loss"
             );
         }
         for (_, name) in cut_off {
             tracing::error!(
                 stream = name,
-                "the stream was on its way to another node, and can not be used: delete it"
+                "stream was being moved to another node and is unusable: delete it"
             );
         }
         Ok(())

@@ -216,7 +216,7 @@ impl Streams {
                 Err(Error::NoSuitablePeers) => {
                     tracing::debug!(
                         stream = &*placed.config.name,
-                        "no nodes fit the stream: it stays where it is"
+                        "no suitable nodes for the stream: placement is unchanged"
                     );
                     continue;
                 }

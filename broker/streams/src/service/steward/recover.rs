@@ -20,7 +20,9 @@ impl Streams {
     pub(in crate::service) async fn recover_alone(&self) -> Result<(), StartError> {
         let leads = tokio::time::timeout(LEAD, self.meta_way.lead()).await;
         if !matches!(leads, Ok(Some(_))) {
-            return Err(StartError::Recovery("it does not lead the group of names".into()));
+            return Err(StartError::Recovery(
+                "this node is not the leader of the metadata group".into(),
+            ));
         }
         let own = self.node_id();
         let others = |members: &Members| -> BTreeSet<u64> {
@@ -37,10 +39,7 @@ impl Streams {
         let durable = self.meta_group.snapshot().await;
         durable.map_err(|error| StartError::Recovery(error.to_string()))?;
         for stream in self.out_of_reach(own) {
-            tracing::error!(
-                stream,
-                "the stream can not be reached: this node had no replica of it"
-            );
+            tracing::error!(stream, "stream is unavailable: this node had no replica of it");
         }
         Ok(())
     }

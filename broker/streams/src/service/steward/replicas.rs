@@ -37,7 +37,7 @@ impl Streams {
             match self.follow_group(&record).await {
                 Ok(()) => drop(failed.remove(&record.id)),
                 Err(error) if failed.insert(record.id) => {
-                    tracing::error!(group = record.id, "the group can not be opened: {error}");
+                    tracing::error!(group = record.id, "cannot open group: {error}");
                 }
                 Err(_) => {}
             }
@@ -80,7 +80,7 @@ impl Streams {
                 .with_members(|members| members.group(lane.number()).cloned());
             let Some(record) = record else { continue };
             if let Err(error) = self.begin_again(lane, &record).await {
-                tracing::error!(group = record.id, "the replica was not opened anew: {error}");
+                tracing::error!(group = record.id, "failed to reopen replica: {error}");
             }
         }
     }
@@ -176,7 +176,7 @@ impl Streams {
                 Some(record) if record.members.contains(&self.node_id()) || lane.leads() => {}
                 Some(record) if self.is_out(&record).await => {
                     if let Err(error) = self.leave_group(&lane, &record).await {
-                        tracing::error!(group = record.id, "the replica was not given up: {error}");
+                        tracing::error!(group = record.id, "failed to remove replica: {error}");
                     }
                 }
                 Some(_) => {}
@@ -247,7 +247,7 @@ impl Streams {
             tracing::error!(
                 group,
                 streams,
-                "a group is gone that has streams here: they stay on the disk"
+                "a deleted group still has streams on this node: keeping them on disk"
             );
             return;
         }
@@ -257,7 +257,7 @@ impl Streams {
             error => error,
         };
         if let Err(error) = removed {
-            tracing::warn!(group = id.0, %error, "what is left of a group that is gone was not removed");
+            tracing::warn!(group = id.0, %error, "failed to remove the data of a deleted group");
         }
     }
 

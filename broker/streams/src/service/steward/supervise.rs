@@ -79,7 +79,7 @@ impl Streams {
             loop {
                 let Some(streams) = streams.upgrade() else { return };
                 if let Err(error) = streams.reconcile_lane(&lane).await {
-                    tracing::debug!(group = lane.number(), term, %error, "names and data were not compared");
+                    tracing::debug!(group = lane.number(), term, %error, "failed to reconcile stream data with metadata");
                 }
                 drop(streams);
                 tokio::time::sleep(RECONCILE).await;

@@ -126,7 +126,7 @@ impl Streams {
         let Some(step) = step else { return false };
         let taken = self.take(&self.meta_group, step).await;
         if let Err(error) = &taken {
-            tracing::warn!(%error, "who is part of the group of names did not change, as far as is known");
+            tracing::warn!(%error, "metadata group membership change was not confirmed");
         }
         taken.is_ok()
     }

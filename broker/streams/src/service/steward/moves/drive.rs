@@ -72,14 +72,14 @@ impl Streams {
             number,
             from = drive.lane.number(),
             to,
-            "the stream moves"
+            "moving stream"
         );
         while drive.is_wanted() {
             let error = match drive.run().await {
                 Ok(()) => return,
                 Err(error) => error,
             };
-            tracing::debug!(stream = stream.0, number, %error, "the move makes no progress");
+            tracing::debug!(stream = stream.0, number, %error, "stream move is stalled");
             if drive.is_hopeless(&error) && drive.give_up(&error).await {
                 return;
             }
@@ -112,7 +112,7 @@ impl Drive {
         let Leaving { stream, number } = self.leaving;
         let ended = self.end(false).await;
         if ended.is_ok() {
-            tracing::warn!(stream = stream.0, number, to = self.to, %error, "the move was given up: the stream stays where it is");
+            tracing::warn!(stream = stream.0, number, to = self.to, %error, "stream move aborted: placement is unchanged");
             self.lane.desk.run(move |engine| engine.stay(stream));
             // If that does not work, it is found by whoever looks after the group.
             let _ = self.tell(&self.lane.door, &self.leaving.step(Step::Thaw)).await;
@@ -149,7 +149,7 @@ impl Drive {
             number = self.leaving.number,
             to = self.to,
             rested_ms = taken.as_millis() as u64,
-            "the stream has moved"
+            "stream move completed"
         );
         Ok(())
     }

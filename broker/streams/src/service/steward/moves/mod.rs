@@ -184,11 +184,16 @@ impl Streams {
         let command = Command::Moving { stream, number, step };
         match lane.door.call(&command).await {
             Ok(outcome) => {
-                tracing::debug!(group = lane.number(), ?command, ?outcome, "a stream on its way");
+                tracing::debug!(
+                    group = lane.number(),
+                    ?command,
+                    ?outcome,
+                    "stream move step applied"
+                );
                 true
             }
             Err(error) => {
-                tracing::debug!(group = lane.number(), ?command, %error, "a stream on its way was left as it is");
+                tracing::debug!(group = lane.number(), ?command, %error, "stream move step failed");
                 false
             }
         }
