@@ -148,7 +148,7 @@ impl Link {
         if let Err(error) = taken {
             tracing::warn!(
                 peer = self.id,
-                "what a node sent is refused, and its link: {error}"
+                "invalid message from peer, closing the link: {error}"
             );
         }
         if is_changed {
@@ -174,7 +174,7 @@ impl Link {
             Err(error) => {
                 tracing::warn!(
                     peer = self.id,
-                    "a node's request is refused, and its link: {error}"
+                    "invalid request from peer, closing the link: {error}"
                 );
                 answer.send(Status::Refused.encode());
             }
@@ -198,11 +198,11 @@ impl Link {
                 (pause, is_said) = (PAUSE.0, false);
             }
             if was_linked {
-                tracing::debug!(peer = self.id, "the link to a node: {end}");
+                tracing::debug!(peer = self.id, "peer link: {end}");
                 continue;
             }
             if !std::mem::replace(&mut is_said, true) {
-                tracing::info!(peer = self.id, "no link to a node: {end}");
+                tracing::info!(peer = self.id, "peer link is down: {end}");
             }
             self.give_up(peer, &shared);
             tokio::time::sleep(PAUSE.0).await;
@@ -219,7 +219,7 @@ impl Link {
             Err(end) => return (end, false),
         };
         if !was_linked {
-            tracing::info!(peer = self.id, "linked to a node");
+            tracing::info!(peer = self.id, "peer link established");
         }
         (self.run(&mut outgoing, peer, shared).await, true)
     }
@@ -232,7 +232,7 @@ impl Link {
                 Ok(peer) => return self.peer.get_or_init(|| peer),
                 Err(error @ PeerError::TooMany) if !is_said => {
                     is_said = true;
-                    tracing::error!(peer = self.id, "a node can not be a peer: {error}");
+                    tracing::error!(peer = self.id, "cannot add peer: {error}");
                 }
                 Err(_) => {}
             }
@@ -302,7 +302,7 @@ impl Link {
                 {
                     while !packer.is_full() && peer.take(&mut |message| packer.message(message)) {}
                     if peer.is_lost() {
-                        return Err(End::Again("too much changed"));
+                        return Err(End::Again("too many pending subscription changes"));
                     }
                     outgoing.send_all(&mut packer).await?;
                     // What waits is never at its end on a busy node, and others want the thread too.

@@ -18,19 +18,19 @@ use crate::link::Link;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
     /// It is to open anew, at once.
-    #[error("it begins anew: {0}")]
+    #[error("resynchronizing: {0}")]
     Again(&'static str),
-    #[error("the stream to it ended")]
+    #[error("RPC stream closed")]
     Down,
     #[error("{0}")]
     Call(#[from] CallError),
     #[error("{0}")]
     Send(#[from] SendError),
-    #[error("it does not understand this node")]
+    #[error("peer cannot decode this node's messages")]
     Refused,
-    #[error("it does not reach this node")]
+    #[error("peer cannot reach this node")]
     Unready,
-    #[error("its answer is not understood: {0}")]
+    #[error("malformed response from peer: {0}")]
     Answer(#[from] Malformed),
 }
 
@@ -177,7 +177,7 @@ impl<'a> Outgoing<'a> {
 fn check(answer: &[u8]) -> Result<(), End> {
     match Status::decode(answer)? {
         Status::Good => Ok(()),
-        Status::Again => Err(End::Again("it has not all that was sent")),
+        Status::Again => Err(End::Again("peer did not receive all data sent")),
         Status::Refused => Err(End::Refused),
         Status::Unready => Err(End::Unready),
     }

@@ -19,19 +19,19 @@ pub(crate) enum Record<'a> {
 /// Why bytes of a peer were refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
-    #[error("its version is {0}, and this node's {VERSION}")]
+    #[error("peer uses protocol version {0}, but this node uses {VERSION}")]
     Version(u8),
-    #[error("it ends too early")]
+    #[error("unexpected end of data")]
     Cut,
-    #[error("a number does not fit")]
+    #[error("integer out of range")]
     Number,
-    #[error("a name is not UTF-8")]
+    #[error("name is not valid UTF-8")]
     Text,
-    #[error("a record of an unknown kind, {0}")]
+    #[error("unknown record type {0}")]
     Kind(u8),
-    #[error("more headers than body")]
+    #[error("header length exceeds the body length")]
     Headers,
-    #[error("more behind the end")]
+    #[error("unexpected trailing bytes")]
     More,
 }
 
