@@ -192,7 +192,7 @@ struct AbortOnPanic;
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!("a worker panicked; the process ends");
+            tracing::error!("worker thread panicked; aborting");
             std::process::abort();
         }
     }

@@ -21,9 +21,9 @@ pub fn is_hashed(stored: &str) -> bool {
 /// Why a stored password is the one of nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadHash {
-    #[error("it begins as a bcrypt hash and is none")]
+    #[error("malformed bcrypt hash")]
     Bcrypt,
-    #[error("it begins as a SCRAM credential and is {0}")]
+    #[error("malformed SCRAM credential: {0}")]
     Scram(#[from] NoVerifier),
 }
 

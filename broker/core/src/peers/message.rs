@@ -72,16 +72,16 @@ pub trait Forwarded: Send + Sync + 'static {
 pub enum ForwardError {
     #[error("the node is not connected")]
     NotConnected,
-    #[error("too much waits for the node")]
+    #[error("send queue for the node is full")]
     Full,
 }
 
 /// Why a peer was not added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    #[error("a node has at most {} peers", crate::MAX_PEERS)]
+    #[error("peer limit reached ({})", crate::MAX_PEERS)]
     TooMany,
-    #[error("the node is a peer already")]
+    #[error("the node is already a peer")]
     Known,
 }
 

@@ -171,7 +171,7 @@ impl Node {
     /// Who takes what peers forward: once, before the first peer.
     pub fn set_forwarded(&self, receiver: Arc<dyn Forwarded>) {
         if self.peers.forwarded.set(receiver).is_err() {
-            tracing::error!("forwarded messages have a receiver already");
+            tracing::error!("a receiver for forwarded messages is already registered");
         }
     }
 

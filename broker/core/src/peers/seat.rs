@@ -139,7 +139,7 @@ impl Seat {
         if !self.lost.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 peer = self.id(),
-                "too many changes of interest wait for a node; all of it is told anew"
+                "too many pending subscription changes for a peer; resending all subscriptions"
             );
             self.queue.send(Item::Lost, 0);
         }

@@ -12,12 +12,12 @@ const MAX_MESSAGE_BYTES: usize = 4_096;
 /// Why an exchange ends without a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScramError {
-    #[error("a message that is not SCRAM's: {0}")]
+    #[error("malformed SCRAM message: {0}")]
     Malformed(&'static str),
     #[error("{0} is not supported")]
     Unsupported(&'static str),
     /// There is no such user, or it has another password.
-    #[error("the proof is wrong")]
+    #[error("invalid client proof")]
     WrongProof,
 }
 
@@ -50,21 +50,23 @@ impl Opening {
         let text = text_of(message)?;
         let mut parts = text.splitn(3, ',');
         let (Some(binding), Some(other_name), Some(bare)) = (parts.next(), parts.next(), parts.next()) else {
-            return Err(ScramError::Malformed("no header"));
+            return Err(ScramError::Malformed("missing GS2 header"));
         };
         match binding {
             "n" | "y" => {}
             _ if binding.starts_with("p=") => return Err(ScramError::Unsupported("channel binding")),
-            _ => return Err(ScramError::Malformed("no word on channel binding")),
+            _ => return Err(ScramError::Malformed("missing channel binding flag")),
         }
         if bare.starts_with("m=") {
-            return Err(ScramError::Unsupported("an extension that it demands"));
+            return Err(ScramError::Unsupported("a mandatory extension"));
         }
         let mut fields = bare.split(',');
         let name = fields.next().and_then(|field| field.strip_prefix("n="));
         let name = name.ok_or(ScramError::Malformed("no user name"))?;
         if !other_name.is_empty() && other_name.strip_prefix("a=") != Some(name) {
-            return Err(ScramError::Unsupported("to log in as one user and be another"));
+            return Err(ScramError::Unsupported(
+                "an authorization identity other than the user name",
+            ));
         }
         let nonce = fields.next().and_then(|field| field.strip_prefix("r="));
         let nonce =
@@ -101,15 +103,15 @@ impl Exchange {
         let mut fields = unproved.split(',');
         let binding = fields.next().and_then(|field| field.strip_prefix("c="));
         if binding != Some(&STANDARD.encode(&self.header)) {
-            return Err(ScramError::Malformed("another header than before"));
+            return Err(ScramError::Malformed("GS2 header mismatch"));
         }
         // librdkafka before 2.6.1 says its own half twice. Whatever stands there is proved with the rest.
         let nonce = fields.next().and_then(|field| field.strip_prefix("r="));
         if !nonce.is_some_and(|nonce| nonce.ends_with(&self.nonce)) {
-            return Err(ScramError::Malformed("another nonce than before"));
+            return Err(ScramError::Malformed("nonce mismatch"));
         }
         let proof = STANDARD.decode(proof);
-        let proof = proof.map_err(|_| ScramError::Malformed("a proof that is not base64"))?;
+        let proof = proof.map_err(|_| ScramError::Malformed("proof is not valid base64"))?;
         let Verifier {
             mechanism,
             stored_key,
@@ -119,7 +121,7 @@ impl Exchange {
         let all = format!("{},{unproved}", self.said);
         let signature = mechanism.hmac(stored_key, all.as_bytes());
         if proof.len() != signature.len() {
-            return Err(ScramError::Malformed("a proof of another length"));
+            return Err(ScramError::Malformed("invalid proof length"));
         }
         let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
         match bool::from(mechanism.hash(&client_key).ct_eq(stored_key)) {
@@ -147,7 +149,7 @@ fn unescaped(name: &str) -> Result<String, ScramError> {
         let (c, rest) = match (part.strip_prefix("2C"), part.strip_prefix("3D")) {
             (Some(rest), _) => (',', rest),
             (_, Some(rest)) => ('=', rest),
-            _ => return Err(ScramError::Malformed("a user name with a bare =")),
+            _ => return Err(ScramError::Malformed("unescaped = in user name")),
         };
         whole.push(c);
         whole.push_str(rest);

@@ -52,24 +52,24 @@ fn the_example_of_rfc_7677() {
 #[test]
 fn what_is_no_first_message_is_refused() {
     for (message, wanted) in [
-        ("", ScramError::Malformed("no header")),
+        ("", ScramError::Malformed("missing GS2 header")),
         ("n,,", ScramError::Malformed("no user name")),
-        ("x,,n=a,r=b", ScramError::Malformed("no word on channel binding")),
+        (
+            "x,,n=a,r=b",
+            ScramError::Malformed("missing channel binding flag"),
+        ),
         (
             "p=tls-exporter,,n=a,r=b",
             ScramError::Unsupported("channel binding"),
         ),
-        (
-            "n,,m=x,n=a,r=b",
-            ScramError::Unsupported("an extension that it demands"),
-        ),
+        ("n,,m=x,n=a,r=b", ScramError::Unsupported("a mandatory extension")),
         (
             "n,a=b,n=a,r=b",
-            ScramError::Unsupported("to log in as one user and be another"),
+            ScramError::Unsupported("an authorization identity other than the user name"),
         ),
         ("n,,n=a", ScramError::Malformed("no nonce")),
         ("n,,n=a,r=", ScramError::Malformed("no nonce")),
-        ("n,,n=a=b,r=b", ScramError::Malformed("a user name with a bare =")),
+        ("n,,n=a=b,r=b", ScramError::Malformed("unescaped = in user name")),
         (&"n".repeat(5_000), ScramError::Malformed("too long")),
     ] {
         assert_eq!(Opening::parse(message.as_bytes()), Err(wanted), "{message}");
