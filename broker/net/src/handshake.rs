@@ -27,9 +27,9 @@ const READ_BYTES: usize = 4096;
 pub enum HandshakeError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("{stage} took too long")]
+    #[error("{stage} timed out")]
     Timeout { stage: &'static str },
-    #[error("{stage} was broken off by the client")]
+    #[error("{stage} aborted by the client")]
     Gone { stage: &'static str },
     #[error("TLS handshake error: {}", .0.reason())]
     Tls(LayerError),
@@ -37,7 +37,7 @@ pub enum HandshakeError {
     NotPinned,
     #[error("{0}")]
     Upgrade(#[from] Refusal),
-    #[error("too many TLS handshakes a second")]
+    #[error("TLS handshake rate limit reached (`nats.max_connections_per_second`)")]
     Throttled,
 }
 

@@ -31,9 +31,9 @@ pub enum LayerError {
     Tls(#[from] rustls::Error),
     #[error("{0}")]
     WebSocket(#[from] WsError),
-    #[error("TLS cannot take more: {0}")]
+    #[error("TLS buffer error: {0}")]
     Io(#[from] io::Error),
-    #[error("more than {MAX_BACKLOG_BYTES} framed bytes wait to be decoded")]
+    #[error("decode backlog exceeds {MAX_BACKLOG_BYTES} bytes")]
     Backlog,
 }
 

@@ -39,7 +39,7 @@ pub enum TlsError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("no {role} in PEM form found in '{}'", path.display(), role = role.name())]
+    #[error("no PEM-encoded {role} found in '{}'", path.display(), role = role.name())]
     Missing { role: Role, path: PathBuf },
     #[error("cannot use {role} '{}': {reason}", path.display(), role = role.name())]
     Unusable {
@@ -48,14 +48,15 @@ pub enum TlsError {
         reason: String,
     },
     #[error(
-        "the private key in '{path}' is encrypted, and nobody is asked for its password; take it off: \
-         openssl pkey -in {path} -out plain.pem", path = path.display()
+        "the private key in '{path}' is encrypted, which is not supported; decrypt it: openssl pkey -in \
+         {path} -out plain.pem", path = path.display()
     )]
     Encrypted { path: PathBuf },
-    #[error("the certificate in '{}' does not belong to the private key in '{}'", cert.display(), key.display())]
+    #[error("the certificate in '{}' does not match the private key in '{}'", cert.display(), key.display())]
     Mismatch { cert: PathBuf, key: PathBuf },
     #[error(
-        "the certificates in '{}' are in the wrong order: the one of the private key comes first, then who signed it",
+        "the certificates in '{}' are in the wrong order: the leaf certificate must come first, followed by \
+         its issuers",
         cert.display()
     )]
     Order { cert: PathBuf },
@@ -63,7 +64,7 @@ pub enum TlsError {
     Version(String),
     #[error("pinned certificate '{0}' is not the SHA-256 of a public key in lower-case hex (64 digits)")]
     Pin(String),
-    #[error("the system has no trusted authorities to check client certificates against: set ca_file")]
+    #[error("no system CA certificates found to verify client certificates: set ca_file")]
     NoAuthorities,
     #[error("{0}")]
     Rustls(#[from] rustls::Error),

@@ -338,7 +338,7 @@ fn unusable_files_are_named() {
                 cert_file: good.key_file.clone(),
                 ..good.clone()
             },
-            "no certificate in PEM form",
+            "no PEM-encoded certificate",
             "server.key",
         ),
         (
@@ -346,7 +346,7 @@ fn unusable_files_are_named() {
                 key_file: good.cert_file.clone(),
                 ..good.clone()
             },
-            "no private key in PEM form",
+            "no PEM-encoded private key",
             "server.pem",
         ),
         (
@@ -362,7 +362,7 @@ fn unusable_files_are_named() {
                 key_file: other.server().key_file,
                 ..good.clone()
             },
-            "does not belong to",
+            "does not match",
             "server.key",
         ),
         (
@@ -371,7 +371,7 @@ fn unusable_files_are_named() {
                 ca_file: Some(garbage),
                 ..good.clone()
             },
-            "no certificate authority in PEM form",
+            "no PEM-encoded certificate authority",
             "garbage.pem",
         ),
         (

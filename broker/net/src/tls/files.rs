@@ -41,7 +41,7 @@ pub(super) fn certified_key(
 ) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(Role::Certificate, cert)?;
     if chain.iter().any(|one| Certificate::parse(one).is_none()) {
-        return Err(unusable(Role::Certificate, cert, "it can not be read".into()));
+        return Err(unusable(Role::Certificate, cert, "malformed certificate".into()));
     }
     let der = private_key(key)?;
     let signer = provider.key_provider.load_private_key(der).map_err(|error| {

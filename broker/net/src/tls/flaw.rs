@@ -9,22 +9,22 @@ const LEAST_RSA_BITS: usize = 2048;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
     #[error(
-        "it is of X.509 version 1, which has no extensions; sign it with one: \
-         openssl x509 -req -extfile <(echo basicConstraints=CA:FALSE) ..."
+        "X.509 version 1 certificates are not supported; reissue it with an extension: openssl x509 -req \
+         -extfile <(echo basicConstraints=CA:FALSE) ..."
     )]
     Version1,
     #[error(
-        "it is an authority's (CA:TRUE) and not a client's; make it without that: \
-         openssl req -x509 -addext basicConstraints=critical,CA:FALSE ..."
+        "a CA certificate (CA:TRUE) cannot be used as a client certificate; reissue it: openssl req -x509 \
+         -addext basicConstraints=critical,CA:FALSE ..."
     )]
     Authority,
     #[error(
-        "RSA keys need at least {LEAST_RSA_BITS} bits, and this one has {bits}; make another: \
-         openssl genrsa -out key.pem {LEAST_RSA_BITS}"
+        "RSA keys need at least {LEAST_RSA_BITS} bits, but this one has {bits}; generate a new key: openssl \
+         genrsa -out key.pem {LEAST_RSA_BITS}"
     )]
     SmallRsaKey { bits: usize },
     #[error(
-        "it, or one of its chain, is signed in a way that is not taken, such as with SHA-1; sign it again: \
+        "the certificate or its chain uses an unsupported signature algorithm, such as SHA-1; reissue it: \
          openssl x509 -req -sha256 ..."
     )]
     Signature,

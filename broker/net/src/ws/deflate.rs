@@ -109,7 +109,7 @@ impl Inflater {
         if !self.ended {
             return Err(WsError {
                 code: status::INVALID_PAYLOAD,
-                reason: "cut off deflated message".into(),
+                reason: "truncated deflated message".into(),
             });
         }
         self.state.reset(false);
