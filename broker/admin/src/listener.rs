@@ -154,7 +154,7 @@ async fn accept(listener: TcpListener, door: Door) {
                 Err(problem) => {
                     if said.is_none_or(|said| said.elapsed() >= SAY) {
                         said = Some(Instant::now());
-                        tracing::warn!("monitoring cannot accept a connection, which waits: {problem}");
+                        tracing::warn!("cannot accept monitoring connection: {problem}; retrying");
                     }
                     sleep(ACCEPT_PAUSE).await;
                 }

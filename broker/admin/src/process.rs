@@ -97,17 +97,21 @@ pub(crate) fn families() -> Vec<Family> {
         )
         .with(&[], usage.cpu_seconds),
         Family::gauge("process_open_fds", "Open file descriptors.").with(&[], usage.open_fds),
-        Family::gauge("process_resident_memory_bytes", "Memory in RAM.").with(&[], usage.resident_bytes),
-        Family::gauge("process_virtual_memory_bytes", "Address space.").with(&[], usage.virtual_bytes),
+        Family::gauge("process_resident_memory_bytes", "Resident memory size in bytes.")
+            .with(&[], usage.resident_bytes),
+        Family::gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.")
+            .with(&[], usage.virtual_bytes),
         Family::gauge(
             "process_start_time_seconds",
-            "Start of the process, in seconds since 1970.",
+            "Start time of the process, in seconds since the Unix epoch.",
         )
         .with(&[], usage.start_time_seconds),
-        Family::gauge("process_threads", "Threads of the process.").with(&[], usage.threads),
+        Family::gauge("process_threads", "Number of OS threads in the process.").with(&[], usage.threads),
     ];
     if let Some(most) = usage.max_fds {
-        families.push(Family::gauge("process_max_fds", "File descriptors at most.").with(&[], most));
+        families.push(
+            Family::gauge("process_max_fds", "Maximum number of open file descriptors.").with(&[], most),
+        );
     }
     families
 }
@@ -123,7 +127,8 @@ pub struct BuildInfo {
 impl MetricSource for BuildInfo {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
         let labels = [("version", self.version.as_str()), ("revision", &self.revision)];
-        let family = Family::gauge("mainstem_build_info", "The program: always 1.").with(&labels, 1_u64);
+        let family = Family::gauge("mainstem_build_info", "Build information; the value is always 1.")
+            .with(&labels, 1_u64);
         Box::pin(async { vec![family] })
     }
 }

@@ -31,7 +31,7 @@ impl Reply {
     pub fn json<T: Serialize + ?Sized>(value: &T) -> Self {
         match serde_json::to_string_pretty(value) {
             Ok(body) => Self::Json { status: 200, body },
-            Err(problem) => Self::error(500, format!("cannot write the answer as JSON: {problem}")),
+            Err(problem) => Self::error(500, format!("cannot encode the response as JSON: {problem}")),
         }
     }
 

@@ -91,7 +91,7 @@ impl Site {
         query: Option<&str>,
     ) -> Response<Delivery> {
         if method != Method::GET && method != Method::HEAD {
-            let mut response = respond(Reply::error(405, "only GET and HEAD are answered here\n"), None);
+            let mut response = respond(Reply::error(405, "method not allowed: use GET or HEAD\n"), None);
             response
                 .headers_mut()
                 .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
@@ -102,7 +102,7 @@ impl Site {
         };
         self.counts.add(endpoint.path);
         let Ok(Ok(turn)) = timeout(REQUEST_TIME, Arc::clone(&self.turns).acquire_owned()).await else {
-            return respond(Reply::error(503, "too many requests at once\n"), None);
+            return respond(Reply::error(503, "too many concurrent requests\n"), None);
         };
         let request = Request {
             path: endpoint.path.into(),
@@ -110,7 +110,7 @@ impl Site {
         };
         match timeout(REQUEST_TIME, (endpoint.handler)(request)).await {
             Ok(reply) => respond(reply, Some(turn)),
-            Err(_) => respond(Reply::error(503, "the answer took too long\n"), None),
+            Err(_) => respond(Reply::error(503, "request timed out\n"), None),
         }
     }
 

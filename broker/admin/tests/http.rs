@@ -282,7 +282,7 @@ async fn an_endpoint_that_hangs_is_given_up() {
     let (_serving, addr) = start(any_port(), registry).await;
     let (head, body) = get(addr, "/hang").await;
     assert!(head.starts_with("http/1.1 503"), "{head}");
-    assert_eq!(body, "the answer took too long\n");
+    assert_eq!(body, "request timed out\n");
 }
 
 #[tokio::test(start_paused = true)]
@@ -315,7 +315,7 @@ async fn a_slow_reader_is_cut_and_gives_its_turn_back() {
     }
     let (head, body) = get(addr, "/healthz").await;
     assert!(head.starts_with("http/1.1 503"), "{head}");
-    assert_eq!(body, "too many requests at once\n");
+    assert_eq!(body, "too many concurrent requests\n");
     tokio::time::sleep(limits::CONNECTION_AGE + limits::LINGER).await;
     assert!(get(addr, "/healthz").await.0.starts_with("http/1.1 200"));
 }

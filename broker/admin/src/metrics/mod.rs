@@ -155,7 +155,7 @@ async fn scrape(sources: Arc<Vec<Arc<dyn MetricSource>>>) -> Reply {
     families.push(
         Family::gauge(
             "mainstem_metrics_left_out_samples",
-            "Samples beyond the bound of one scrape.",
+            "Samples omitted because the scrape exceeded the sample limit.",
         )
         .with(&[], left_out),
     );
