@@ -2,7 +2,7 @@
 
 /// The input ends where more was announced, or a number is longer than it can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("ends too early")]
+#[error("unexpected end of data")]
 pub struct Truncated;
 
 /// Appends to a buffer.

@@ -20,9 +20,9 @@ pub const ENTRY_OVERHEAD: usize = HEADER_BYTES;
 /// Why bytes are not an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEntry {
-    #[error("entry version {0} is not known")]
+    #[error("unknown entry version {0}")]
     Version(u8),
-    #[error("the entry's table of commands is not valid")]
+    #[error("invalid command table in entry")]
     Table,
 }
 

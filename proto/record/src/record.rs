@@ -14,11 +14,11 @@ const REFERENCE: u8 = 3;
 /// Why bytes are not a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRecord {
-    #[error("record version {0} is not known")]
+    #[error("unknown record version {0}")]
     Version(u8),
-    #[error("record form {0} is not known")]
+    #[error("unknown record format {0}")]
     Form(u8),
-    #[error("the record {0}")]
+    #[error("malformed record: {0}")]
     Truncated(#[from] Truncated),
 }
 
