@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use data_encoding::BASE64;
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::json;
@@ -199,7 +200,7 @@ async fn judge(launch: Launch, messages: &BTreeMap<u64, String>) -> Result<(Outc
     let missing = missing(&mut api, messages).await?;
     let published = api.request(&format!("{STREAM}.new"), &[], b"new").await?;
     let is_stored = published.text().contains("\"seq\"") && !published.text().contains("\"error\"");
-    let log = server.log();
+    let log = server.await_log("Server is ready")?;
     ensure!(!log.contains("panicked"), "{log}");
     if is_stored {
         ensure!(
@@ -208,10 +209,15 @@ async fn judge(launch: Launch, messages: &BTreeMap<u64, String>) -> Result<(Outc
         );
         return Ok((Outcome::Whole, 0, Some(server)));
     }
-    ensure!(
-        log.contains("reading only") || log.contains("read-only"),
-        "it refuses to store, and does not say why: {log}"
-    );
+    until("the reason is logged", async || {
+        let log = server.log();
+        ensure!(
+            log.contains("reading only") || log.contains("read-only"),
+            "it refuses to store, and does not say why: {log}"
+        );
+        Ok(Some(()))
+    })
+    .await?;
     Ok((Outcome::ReadOnly, missing, Some(server)))
 }
 

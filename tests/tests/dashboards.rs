@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
 use mainstem_tests::{package_folder, watch};
 use serde_json::{Value, json};
 
@@ -47,24 +48,27 @@ async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
         let mut api = Api::open(cluster.node(0)).await?;
         api.consumer("ORDERS", "worker", json!({"ack_policy": "explicit"}))
             .await?;
-        let mut served = String::new();
-        for node in 0..cluster.len() {
-            served += &watch::text(cluster.node(node), "/metrics")?;
-        }
-        // Names at the beginnings of lines have values; those in comments may have none.
-        let served: BTreeSet<&str> = served
-            .lines()
-            .filter_map(|line| line.split(['{', ' ']).next())
-            .collect();
-        let alerts = alerts()?;
         let mut texts = dashboards()?;
-        texts.push(("alerts.yaml".into(), alerts));
-        for (path, text) in &texts {
-            let named = named(text);
-            let missing: Vec<_> = named.difference(&served).collect();
-            ensure!(missing.is_empty(), "{} names {missing:?}", path.display());
-        }
-        Ok(())
+        texts.push(("alerts.yaml".into(), alerts()?));
+        // Only a group's leader reports its consumers, and a new group transfers leadership to its preferred leader.
+        until("every metric is served", async || {
+            let mut served = String::new();
+            for node in 0..cluster.len() {
+                served += &watch::text(cluster.node(node), "/metrics")?;
+            }
+            // Names at the beginnings of lines have values; those in comments may have none.
+            let served: BTreeSet<&str> = served
+                .lines()
+                .filter_map(|line| line.split(['{', ' ']).next())
+                .collect();
+            for (path, text) in &texts {
+                let named = named(text);
+                let missing: Vec<_> = named.difference(&served).collect();
+                ensure!(missing.is_empty(), "{} names {missing:?}", path.display());
+            }
+            Ok(Some(()))
+        })
+        .await
     })
     .await
 }

@@ -29,8 +29,8 @@ async fn a_wrong_password_is_said_once_and_tried_again() -> Result<()> {
     .await?;
     let error = bridges(&seen)[0]["error"].to_string();
     ensure!(error.contains("the peer refuses"), "{error}");
-    let said = broker.server.log().matches("has no connection").count();
-    ensure!(said == 1, "{}", broker.server.log());
+    let log = broker.server.await_log("has no connection")?;
+    ensure!(log.matches("has no connection").count() == 1, "{log}");
     std::fs::write(&used, "right\n")?;
     until_connected(&broker).await
 }

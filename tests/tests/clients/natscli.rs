@@ -51,8 +51,9 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
         publish(cluster, 0, "a", 3).await?;
         nats(cluster, By::Client, "consumer add s c --pull --defaults")?;
         let all = ["n0", "n1", "n2", "n3"];
+        // Reports are samples: links, leaders and followers of a new cluster are still settling.
         for line in ["server list 4", "server report jetstream", "server report health"] {
-            says(cluster, By::Operator, line, &all)?;
+            until(line, async || says(cluster, By::Operator, line, &all).map(Some)).await?;
         }
         let leaders = ["Stream Leaders", "Consumer Leaders"];
         says(
@@ -74,14 +75,18 @@ async fn an_operator_looks_at_a_cluster_and_changes_it() -> Result<()> {
             "server info n2",
             &["Server information for n2", "JetStream"],
         )?;
-        let leader = nodes_of_stream(cluster)?.swap_remove(0);
-        says(cluster, By::Client, "stream report", &[&format!("{leader}*")])?;
-        says(
-            cluster,
-            By::Client,
-            "server check jetstream",
-            &["OK JetStream", "replicas_ok=1"],
-        )?;
+        until("the stream has a leader and current replicas", async || {
+            let leader = nodes_of_stream(cluster)?.swap_remove(0);
+            says(cluster, By::Client, "stream report", &[&format!("{leader}*")])?;
+            says(
+                cluster,
+                By::Client,
+                "server check jetstream",
+                &["OK JetStream", "replicas_ok=1"],
+            )?;
+            Ok(Some(()))
+        })
+        .await?;
 
         for line in ["stream cluster step-down s", "consumer cluster step-down s c"] {
             says(cluster, By::Client, line, &["New leader elected"])?;

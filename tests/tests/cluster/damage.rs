@@ -158,7 +158,8 @@ async fn a_folder_that_is_rolled_back_within_a_run_is_no_loss() -> Result<()> {
             std::fs::remove_dir_all(&folder)?;
             std::fs::rename(&old, &folder)?;
             cluster.start_again(away)?;
-            if cluster.node(away).log().contains("is set aside as") {
+            let log = cluster.node(away).await_log("Server is ready")?;
+            if log.contains("is set aside as") {
                 until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
                 cluster.kill(leader)?;
                 return check(cluster, away, &acknowledged).await;

@@ -122,7 +122,7 @@ async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
         }
         // From now on it is called so.
         cluster.restart(1).await?;
-        let log = cluster.node(1).log();
+        let log = cluster.node(1).await_log("Server is ready")?;
         ensure!(!log.contains("has a new name"), "{log}");
         Ok(())
     })
@@ -171,12 +171,11 @@ async fn equal_names_are_told_apart() -> Result<()> {
         let status = until("all nodes are known", async || {
             let status = cluster_status(cluster)?;
             let nodes = status["nodes"].as_array().context("nodes")?;
-            let is_known = |node: &Value| node["state"] == "active";
+            let is_known = |node: &Value| node["state"] == "active" && node["online"] == true;
             Ok((nodes.len() == 3 && nodes.iter().all(is_known)).then_some(status))
         })
         .await?;
         let nodes = status["nodes"].as_array().context("nodes")?;
-        ensure!(nodes.iter().all(|node| node["online"] == true), "{status}");
         let names: Vec<_> = nodes.iter().map(|node| &node["name"]).collect();
         ensure!(names == ["n2", "twin", "twin"], "{status}");
         ensure!(nodes[1]["id"] != nodes[2]["id"], "{status}");

@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -139,20 +140,21 @@ async fn every_node_shows_the_cluster() -> Result<()> {
         .await?;
         ensure!(varz["cluster"]["name"] == "test", "{varz}");
         ensure!(varz["routes"] == 2, "{varz}");
-        ensure!(watch::json(node, "/healthz")?["status"] == "ok");
+        let healthz = until("the node is healthy", async || {
+            watch::json(node, "/healthz").map(Some)
+        })
+        .await?;
+        ensure!(healthz["status"] == "ok", "{healthz}");
         // Nodes become voters one after the other.
         let raftz = watch::until(node, "/raftz", |raftz| raftz["$SYS"]["_meta_"]["size"] == 3).await?;
         let names = &raftz["$SYS"]["_meta_"];
         ensure!(names["size"] == 3 && names["quorum_needed"] == 2, "{raftz}");
-        let of_account = watch::json(node, "/raftz?acc=A")?;
-        ensure!(
-            of_account["A"]
-                .as_object()
-                .is_some_and(|groups| groups.len() == 1),
-            "{of_account}"
-        );
-        let jsz = watch::json(node, "/jsz?acc=A&streams=1")?;
-        ensure!(jsz["streams"] == 1, "{jsz}");
+        // A follower applies the creation of the stream after it was acknowledged.
+        watch::until(node, "/raftz?acc=A", |raftz| {
+            raftz["A"].as_object().is_some_and(|groups| groups.len() == 1)
+        })
+        .await?;
+        let jsz = watch::until(node, "/jsz?acc=A&streams=1", |jsz| jsz["streams"] == 1).await?;
         let meta = &jsz["meta_cluster"];
         ensure!(meta["cluster_size"] == 3, "{jsz}");
         if let Some(replicas) = meta["replicas"].as_array() {
@@ -307,8 +309,15 @@ async fn a_node_without_the_others_is_not_well() -> Result<()> {
 async fn the_command_line_shows_who_leads() -> Result<()> {
     let mut cluster = start().await?;
     cluster.kill(2)?;
-    let survivor = leader(&cluster, Some("n2")).await?;
-    let status = cluster_status(&cluster)?;
+    // Leadership can change between the two requests, and the status omits responses that come late.
+    until("the status shows the surviving leader", async || {
+        let survivor = leader(&cluster, Some("n2")).await?;
+        check_status_without_n2(&cluster_status(&cluster)?, &survivor).map(Some)
+    })
+    .await
+}
+
+fn check_status_without_n2(status: &Value, survivor: &str) -> Result<()> {
     ensure!(status["cluster"] == "test", "{status}");
     let nodes = status["nodes"].as_array().context("nodes")?;
     let online: Vec<_> = nodes
@@ -324,7 +333,7 @@ async fn the_command_line_shows_who_leads() -> Result<()> {
         .iter()
         .find(|group| group["streams"] == 1)
         .context("a group with a stream")?;
-    ensure!(used["leader"] == survivor.as_str(), "{status}");
+    ensure!(used["leader"] == survivor, "{status}");
     ensure!(
         used["replicas"]
             .as_array()

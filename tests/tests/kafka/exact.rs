@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use mainstem_tests::clients::Client;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{address, kcat, on_one_and_three, start_cluster};
@@ -10,6 +10,7 @@ use mainstem_tests::operator::until;
 use mainstem_tests::server::Server;
 use mainstem_tests::{binaries, watch};
 use serde_json::{Value, json};
+use tokio::runtime::Runtime;
 
 fn run(node: &Server, checks: &[&str]) -> Result<()> {
     let (nats, kafka) = (
@@ -68,7 +69,6 @@ fn operators_see_how_far_groups_are_behind() -> Result<()> {
             "",
         )?;
         kcat(&nodes[0], &["-t", "t", "-P"], "b\nc\n")?;
-        let mut figures = String::new();
         for node in nodes {
             let groups = |more: &[&str]| -> Result<String> {
                 let mut command = Command::new(std::fs::canonicalize(binaries::broker()?)?);
@@ -91,16 +91,20 @@ fn operators_see_how_far_groups_are_behind() -> Result<()> {
                 "TOPIC PARTITION OFFSET END LAG t 0 1 3 2"
             );
             assert!(groups(&["other"])?.contains("there is no group"));
-            figures += &watch::text(node, "/metrics")?;
         }
-        let lags: Vec<_> = figures
-            .lines()
-            .filter(|line| line.starts_with("mainstem_kafka_group_lag"))
-            .collect();
-        assert_eq!(
-            lags,
-            [r#"mainstem_kafka_group_lag{account="$G",group="a \"group\"",topic="t"} 2"#]
-        );
-        Ok(())
+        // Only the coordinator reports the lag, and it can change between the scrapes of two nodes.
+        let wanted = r#"mainstem_kafka_group_lag{account="$G",group="a \"group\"",topic="t"} 2"#;
+        Runtime::new()?.block_on(until("one node reports the lag", async || {
+            let mut figures = String::new();
+            for node in nodes {
+                figures += &watch::text(node, "/metrics")?;
+            }
+            let lags: Vec<_> = figures
+                .lines()
+                .filter(|line| line.starts_with("mainstem_kafka_group_lag"))
+                .collect();
+            ensure!(lags == [wanted], "{lags:?}");
+            Ok(Some(()))
+        }))
     })
 }

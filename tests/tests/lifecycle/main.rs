@@ -161,11 +161,9 @@ async fn servers_whose_folder_nobody_named_do_not_share_one() -> Result<()> {
         Api::open(&second).await?.state("s").await.is_err(),
         "one store for two"
     );
-    ensure!(
-        second.log().contains("is in use by another server"),
-        "{}",
-        second.log()
-    );
+    second
+        .await_log("is in use by another server")
+        .with_context(|| second.log())?;
     Ok(())
 }
 

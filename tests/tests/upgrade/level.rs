@@ -31,7 +31,10 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
         nodes[node].restart(Signal::TERM)?;
     }
     go_on(&nodes[0], "transactional.id=t")?;
-    assert!(is_said(&nodes, "level 2 are in use"));
+    until("the new format is logged", async || {
+        Ok(is_said(&nodes, "level 2 are in use").then_some(()))
+    })
+    .await?;
     nodes[2].set_program(&previous);
     assert!(
         nodes[2].restart(Signal::TERM).is_err(),
