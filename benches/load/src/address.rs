@@ -1,8 +1,11 @@
 //! Where the broker is, and as whom to log in.
 
+use std::ffi::OsStr;
 use std::str::FromStr;
 
 use anyhow::{Result, bail};
+use clap::builder::TypedValueParser;
+use clap::error::ErrorKind;
 use percent_encoding::percent_decode_str;
 
 /// A broker's address, from `nats://[user:password@|token@]host[:port]`, or the same with `mqtt://`, `amqp://` or `kafka://`.
@@ -20,6 +23,26 @@ pub enum Login {
     None,
     Token(String),
     User { name: String, password: String },
+}
+
+/// Parses `--url`. Unlike clap's own parsers it does not echo an invalid value, which may contain a password.
+#[derive(Clone)]
+pub(crate) struct UrlParser(pub fn(&str) -> Result<Address>);
+
+impl TypedValueParser for UrlParser {
+    type Value = Address;
+
+    fn parse_ref(
+        &self,
+        _: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Address, clap::Error> {
+        (self.0)(value.to_string_lossy().trim()).map_err(|error| {
+            let text = format!("invalid URL in --url or its environment variable: {error}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, text)
+        })
+    }
 }
 
 impl FromStr for Address {
@@ -60,7 +83,7 @@ impl Address {
         let rest = match url.split_once("://") {
             None => url,
             Some((scheme, rest)) if scheme == protocol => rest,
-            Some((scheme, _)) => bail!("{url:?}: {scheme}:// is not supported, only {protocol}://"),
+            Some(_) => bail!("the scheme must be {protocol}://"),
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (login, place) = match rest.rsplit_once('@') {
@@ -69,10 +92,10 @@ impl Address {
         };
         let (host, port) = split_port(place);
         let Ok(port) = port.map_or(Ok(default_port), str::parse) else {
-            bail!("{url:?}: the port is no number up to 65535");
+            bail!("the port must be a number up to 65535");
         };
         if host.is_empty() {
-            bail!("{url:?}: there is no host");
+            bail!("the host is missing");
         }
         Ok(Self {
             host: host.to_owned(),
@@ -135,7 +158,7 @@ mod tests {
         let address = Address::parse_mqtt("mqtt://u:p@h").unwrap();
         assert_eq!((address.host.as_str(), address.port), ("h", 1883));
         let error = Address::parse_mqtt("nats://h").unwrap_err().to_string();
-        assert_eq!(error, "\"nats://h\": nats:// is not supported, only mqtt://");
+        assert_eq!(error, "the scheme must be mqtt://");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::address::Address;
+use crate::address::{Address, UrlParser};
 use crate::amqp::args::Amqp;
 use crate::compare;
 use crate::kafka::args::Kafka;
@@ -21,7 +21,7 @@ pub struct Args {
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Work {
-    /// Publish to nobody
+    /// Publish without subscribers
     Pub {
         #[arg(long, default_value_t = 1)]
         publishers: usize,
@@ -30,7 +30,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         load: Load,
     },
-    /// Receive what others publish, of any size; time counts from the first message
+    /// Receive messages of any size from external publishers; timing starts at the first message
     Sub {
         #[arg(long, default_value_t = 1)]
         subscribers: usize,
@@ -42,7 +42,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         volume: Volume,
     },
-    /// N publishers to M subscribers, a subject a pair
+    /// N publishers to M subscribers, one subject per pair
     Pubsub {
         #[arg(value_name = "N:M", default_value = "1:1")]
         sides: Sides,
@@ -67,7 +67,7 @@ pub(crate) enum Work {
     Queue {
         #[arg(value_name = "N:M", default_value = "1:4")]
         sides: Sides,
-        /// Groups that the members are dealt to
+        /// Number of queue groups to spread the members over
         #[arg(long, default_value_t = 1)]
         groups: usize,
         #[command(flatten)]
@@ -75,11 +75,11 @@ pub(crate) enum Work {
         #[command(flatten)]
         load: Load,
     },
-    /// N requesters, each with one request under way, to M responders
+    /// N requesters, each with one request in flight, to M responders
     Request {
         #[arg(value_name = "N:M", default_value = "1:1")]
         sides: Sides,
-        /// Payload of request and reply
+        /// Payload size of requests and replies
         #[arg(long, value_name = "bytes", default_value = "128", value_parser = parse_bytes)]
         size: usize,
         #[command(flatten)]
@@ -91,7 +91,7 @@ pub(crate) enum Work {
     Latency {
         #[arg(value_name = "N:M", default_value = "1:1")]
         sides: Sides,
-        /// Messages a second of all publishers together
+        /// Total messages per second across all publishers
         #[arg(long, default_value_t = 10_000)]
         rate: u64,
         /// Payload
@@ -116,10 +116,10 @@ pub(crate) enum Work {
     Store {
         #[arg(long, value_name = "count", default_value_t = 1)]
         publishers: usize,
-        /// Messages that each publisher has under way
+        /// In-flight messages per publisher
         #[arg(long, value_name = "count", default_value_t = 500)]
         outstanding: usize,
-        /// Publish so many messages a second, all publishers together, whatever is under way (open loop)
+        /// Publish at this total rate per second, regardless of messages in flight (open loop)
         #[arg(
             long,
             value_name = "count",
@@ -127,10 +127,10 @@ pub(crate) enum Work {
             value_parser = clap::value_parser!(u64).range(1..)
         )]
         rate: Option<u64>,
-        /// Streams that are published to in turn
+        /// Number of streams to publish to, round-robin
         #[arg(long, value_name = "count", default_value_t = 1)]
         streams: usize,
-        /// Subjects of one stream that are published to in turn
+        /// Number of subjects per stream to publish to, round-robin
         #[arg(long, value_name = "count", default_value_t = 1, conflicts_with = "streams")]
         subjects: usize,
         #[command(flatten)]
@@ -140,16 +140,16 @@ pub(crate) enum Work {
         #[command(flatten)]
         kept: Kept,
     },
-    /// Put values of a bucket
+    /// Put values into a key-value bucket
     Put {
         #[arg(long, value_name = "count", default_value_t = 16)]
         clients: usize,
-        /// Values that each client has under way
+        /// In-flight puts per client
         #[arg(long, value_name = "count", default_value_t = 1)]
         outstanding: usize,
         #[arg(long, value_name = "count", default_value_t = 1000)]
         keys: usize,
-        /// Keys at random, and not in turn
+        /// Choose keys randomly instead of sequentially
         #[arg(long)]
         random: bool,
         #[command(flatten)]
@@ -157,7 +157,7 @@ pub(crate) enum Work {
         #[command(flatten)]
         kept: Kept,
     },
-    /// Get values of a bucket
+    /// Get values from a key-value bucket
     Get {
         #[arg(long, value_name = "count", default_value_t = 16)]
         clients: usize,
@@ -170,7 +170,7 @@ pub(crate) enum Work {
     },
     /// Read a stream of --stored messages in order
     Replay {
-        /// Messages that are written before
+        /// Number of messages to preload
         #[arg(long, value_name = "count", default_value_t = 2_000_000)]
         stored: u64,
         #[command(flatten)]
@@ -182,7 +182,7 @@ pub(crate) enum Work {
     Pull {
         #[arg(long, value_name = "count", default_value_t = 4)]
         clients: usize,
-        /// Messages that are written before
+        /// Number of messages to preload
         #[arg(long, value_name = "count", default_value_t = 500_000)]
         stored: u64,
         #[command(flatten)]
@@ -199,9 +199,9 @@ pub(crate) enum Work {
         #[command(flatten)]
         kept: Kept,
     },
-    /// Kill (SIGKILL) the node that leads a stream; how long is nothing acknowledged?
+    /// Kill (SIGKILL) a stream's leader and measure the failover time
     ///
-    /// Needs --url and --server-pid of every node, in the same order
+    /// Requires --url and --server-pid for every node, in the same order
     KillLeader {
         #[command(flatten)]
         common: Common,
@@ -230,14 +230,14 @@ pub(crate) enum Work {
 /// Work in MQTT 3.1.1.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Mqtt {
-    /// N publishers to M subscribers, a topic a pair
+    /// N publishers to M subscribers, one topic per pair
     Pubsub {
         #[arg(value_name = "N:M", default_value = "1:1")]
         sides: Sides,
-        /// Quality of service of publishing and of subscribing
+        /// QoS for publishing and subscribing
         #[arg(long, value_name = "0|1|2", default_value = "0", value_parser = parse_qos)]
         qos: Qos,
-        /// Messages that each publisher has under way, with QoS 1 and 2
+        /// In-flight messages per publisher at QoS 1 and 2
         #[arg(
             long,
             value_name = "count",
@@ -263,13 +263,13 @@ pub(crate) enum Mqtt {
         #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
         duration: Duration,
     },
-    /// Leave N sessions with three filters each, publish one message for all, and come back for it
+    /// Create N offline sessions with three filters each, publish one message to all, and reconnect to receive it
     Offline {
         #[arg(value_name = "N", default_value_t = 1000)]
         sessions: usize,
         #[command(flatten)]
         broker: MqttBroker,
-        /// How long their clients are away
+        /// How long the clients stay offline
         #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
         duration: Duration,
     },
@@ -278,7 +278,7 @@ pub(crate) enum Mqtt {
 /// What all work in MQTT shares.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct MqttBroker {
-    /// mqtt://[user[:password]@]host[:port]; several nodes of a cluster get connections in turn
+    /// mqtt://[user[:password]@]host[:port]; connections are spread round-robin over multiple URLs
     #[arg(
         long,
         value_name = "url",
@@ -286,13 +286,13 @@ pub(crate) struct MqttBroker {
         env = "MQTT_URL",
         hide_env_values = true,
         default_value = "mqtt://127.0.0.1:1883",
-        value_parser = Address::parse_mqtt
+        value_parser = UrlParser(Address::parse_mqtt)
     )]
     pub(crate) url: Vec<Address>,
-    /// What the topics begin with
+    /// Topic prefix
     #[arg(long, default_value = "bench")]
     pub(crate) topic: String,
-    /// Process id of the broker, for its CPU time and memory; of several, in the order of their addresses
+    /// Broker process ID, to measure CPU time and memory; one per URL, in the same order
     #[arg(long, value_name = "pid", value_delimiter = ',')]
     pub(crate) server_pid: Vec<u32>,
     /// Print JSON
@@ -303,26 +303,27 @@ pub(crate) struct MqttBroker {
 /// What all kinds of work share.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Common {
-    /// nats://[user:password@|token@]host[:port]; several nodes of a cluster get connections in turn
+    /// nats://[user:password@|token@]host[:port]; connections are spread round-robin over multiple URLs
     #[arg(
         long,
         value_name = "url",
         value_delimiter = ',',
         env = "NATS_URL",
+        value_parser = UrlParser(str::parse::<Address>),
         hide_env_values = true,
         default_value = "nats://127.0.0.1:4222"
     )]
     pub(crate) url: Vec<Address>,
-    /// Subject, or what the subjects begin with
+    /// Subject or subject prefix
     #[arg(long, default_value = "bench")]
     pub(crate) subject: String,
-    /// Process id of the broker, for its CPU time and memory; of several, in the order of their addresses
+    /// Broker process ID, to measure CPU time and memory; one per URL, in the same order
     #[arg(long, value_name = "pid", value_delimiter = ',')]
     pub(crate) server_pid: Vec<u32>,
-    /// Subscriptions to other subjects that are made before
+    /// Number of background subscriptions to unrelated subjects
     #[arg(long, value_name = "count", default_value_t = 0)]
     pub(crate) extra_subs: usize,
-    /// Connections that the other subscriptions are made on
+    /// Number of connections for the background subscriptions
     #[arg(long, value_name = "count", default_value_t = 1)]
     pub(crate) extra_connections: usize,
     /// Print JSON
@@ -333,10 +334,10 @@ pub(crate) struct Common {
 /// How long.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Volume {
-    /// Stop after so many messages of each publisher, requester or, if others publish, all
+    /// Stop after this many messages per publisher or requester (in total, with external publishers)
     #[arg(long, value_name = "count", conflicts_with = "duration")]
     pub(crate) msgs: Option<u64>,
-    /// Stop after so long
+    /// Stop after this duration
     #[arg(long, value_name = "time", default_value = "3s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
 }
@@ -347,10 +348,10 @@ pub(crate) struct Kept {
     /// Payload
     #[arg(long, value_name = "bytes", default_value = "128", value_parser = parse_bytes)]
     pub(crate) size: usize,
-    /// Nodes of the cluster that keep it
+    /// Number of replicas
     #[arg(long, value_name = "count", default_value_t = 1)]
     pub(crate) replicas: u8,
-    /// Keep it in the server's memory
+    /// Use memory storage
     #[arg(long)]
     pub(crate) memory: bool,
     #[command(flatten)]
@@ -365,16 +366,16 @@ pub(crate) struct Load {
     pub(crate) size: usize,
     #[command(flatten)]
     pub(crate) volume: Volume,
-    /// Subjects that each publisher uses in turn; subscribers have a wildcard then
+    /// Number of subjects each publisher cycles through; subscribers then use a wildcard
     #[arg(long, value_name = "count", default_value_t = 1)]
     pub(crate) spread: usize,
-    /// Give each subscriber another subscription id
+    /// Give each subscriber a distinct subscription ID
     #[arg(long)]
     pub(crate) own_ids: bool,
-    /// Bytes published by one write
+    /// Bytes published per write
     #[arg(long, value_name = "bytes", default_value = "64KiB", value_parser = parse_bytes)]
     pub(crate) batch: usize,
-    /// Bytes that may be outstanding for each subscriber before publishers wait; 0: they never wait
+    /// Outstanding bytes per subscriber before publishers pause; 0: no limit
     #[arg(long, value_name = "bytes", default_value = "8MiB", value_parser = parse_bytes)]
     pub(crate) window: usize,
 }

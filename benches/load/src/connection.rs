@@ -59,7 +59,7 @@ impl Connection {
         let mut out = format!("CONNECT {}\r\n", connect_options(&address.login)).into_bytes();
         out.extend_from_slice(commands);
         out.extend_from_slice(b"PING\r\n");
-        self.stream.write_all(&out).context("the connection broke")
+        self.stream.write_all(&out).context("connection lost")
     }
 
     /// Connects and waits until the server has taken CONNECT and `commands`.
@@ -133,11 +133,11 @@ impl Connection {
             }
             _ => false,
         })?;
-        name.context("the server does not say its name")
+        name.context("the server did not report its name")
     }
 
     fn ping(&mut self) -> Result<()> {
-        self.stream.write_all(b"PING\r\n").context("the connection broke")
+        self.stream.write_all(b"PING\r\n").context("connection lost")
     }
 
     /// Waits for the answer to a PING that is written already. Messages are passed over.

@@ -134,7 +134,7 @@ impl Flow {
     }
 
     fn check(&self) -> Result<()> {
-        ensure!(self.publishers > 0, "there is no publisher");
+        ensure!(self.publishers > 0, "at least one publisher is required");
         ensure!(
             self.queue_groups <= self.subscribers,
             "there are more queue groups than subscribers"
@@ -142,7 +142,7 @@ impl Flow {
         let is_even = self.queue_groups > 0 || self.subscribers.is_multiple_of(self.subject_count());
         ensure!(
             is_even,
-            "subscribers are no multiple of publishers: give all one subject, or other numbers"
+            "the subscriber count must be a multiple of the publisher count, unless --one-subject is set"
         );
         ensure!(
             self.subject_count() <= MAX_SUBJECTS,
@@ -150,7 +150,7 @@ impl Flow {
         );
         ensure!(
             (1..=MAX_SUBJECTS).contains(&self.spread),
-            "a spread is 1 to {MAX_SUBJECTS} subjects"
+            "--spread must be 1 to {MAX_SUBJECTS} subjects"
         );
         ensure!(
             self.subscribers <= MAX_SUBSCRIBERS,

@@ -53,7 +53,7 @@ pub fn parse(buf: &[u8]) -> Result<Option<(Frame<'_>, usize)>> {
             (Some(json), _) => Frame::Info(json),
             (_, Some(text)) => Frame::Error(text.trim_ascii()),
             _ => bail!(
-                "not what a NATS server sends: {:?}",
+                "unexpected NATS protocol line: {:?}",
                 String::from_utf8_lossy(line)
             ),
         },
@@ -67,12 +67,7 @@ fn parse_message<'a>(
     after_line: usize,
     has_header: bool,
 ) -> Result<Option<(Frame<'a>, usize)>> {
-    let bad = || {
-        format!(
-            "a message line that cannot be: {:?}",
-            String::from_utf8_lossy(args)
-        )
-    };
+    let bad = || format!("malformed message line: {:?}", String::from_utf8_lossy(args));
     // From the end: one or two sizes, perhaps a reply subject, the sid and the subject.
     let mut fields = args
         .rsplit(|&byte| byte == b' ')

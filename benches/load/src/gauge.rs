@@ -120,9 +120,7 @@ impl Gauge {
                 since = Instant::now();
             } else if since.elapsed() > PATIENCE {
                 let outstanding = self.published() * self.fan - delivered;
-                bail!(
-                    "{outstanding} deliveries are outstanding and none came for {PATIENCE:?}: they are lost"
-                );
+                bail!("{outstanding} deliveries are lost: none arrived for {PATIENCE:?}");
             }
         }
         Ok(())

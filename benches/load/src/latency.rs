@@ -56,11 +56,11 @@ impl Steady {
         );
         ensure!(
             self.publishers > 0 && self.subscribers > 0,
-            "there is nobody on one side"
+            "at least one client is required on each side"
         );
         ensure!(
             self.rate >= self.publishers as u64,
-            "less than one message a second a publisher"
+            "--rate must be at least one message per second per publisher"
         );
         let _background = self.background.subscribe(target)?;
         let subscribe = format!("SUB {} 1\r\n", self.subject).into_bytes();
@@ -197,7 +197,7 @@ fn speak(connection: &mut Connection, schedule: &Schedule, gauge: &Gauge) -> Res
         connection
             .stream
             .write_all(&out)
-            .context("a publisher's connection broke")?;
+            .context("publisher connection lost")?;
     }
     connection.round_trip()?;
     Ok(delays)
@@ -224,12 +224,13 @@ fn listen(subscribers: &mut [Connection], epoch: Instant, gauge: &Gauge) -> Resu
         let before = heard.samples.len();
         for ready in poll.wait(STEP)? {
             let Connection { stream, input } = &mut subscribers[ready.index];
-            input.fill(&*stream).context("a subscriber's connection broke")?;
+            input.fill(&*stream).context("subscriber connection lost")?;
             let now = whole_nanoseconds(epoch.elapsed());
             input.drain(|frame| {
                 match frame {
                     Frame::Message(message) => {
-                        let due = read_stamp(message.payload).context("a message that is not ours")?;
+                        let due = read_stamp(message.payload)
+                            .context("received a message from outside this benchmark")?;
                         heard.samples.saturating_record(now.saturating_sub(due));
                     }
                     Frame::Ping => (&*stream).write_all(b"PONG\r\n")?,

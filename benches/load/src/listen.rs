@@ -93,7 +93,7 @@ struct Heard {
 impl Heard {
     fn read(&mut self, connection: &mut Connection) -> Result<()> {
         let Connection { stream, input } = connection;
-        input.fill(&*stream).context("a subscriber's connection broke")?;
+        input.fill(&*stream).context("subscriber connection lost")?;
         input.drain(|frame| {
             match frame {
                 Frame::Message(message) => {

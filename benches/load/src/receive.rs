@@ -120,7 +120,7 @@ fn discard(stream: &TcpStream, sink: &mut [u8]) -> Result<u64> {
         Ok((_, 0)) => bail!("the server closed the connection; its log may say why"),
         Ok((_, count)) => Ok(count as u64),
         Err(Errno::AGAIN | Errno::INTR) => Ok(0),
-        Err(error) => Err(error).context("the connection broke"),
+        Err(error) => Err(error).context("connection lost"),
     }
 }
 
@@ -128,7 +128,7 @@ fn keep_alive(streams: &[&TcpStream], sign_of_life: &[u8]) -> Result<()> {
     for mut stream in streams.iter().copied() {
         stream
             .write_all(sign_of_life)
-            .context("a subscriber's connection broke")?;
+            .context("subscriber connection lost")?;
     }
     Ok(())
 }

@@ -172,7 +172,7 @@ impl Report {
         );
         ensure!(
             self.surplus == 0,
-            "{} {} too many came",
+            "{} more {} than expected",
             thousands(self.surplus),
             self.unit.plural()
         );

@@ -43,7 +43,7 @@ impl Requests {
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         ensure!(
             self.requesters > 0 && self.responders > 0,
-            "there is nobody on one side"
+            "at least one client is required on each side"
         );
         let _background = self.background.subscribe(target)?;
         let mut responders = self.connect_responders(target)?;
@@ -220,7 +220,7 @@ impl Requester {
         while samples.histogram.len() < limit && asked_at - started < time && !gauge.is_aborted() {
             (&self.connection.stream)
                 .write_all(self.request.next())
-                .context("the requester's connection broke")?;
+                .context("requester connection lost")?;
             self.await_reply()?;
             let now = Instant::now();
             samples
@@ -238,12 +238,12 @@ impl Requester {
         let mut found = false;
         while !found {
             input.fill(&*stream).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => anyhow!("no reply came for {PATIENCE:?}: it is lost"),
-                _ => anyhow!(error).context("the requester's connection broke"),
+                ErrorKind::WouldBlock => anyhow!("request timed out after {PATIENCE:?}"),
+                _ => anyhow!(error).context("requester connection lost"),
             })?;
             input.drain(|frame| match frame {
                 Frame::Message(message) if message.header.starts_with(b"NATS/1.0 503") => {
-                    bail!("nobody answers requests")
+                    bail!("no responders")
                 }
                 Frame::Message(_) => {
                     found = true;
@@ -268,7 +268,7 @@ fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> R
         match input.fill(&*stream) {
             Ok(()) => {}
             Err(_) if gauge.is_aborted() => return Ok(()),
-            Err(error) => return Err(error).context("a responder's connection broke"),
+            Err(error) => return Err(error).context("responder connection lost"),
         }
         input.drain(|frame| {
             match frame {
@@ -283,7 +283,7 @@ fn answer(connection: &mut Connection, payload_bytes: usize, gauge: &Gauge) -> R
             Ok(())
         })?;
         match stream.write_all(&out) {
-            Err(error) if !gauge.is_aborted() => return Err(error).context("a responder's connection broke"),
+            Err(error) if !gauge.is_aborted() => return Err(error).context("responder connection lost"),
             _ => out.clear(),
         }
     }

@@ -30,7 +30,7 @@ pub fn await_all(target: &Target) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while !probes.is_heard() {
         if Instant::now() > until {
-            bail!("not all nodes hear each other within {PATIENCE:?}");
+            bail!("routes between all nodes were not ready within {PATIENCE:?}");
         }
         probes.send()?;
         probes.listen()?;
@@ -78,7 +78,7 @@ impl Probes {
             connection
                 .stream
                 .write_all(probe.as_bytes())
-                .context("the connection broke")?;
+                .context("connection lost")?;
         }
         Ok(())
     }
@@ -91,7 +91,7 @@ impl Probes {
                 connection
                     .input
                     .fill(&connection.stream)
-                    .context("the connection broke")?;
+                    .context("connection lost")?;
                 connection.input.drain(|frame| {
                     if let Some(from) = sender(&frame).and_then(|from| heard.get_mut(from)) {
                         *from = true;

@@ -29,7 +29,7 @@ impl Target {
         let is_paired = self.server_pids.len() == self.addresses.len();
         let pid = self.server_pids.get(index).filter(|_| is_paired);
         pid.copied()
-            .context("a process id is needed for each address, in the same order")
+            .context("--server-pid is required for each --url, in the same order")
     }
 }
 

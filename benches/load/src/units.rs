@@ -16,11 +16,11 @@ pub fn parse_bytes(text: &str) -> Result<usize> {
         "KiB" => 1 << 10,
         "MiB" => 1 << 20,
         "GiB" => 1 << 30,
-        _ => bail!("{unit:?} is no unit of bytes; allowed: B, KiB, MiB, GiB"),
+        _ => bail!("unknown size unit {unit:?}; allowed: B, KiB, MiB, GiB"),
     };
     let number: usize = number
         .parse()
-        .with_context(|| format!("{text:?} is no number of bytes"))?;
+        .with_context(|| format!("{text:?} is not a size"))?;
     number
         .checked_mul(scale)
         .with_context(|| format!("{text:?} is too large"))
@@ -37,11 +37,11 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        _ => bail!("{unit:?} is no unit of time; allowed: ms, s, m, h"),
+        _ => bail!("unknown time unit {unit:?}; allowed: ms, s, m, h"),
     };
     let number: f64 = number
         .parse()
-        .with_context(|| format!("{text:?} is no duration"))?;
+        .with_context(|| format!("{text:?} is not a duration"))?;
     Duration::try_from_secs_f64(number * scale).with_context(|| format!("{text:?} is out of range"))
 }
 

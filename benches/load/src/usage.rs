@@ -14,7 +14,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// There is no such process.
 pub fn cpu_time(pid: u32) -> Result<Duration> {
     let stat = read(pid, "stat")?;
-    let ticks = cpu_ticks(&stat).with_context(|| format!("/proc/{pid}/stat cannot be understood"))?;
+    let ticks = cpu_ticks(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
     Ok(Duration::from_millis(ticks * 1000 / clock_ticks_per_second()))
 }
 
@@ -25,7 +25,7 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 pub fn resident_bytes(pid: u32) -> Result<u64> {
     let statm = read(pid, "statm")?;
     let pages: Option<u64> = statm.split(' ').nth(1).and_then(|field| field.parse().ok());
-    let pages = pages.with_context(|| format!("/proc/{pid}/statm cannot be understood"))?;
+    let pages = pages.with_context(|| format!("cannot parse /proc/{pid}/statm"))?;
     Ok(pages * page_size() as u64)
 }
 
@@ -37,7 +37,7 @@ pub fn written_bytes(pid: u32) -> Result<u64> {
     let io = read(pid, "io")?;
     let line = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
     line.and_then(|bytes| bytes.trim().parse().ok())
-        .with_context(|| format!("/proc/{pid}/io cannot be understood"))
+        .with_context(|| format!("cannot parse /proc/{pid}/io"))
 }
 
 /// User and system time of this process.
@@ -60,7 +60,7 @@ pub fn raise_file_limit() -> Result<()> {
             maximum: limit.maximum,
         },
     )
-    .context("cannot raise the limit of open files")
+    .context("cannot raise the open file limit")
 }
 
 fn read(pid: u32, file: &str) -> Result<String> {

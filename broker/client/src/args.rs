@@ -10,7 +10,8 @@ use crate::{secret, units};
 /// How to reach the server, and how to print.
 #[derive(Clone, Debug, Args)]
 pub struct Client {
-    /// Servers, as URLs with commas between them
+    /// Comma-separated server URLs, tried in order: nats://[user:password@|token@]host[:port].
+    /// Credentials in a URL override --user and --password
     #[arg(
         long,
         short,
@@ -30,7 +31,7 @@ pub struct Client {
         value_parser = secret::argument
     )]
     pub user: Option<String>,
-    /// Password; without a user, a token
+    /// Password, or a token if --user is not set
     #[arg(
         long,
         global = true,
@@ -43,13 +44,13 @@ pub struct Client {
     /// Credentials file
     #[arg(long, global = true, value_name = "file", env = "NATS_CREDS")]
     pub creds: Option<PathBuf>,
-    /// Certificates that the server's is checked against (PEM)
+    /// CA certificates for verifying the server (PEM)
     #[arg(long, global = true, value_name = "file", env = "NATS_CA")]
     pub tls_ca: Option<PathBuf>,
     /// JetStream domain
     #[arg(long, global = true, value_name = "name")]
     pub domain: Option<String>,
-    /// How long to wait for an answer
+    /// Connection and request timeout
     #[arg(long, global = true, value_name = "time", default_value = "5s", value_parser = duration)]
     pub timeout: u64,
     /// Print JSON
@@ -82,43 +83,43 @@ pub struct Cluster {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterVerb {
-    /// Show nodes and groups: who leads, and who lags. Needs a user of the system account
+    /// Show nodes, Raft groups, leaders and replica lag. Requires a system account user
     Status,
-    /// Take a node back that is draining or about to leave. New nodes come by themselves, when they are started
+    /// Return a draining or leaving node to service. New nodes join automatically when started
     Add {
-        /// Its name, or its number
+        /// Node name or ID
         node: String,
     },
-    /// Move all that a node has to other nodes. It stays part of the cluster, and gets nothing new
+    /// Move all replicas off a node. It remains a cluster member but receives no new replicas
     Drain {
-        /// Its name, or its number
+        /// Node name or ID
         node: String,
-        /// Do not wait until nothing is left
+        /// Do not wait for the drain to finish
         #[arg(long)]
         no_wait: bool,
     },
-    /// Move all that a node has to other nodes, and end its part in the cluster
+    /// Move all replicas off a node and remove it from the cluster
     Remove {
-        /// Its name, or its number
+        /// Node name or ID
         node: String,
-        /// The node can not be reached: remove it at once
+        /// Remove an unreachable node immediately
         #[arg(long, short)]
         force: bool,
-        /// Give up streams that only this node has
+        /// Accept the loss of streams stored only on this node
         #[arg(long, requires = "force")]
         accept_loss: bool,
-        /// Do not wait until it has left
+        /// Do not wait for the removal to finish
         #[arg(long)]
         no_wait: bool,
     },
-    /// Even out how many groups nodes have, one group after the other
+    /// Balance Raft groups across nodes, one group at a time
     Rebalance,
-    /// Have a node that is stopped go on alone when it is started next: for when most nodes are gone for ever
+    /// Recover from permanent quorum loss: make a stopped node restart as a single-node cluster
     Recover {
-        /// Its data folder; of a nats-server, the folder `jetstream` below its store_dir
-        #[arg(value_name = "folder")]
+        /// The node's data directory; in nats-server mode, `jetstream` under store_dir
+        #[arg(value_name = "directory")]
         folder: PathBuf,
-        /// What the others acknowledged and this node does not have may be given up, and they never come back
+        /// Accept the loss of acknowledged writes that this node lacks, and remove the other nodes permanently
         #[arg(long, short)]
         force: bool,
     },
@@ -135,7 +136,7 @@ pub struct Bridge {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum BridgeVerb {
-    /// List bridges to other MQTT brokers: which node runs them, and what waits. Needs a user of the system account
+    /// List MQTT bridges with their node and backlog. Requires a system account user
     Ls,
 }
 
@@ -159,46 +160,46 @@ pub enum StreamVerb {
         #[arg(long, value_name = "subject")]
         subject: Option<String>,
     },
-    /// Show a stream's configuration and what it holds
+    /// Show a stream's configuration and state
     Info { name: String },
     /// Create a stream
     Create(Box<CreateStream>),
     /// Delete a stream and all its messages
     Rm {
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },
-    /// Delete messages of a stream
+    /// Delete messages from a stream
     Purge {
         name: String,
-        /// Only messages of this subject
+        /// Only messages on this subject
         #[arg(long, value_name = "subject")]
         subject: Option<String>,
         /// Only messages before this sequence
         #[arg(long, value_name = "seq", conflicts_with = "keep")]
         seq: Option<u64>,
-        /// Keep so many of the newest
+        /// Keep this many of the newest messages
         #[arg(long, value_name = "count")]
         keep: Option<u64>,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },
-    /// Print messages as they come
+    /// Print messages as they arrive
     Tail {
         name: String,
-        /// Only messages of this subject
+        /// Only messages on this subject
         #[arg(long, value_name = "subject")]
         subject: Option<String>,
-        /// Begin with so many of the last messages
+        /// Start with this many of the newest messages
         #[arg(long, short = 'n', value_name = "count", default_value_t = 10)]
         last: u64,
-        /// Begin with this sequence
+        /// Start at this sequence number
         #[arg(long, value_name = "seq", conflicts_with = "last")]
         seq: Option<u64>,
-        /// End with the last message that is there now
+        /// Exit after the last stored message instead of waiting for new ones
         #[arg(long)]
         no_follow: bool,
     },
@@ -208,45 +209,58 @@ pub enum StreamVerb {
 #[derive(Clone, Debug, Args)]
 pub struct CreateStream {
     pub name: String,
-    /// Subjects that it stores, separated by commas; its name by default
+    /// Comma-separated subjects to store [default: the stream name]
     #[arg(long, value_name = "subjects", value_delimiter = ',')]
     pub subjects: Vec<String>,
+    /// Storage type
     #[arg(long, value_enum, default_value_t = Storage::File)]
     pub storage: Storage,
+    /// Retention policy
     #[arg(long, value_enum, default_value_t = Retention::Limits)]
     pub retention: Retention,
+    /// Which messages to discard when a limit is reached
     #[arg(long, value_enum, default_value_t = Discard::Old)]
     pub discard: Discard,
+    /// Maximum number of messages
     #[arg(long, value_name = "count")]
     pub max_msgs: Option<u64>,
+    /// Maximum messages per subject
     #[arg(long, value_name = "count")]
     pub max_msgs_per_subject: Option<u64>,
+    /// Maximum total size
     #[arg(long, value_name = "size", value_parser = size)]
     pub max_bytes: Option<u64>,
+    /// Maximum message age
     #[arg(long, value_name = "time", value_parser = duration)]
     pub max_age: Option<u64>,
+    /// Maximum message size
     #[arg(long, value_name = "size", value_parser = size)]
     pub max_msg_size: Option<u64>,
+    /// Maximum number of consumers
     #[arg(long, value_name = "count")]
     pub max_consumers: Option<u64>,
-    /// How long message ids are remembered
+    /// Deduplication window for message IDs
     #[arg(long, value_name = "time", value_parser = duration)]
     pub dupe_window: Option<u64>,
+    /// Number of replicas
     #[arg(long, value_name = "count", default_value_t = 1)]
     pub replicas: u64,
-    /// Let clients get messages without asking the API
+    /// Disable direct get (allow_direct), which is enabled by default
     #[arg(long)]
     pub no_direct: bool,
-    /// Let messages replace those before them
+    /// Allow the Nats-Rollup header, which replaces earlier messages
     #[arg(long)]
     pub allow_rollup: bool,
+    /// Forbid deleting individual messages
     #[arg(long)]
     pub deny_delete: bool,
+    /// Forbid purging the stream
     #[arg(long)]
     pub deny_purge: bool,
+    /// Free-form description
     #[arg(long, value_name = "text")]
     pub description: Option<String>,
-    /// JSON with further settings of the server's own names; flags win
+    /// JetStream stream configuration file (JSON); flags with non-default values override it
     #[arg(long, value_name = "file")]
     pub config: Option<PathBuf>,
 }
@@ -286,28 +300,33 @@ pub enum KvVerb {
     /// Create a bucket
     Create {
         bucket: String,
-        /// Values that are kept of each key
+        /// Number of revisions to keep per key
         #[arg(long, value_name = "count", default_value_t = 1)]
         history: u8,
         /// How long values are kept
         #[arg(long, value_name = "time", value_parser = duration)]
         ttl: Option<u64>,
+        /// Maximum total size
         #[arg(long, value_name = "size", value_parser = size)]
         max_bytes: Option<u64>,
+        /// Maximum value size
         #[arg(long, value_name = "size", value_parser = size)]
         max_value_size: Option<u64>,
+        /// Storage type
         #[arg(long, value_enum, default_value_t = Storage::File)]
         storage: Storage,
+        /// Number of replicas
         #[arg(long, value_name = "count", default_value_t = 1)]
         replicas: usize,
+        /// Free-form description
         #[arg(long, value_name = "text", default_value = "")]
         description: String,
     },
-    /// Print a value, and nothing else
+    /// Print a raw value
     Get {
         bucket: String,
         key: String,
-        /// The value that had this revision
+        /// Get this revision
         #[arg(long, value_name = "revision")]
         revision: Option<u64>,
     },
@@ -315,16 +334,16 @@ pub enum KvVerb {
     Put {
         bucket: String,
         key: String,
-        /// Standard input without it
+        /// Read from standard input if omitted
         value: Option<String>,
-        /// Only where there is none
+        /// Only if the key does not exist
         #[arg(long, conflicts_with = "revision")]
         create: bool,
-        /// Only over the value with this revision
+        /// Only if the key is at this revision
         #[arg(long, value_name = "revision")]
         revision: Option<u64>,
     },
-    /// Delete a key; its history stays
+    /// Delete a key but keep its history
     Del { bucket: String, key: String },
     /// Delete a key and its history
     Purge { bucket: String, key: String },
@@ -334,19 +353,19 @@ pub enum KvVerb {
         /// A key, or a pattern such as `a.>`
         #[arg(default_value = ">")]
         key: String,
-        /// Begin with the history
+        /// Include earlier revisions
         #[arg(long)]
         history: bool,
-        /// End when all that is there now was printed
+        /// Exit after the stored values instead of waiting for updates
         #[arg(long)]
         no_follow: bool,
     },
-    /// Print all values that are kept of a key
+    /// Print all stored revisions of a key
     History { bucket: String, key: String },
-    /// Delete a bucket and all it holds
+    /// Delete a bucket and all its keys
     Rm {
         bucket: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },

@@ -70,7 +70,7 @@ impl Server {
         let mut patience = self.timeout;
         while let Ok(Some(answer)) = tokio::time::timeout(patience, answers.next()).await {
             if answer.status == Some(StatusCode::NO_RESPONDERS) {
-                bail!("nobody answers: this needs a user of the system account (--user, --password)");
+                bail!("no response: this command requires a system account user (--user, --password)");
             }
             all.push(serde_json::from_slice(&answer.payload)?);
             let there = all
@@ -82,7 +82,7 @@ impl Server {
             patience = SILENCE;
         }
         match all.is_empty() {
-            true => bail!("no server answers to {subject}"),
+            true => bail!("no server responded to {subject}"),
             false => Ok(all),
         }
     }
@@ -90,11 +90,11 @@ impl Server {
 
 fn show(status: &Status) -> Result<()> {
     let mut out = std::io::stdout().lock();
-    let nobody = || "nobody".to_owned();
+    let nobody = || "none".to_owned();
     writeln!(out, "Cluster {}", status.cluster)?;
     writeln!(
         out,
-        "Names are led by {}",
+        "Metadata leader: {}",
         status.leader.clone().unwrap_or_else(nobody)
     )?;
     writeln!(out)?;
@@ -117,14 +117,14 @@ fn show(status: &Status) -> Result<()> {
         ]
     };
     let titles = [
-        "NODE", "STATE", "CLIENTS", "LINKS", "MEMORY", "LEADS", "REPLICAS", "LEVEL", "ID",
+        "NODE", "STATE", "CLIENTS", "LINKS", "MEMORY", "LEADS", "REPLICAS", "FORMAT", "ID",
     ];
     print::table(&mut out, &titles, status.nodes.iter().map(node).collect())?;
     writeln!(out)?;
     for name in shared_names(&status.nodes) {
         writeln!(
             out,
-            "Several nodes are called {name}: commands take their IDs. Give each a server_name of its own.\n"
+            "Several nodes are named {name}: use their IDs in commands, and give each a unique server_name.\n"
         )?;
     }
     let group = |group: &Group| {

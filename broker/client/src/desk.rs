@@ -41,7 +41,7 @@ impl Server {
         }
         match all.is_empty() {
             true => bail!(
-                "nobody answered within {:?}: this needs a user who may publish to {prefix}>",
+                "request timed out after {:?} (--timeout): the user needs permission to publish to {prefix}>",
                 self.timeout
             ),
             false => Ok(all),
@@ -51,7 +51,7 @@ impl Server {
 
 pub(super) fn read_answer(answer: &async_nats::Message) -> Result<Value> {
     if answer.status == Some(StatusCode::NO_RESPONDERS) {
-        bail!("nobody answers: the server does not know such requests");
+        bail!("no responders: the server does not support this request");
     }
     let read: Value = serde_json::from_slice(&answer.payload)?;
     match read["error"]["description"].as_str() {

@@ -18,10 +18,10 @@ pub struct Kafka {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List groups of consumers and how far they are behind, or the partitions of one
+    /// List consumer groups and their lag, or the partitions of one group
     Groups {
         group: Option<String>,
-        /// Only of this account, for a user of the system account
+        /// Only this account (for system account users)
         #[arg(long)]
         account: Option<String>,
     },
@@ -46,7 +46,7 @@ impl Server {
                 .iter()
                 .all(|answer| answer["nodes"].as_u64() <= Some(answers.len() as u64));
         match &group {
-            Some(group) if groups.is_empty() => ensure!(!is_whole, "there is no group {group:?}"),
+            Some(group) if groups.is_empty() => ensure!(!is_whole, "consumer group {group:?} not found"),
             _ if self.as_json => print_json(&json!(groups))?,
             Some(_) => {
                 let partitions = groups.iter().flat_map(|group| items(&group["partitions"]));
@@ -59,9 +59,12 @@ impl Server {
         }
         ensure!(
             left_out == 0,
-            "{left_out} groups did not fit into the answer: kafka-consumer-groups.sh shows all"
+            "response truncated, {left_out} groups omitted: use kafka-consumer-groups.sh to list all"
         );
-        ensure!(is_whole, "not all nodes answered in time: groups may be missing");
+        ensure!(
+            is_whole,
+            "some nodes did not respond in time: groups may be missing"
+        );
         Ok(())
     }
 }

@@ -78,7 +78,7 @@ impl Server {
                 self.entries(history.map_err(anyhow::Error::from), false).await
             }
             KvVerb::Rm { bucket, force } => {
-                confirm(force, &format!("Delete bucket {bucket} and all it holds"))?;
+                confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
                 self.context.delete_key_value(&bucket).await?;
                 self.note(&json!({"bucket": bucket}), &format!("deleted {bucket}"))
             }

@@ -1,7 +1,7 @@
 //! `mainstem stream`, `mainstem kv` and `mainstem cluster`: clients of any NATS server with streams; the other commands: of ours. Data
 //! goes to standard output, everything else to standard error.
 //!
-//! What the broker itself has in common with them stands here too: [`exit`], [`secret`] and [`units`].
+//! What the broker itself has in common with them stands here too: [`exit`], [`secret`], [`text`], [`units`] and [`url`].
 
 pub mod amqp;
 pub mod args;
@@ -19,15 +19,17 @@ pub mod secret;
 mod status;
 mod stream;
 mod tame;
+pub mod text;
 pub mod units;
+pub mod url;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use async_nats::ConnectOptions;
 use async_nats::jetstream::{self, Context};
+use async_nats::{ConnectOptions, ServerAddr};
 use serde_json::Value;
 
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
@@ -35,6 +37,7 @@ use args::{Bridge, Client, Cluster, ClusterVerb, Kv, Stream};
 use exit::{Exit, Failure};
 use kafka::Kafka;
 use mqtt::args::Mqtt;
+use url::ServerUrl;
 
 /// What to do with a server.
 #[derive(Debug)]
@@ -121,21 +124,51 @@ struct Server {
     as_json: bool,
 }
 
+/// Tries the servers in order, each with its own credentials.
 async fn connect(client: &Client) -> Result<Server> {
+    let mut errors = Vec::new();
+    for url in server_urls(&client.server)? {
+        match connect_to(client, &url).await {
+            Ok(server) => return Ok(server),
+            Err(error) => errors.push(format!("{error:#}")),
+        }
+    }
+    errors.dedup();
+    bail!("{}", errors.join("\n"))
+}
+
+/// An invalid URL is not echoed: any part of it may be a password.
+fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
+    let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let urls: Vec<ServerUrl> = urls.map(ServerUrl::parse).collect();
+    if urls.is_empty() || urls.iter().any(|url| url.address.parse::<ServerAddr>().is_err()) {
+        bail!(
+            "invalid URL in --server or NATS_URL; expected nats://[user:password@|token@]host[:port] or tls://..., \
+             with percent-encoded credentials"
+        );
+    }
+    Ok(urls)
+}
+
+async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
     let mut options = ConnectOptions::new()
         .name("mainstem")
         .connection_timeout(client.timeout())
         .request_timeout(Some(client.timeout()));
     if let Some(file) = &client.creds {
-        options = options
-            .credentials_file(file)
-            .await
+        options = text::read(file)
+            .and_then(|text| options.credentials(&text))
             .with_context(|| format!("cannot read {}", file.display()))?;
     }
-    if client.password.as_deref().is_some_and(secret::is_padded) {
-        eprintln!("the password begins or ends with white space or with characters that can not be seen");
+    // As in nats.go, credentials in the URL take precedence.
+    let (user, password) = match (&url.user, &url.password) {
+        (None, None) => (&client.user, &client.password),
+        in_url => in_url,
+    };
+    if password.as_deref().is_some_and(secret::is_padded) {
+        eprintln!("the password begins or ends with whitespace or invisible characters");
     }
-    match (&client.user, &client.password) {
+    match (user, password) {
         (Some(user), password) => {
             options = options.user_and_password(user.clone(), password.clone().unwrap_or_default());
         }
@@ -146,9 +179,9 @@ async fn connect(client: &Client) -> Result<Server> {
         options = options.add_root_certificates(file.clone());
     }
     let connected = options
-        .connect(&client.server)
+        .connect(&url.address)
         .await
-        .with_context(|| format!("cannot connect to {}", client.server))?;
+        .with_context(|| format!("cannot connect to {}", url.address))?;
     let mut context = match &client.domain {
         Some(domain) => jetstream::with_domain(connected.clone(), domain),
         None => jetstream::new(connected.clone()),
@@ -169,7 +202,7 @@ impl Server {
         match answer.get("error") {
             None => Ok(answer),
             Some(error) => {
-                let text = error["description"].as_str().unwrap_or("an error without words");
+                let text = error["description"].as_str().unwrap_or("unknown error");
                 bail!("{text} ({})", error["err_code"]);
             }
         }
@@ -196,6 +229,30 @@ fn confirm(forced: bool, what: &str) -> Result<()> {
     std::io::stdin().read_line(&mut answer)?;
     match answer.trim() {
         "y" | "Y" | "yes" => Ok(()),
-        _ => bail!("nothing was done"),
+        _ => bail!("cancelled"),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_server_has_its_own_credentials() {
+        let urls = server_urls("nats://a:b@g:1, h:2,\n").unwrap();
+        let seen: Vec<_> = urls
+            .iter()
+            .map(|url| (url.address.as_str(), url.password.as_deref()))
+            .collect();
+        assert_eq!(seen, [("nats://g:1", Some("b")), ("h:2", None)]);
+    }
+
+    #[test]
+    fn invalid_urls_are_not_echoed() {
+        for list in ["", "nats://ann:tulip", "nats://ann:tulip,x@h", "http://tulip@h"] {
+            let error = server_urls(list).map(drop).unwrap_err();
+            assert!(!format!("{error:#}").contains("tulip"), "{error:#}");
+        }
     }
 }

@@ -63,7 +63,7 @@ fn how_far(node: &str, known: &Value) -> String {
     let left = format!("{node} is {state}: {left} replicas are left");
     match known["stuck"].is_array() {
         true => format!(
-            "{left}, and no other node can take those of {}: start one more node",
+            "{left}, and no other node can host the replicas of {}: add a node",
             print::list(&known["stuck"])
         ),
         false => left,
@@ -89,14 +89,14 @@ impl Server {
         loop {
             // The node that leads may be the one that leaves: then another one answers in a moment.
             match self.nodes().await {
-                Err(error) => said.again(format!("nobody can say how far {node} is: {error}")),
+                Err(error) => said.again(format!("cannot get the progress of {node}: {error}")),
                 Ok(nodes) => {
                     let is_it = |known: &&Value| known["name"] == node || known["id"] == node;
                     let known = nodes.iter().filter(is_it).find(|known| known["state"] != "gone");
                     let Some(known) = known else {
                         match states.is_empty() {
                             true => return Ok(()),
-                            false => bail!("{node} is no part of the cluster any more"),
+                            false => bail!("{node} is no longer a cluster member"),
                         }
                     };
                     let state = print::text(&known["state"]);
@@ -104,11 +104,11 @@ impl Server {
                         return Ok(());
                     }
                     if state == "active" {
-                        bail!("{node} was taken back");
+                        bail!("{node} was returned to service");
                     }
                     let left = how_far(node, known);
                     if said.is_stuck_for_long(known["stuck"].is_array()) {
-                        bail!("{left}; it goes on by itself when there is one");
+                        bail!("{left}; the operation resumes automatically when one joins");
                     }
                     said.now(left);
                 }
@@ -124,7 +124,7 @@ impl Server {
             let evened = self.ask_nodes("REBALANCE", &json!({})).await?;
             if let Some(group) = evened["began"].as_u64() {
                 moved += 1;
-                eprintln!("group {group} moves");
+                eprintln!("moving group {group}");
             } else if evened["moving"] == 0 {
                 eprintln!("{moved} groups were moved");
                 return Ok(());
@@ -138,8 +138,10 @@ impl Server {
         let asked = self.client.request(subject, body.to_string().into());
         let answer = match tokio::time::timeout(self.timeout, asked).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => bail!("{error}: this needs a user of the system account (--user, --password)"),
-            Err(_) => bail!("nobody answered within {:?}", self.timeout),
+            Ok(Err(error)) => {
+                bail!("{error}: this command requires a system account user (--user, --password)")
+            }
+            Err(_) => bail!("request timed out after {:?} (--timeout)", self.timeout),
         };
         let answer: Value = serde_json::from_slice(&answer.payload)?;
         match answer["error"]["description"].as_str() {
@@ -160,8 +162,7 @@ mod tests {
         known["stuck"] = json!(["a of account A", "b of account A"]);
         assert_eq!(
             how_far("n2", &known),
-            "n2 is draining: 4 replicas are left, and no other node can take those of a of account A, b of account A: start \
-             one more node"
+            "n2 is draining: 4 replicas are left, and no other node can host the replicas of a of account A, b of account A: add a node"
         );
     }
 }

@@ -10,7 +10,7 @@ use mainstem_core::config::{AuthConfig, Credential};
 const MAX_FILE_BYTES: u64 = 4096;
 
 /// What is allowed as a secret.
-pub const ALLOWED: &str = "a text that is not empty; line ends around it are taken off";
+pub const ALLOWED: &str = "a non-empty string (surrounding line endings are removed)";
 
 /// The secret without line ends around it, which are of the file or template that it comes from. `None`: nothing is left that
 /// could keep anybody out.
@@ -24,16 +24,17 @@ pub fn read(text: &str) -> Option<&str> {
 /// # Errors
 /// One sentence.
 pub fn of_file(path: &Path) -> Result<String, String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text))
-        .map_err(|error| format!("cannot read it: {error}"))?;
-    if text.len() as u64 > MAX_FILE_BYTES {
+        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read the file: {error}"))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(format!("too long for a secret; allowed: {MAX_FILE_BYTES} bytes"));
     }
+    let text = crate::text::decode(&bytes).map_err(|error| error.to_string())?;
     read(&text)
         .map(str::to_owned)
-        .ok_or_else(|| "there is nothing in it".to_owned())
+        .ok_or_else(|| "the file is empty".to_owned())
 }
 
 /// Reads the value of a flag of a client.
@@ -43,7 +44,7 @@ pub fn of_file(path: &Path) -> Result<String, String> {
 pub fn argument(text: &str) -> Result<String, &'static str> {
     read(text)
         .map(str::to_owned)
-        .ok_or("the flag or its variable is given, and empty: set it, or leave it out")
+        .ok_or("the flag or its environment variable is empty: set a value or omit it")
 }
 
 /// Nobody who types the secret would type all of it.
@@ -67,7 +68,7 @@ pub fn warnings(auth: &AuthConfig) -> Vec<String> {
     padded
         .map(|(what, _)| {
             format!(
-                "{what} begins or ends with white space or with characters that can not be seen: clients have to send them too"
+                "{what} begins or ends with whitespace or invisible characters: clients must send them too"
             )
         })
         .collect()
@@ -96,6 +97,14 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_is_not_part_of_a_password_file() -> std::io::Result<()> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(file.path(), "\u{feff}s3cret\r")?;
+        assert_eq!(of_file(file.path()), Ok("s3cret".to_owned()));
+        Ok(())
+    }
+
+    #[test]
     fn what_can_not_be_seen_is_named() {
         for secret in [" s", "s ", "s\t", "s\u{a0}", "\u{feff}s", "s\u{200b}", "s\n"] {
             assert!(is_padded(secret), "{secret:?}");
@@ -107,7 +116,7 @@ mod tests {
         };
         let lines = warnings(&auth);
         assert!(
-            lines.len() == 1 && lines[0].starts_with("the token begins or ends with white space"),
+            lines.len() == 1 && lines[0].starts_with("the token begins or ends with whitespace"),
             "{lines:?}"
         );
     }

@@ -38,11 +38,11 @@ impl Server {
                 keep,
                 force,
             } => {
-                confirm(force, &format!("Delete messages of stream {name}"))?;
+                confirm(force, &format!("Delete messages from stream {name}"))?;
                 let request = without_nulls(json!({"filter": subject, "seq": seq, "keep": keep}));
                 let answer = self.ask(&format!("STREAM.PURGE.{name}"), &request).await?;
                 let purged = answer["purged"].as_u64().unwrap_or_default();
-                self.done(&answer, &format!("deleted {purged} messages of {name}"))
+                self.done(&answer, &format!("deleted {purged} messages from {name}"))
             }
             StreamVerb::Tail {
                 name,
@@ -116,7 +116,7 @@ impl Server {
             ("Discard", print::text(&config["discard"])),
             ("Max messages", limit(&config["max_msgs"], print::text)),
             (
-                "Max messages a subject",
+                "Max per subject",
                 limit(&config["max_msgs_per_subject"], print::text),
             ),
             ("Max bytes", limit(&config["max_bytes"], print::bytes)),
@@ -131,7 +131,7 @@ impl Server {
             ("First sequence", print::sequence(state, "first")),
             ("Last sequence", print::sequence(state, "last")),
             ("Subjects stored", print::text(&state["num_subjects"])),
-            ("Deleted inside", print::text(&state["num_deleted"])),
+            ("Interior deletes", print::text(&state["num_deleted"])),
             ("Consumers", print::text(&state["consumer_count"])),
         ];
         print::pairs(&rows)
@@ -187,8 +187,8 @@ fn config(create: &CreateStream) -> Result<Value> {
     let mut config = match &create.config {
         None => Map::new(),
         Some(file) => {
-            let text = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-            serde_json::from_slice(&text).with_context(|| format!("{} is no JSON object", file.display()))?
+            let text = crate::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+            serde_json::from_str(&text).with_context(|| format!("{} is not a JSON object", file.display()))?
         }
     };
     let is_whole = create.config.is_some();

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use clap::error::ContextValue;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, value_parser};
 use mainstem_load::cli::Args as BenchArgs;
 
@@ -115,63 +116,60 @@ pub fn command() -> Command {
         .subcommand(serve_command())
         .subcommand(explained::<BenchArgs>(
             "bench",
-            "Measure a broker of NATS, MQTT, AMQP or Kafka",
+            "Benchmark a NATS, MQTT, AMQP or Kafka broker",
         ))
         .subcommand(explained::<client::args::Stream>(
             "stream",
-            "Work with streams of a NATS server",
+            "Manage JetStream streams",
         ))
-        .subcommand(explained::<client::args::Kv>(
-            "kv",
-            "Work with key-value buckets of a NATS server",
-        ))
+        .subcommand(explained::<client::args::Kv>("kv", "Manage key-value buckets"))
         .subcommand(explained::<client::args::Cluster>(
             "cluster",
-            "Look at a cluster, and add, drain and remove its nodes",
+            "Show cluster status, and add, drain or remove nodes",
         ))
         .subcommand(explained::<client::mqtt::args::Mqtt>(
             "mqtt",
-            "List, cut and trace MQTT clients, and look after retained messages",
+            "List, disconnect and trace MQTT clients, and manage retained messages",
         ))
         .subcommand(explained::<Trace>(
             "trace",
-            "Print what one client and the broker say to each other",
+            "Trace the packets between a client and the broker",
         ))
         .subcommand(explained::<client::amqp::args::Queue>(
             "queue",
-            "Work with queues of AMQP and STOMP",
+            "Manage AMQP and STOMP queues",
         ))
         .subcommand(explained::<client::amqp::args::Exchange>(
             "exchange",
-            "Work with exchanges and bindings",
+            "Manage exchanges and bindings",
         ))
         .subcommand(explained::<client::amqp::args::Policy>(
             "policy",
-            "Tell queues by their names how long they may be, and more",
+            "Manage queue policies, such as length limits and TTLs",
         ))
         .subcommand(explained::<client::amqp::args::Definitions>(
             "definitions",
-            "Take queues, exchanges and bindings over from RabbitMQ, or write them down",
+            "Import or export definitions in RabbitMQ's format",
         ))
         .subcommand(explained::<client::args::Bridge>(
             "bridge",
-            "Look at bridges to other MQTT brokers",
+            "Show the status of MQTT bridges",
         ))
         .subcommand(explained::<client::kafka::Kafka>(
             "kafka",
-            "Look at groups of Kafka consumers and their lag",
+            "Show Kafka consumer groups and their lag",
         ))
         .subcommand(explained::<Doctor>(
             "doctor",
-            "Check the store of a broker that is stopped",
+            "Check the data directory of a stopped broker",
         ))
         .subcommand(explained::<User>(
             "user",
-            "Add, change and remove users of a users file",
+            "Add, update or remove users in a users file",
         ))
         .subcommand(
             Command::new("nats-server")
-                .about("Run with nats-server's flags, configuration grammar and log lines")
+                .about("Run with nats-server's flags, configuration format and log format")
                 .disable_help_flag(true)
                 .arg(
                     Arg::new("args")
@@ -184,16 +182,13 @@ pub fn command() -> Command {
         )
         .subcommand(explained::<manual::Completions>(
             "completions",
-            "Print what completes these commands in a shell",
+            "Generate a shell completion script",
         ))
-        .subcommand(explained::<manual::Man>(
-            "man",
-            "Write the pages that `man` shows into a folder",
-        ))
+        .subcommand(explained::<manual::Man>("man", "Write man pages to a directory"))
         .subcommand(Command::new("version").about("Print the version"))
         .subcommand(
             Command::new("help")
-                .about("Explain a command, or all keys of the configuration (`help config`)")
+                .about("Show help for a command, or the configuration reference (`help config`)")
                 .arg(Arg::new("topic").value_name("TOPIC")),
         )
 }
@@ -206,7 +201,7 @@ fn explained<A: clap::Args>(name: &'static str, about: &'static str) -> Command 
 fn serve_command() -> Command {
     let command = Command::new("serve")
         .about("Run the broker")
-        .after_help("Every key can also be set by a variable MAINSTEM_<SECTION>_<KEY>; `mainstem help config` lists them.")
+        .after_help("Keys can also be set with environment variables, MAINSTEM_<SECTION>_<KEY>; `mainstem help config` lists them.")
         .arg(
             Arg::new("config")
                 .long("config")
@@ -216,19 +211,27 @@ fn serve_command() -> Command {
                 .value_parser(OsStringValueParser::new().map(PathBuf::from))
                 .help("Configuration file (YAML)"),
         )
-        .arg(switch("check-config", "Check the configuration and leave"))
-        .arg(switch("print-config", "Print the whole configuration, passwords included, and leave"))
+        .arg(switch("admin", "Open the monitoring port, even if the file or a variable turns it off (it is open by default)"))
+        .arg(switch("check-config", "Validate the configuration and exit"))
+        .arg(switch("print-config", "Print the effective configuration, including passwords, and exit"))
         .arg(
             Arg::new("set")
                 .long("set")
                 .value_name("key=value")
                 .action(ArgAction::Append)
-                .help("Set any key of the configuration, such as nats.max_payload=2MiB"),
+                .help("Set a configuration key, such as nats.max_payload=2MiB"),
         );
     config::settables()
         .into_iter()
         .fold(command, |command, key| match key.flag {
-            Some(flag) => command.arg(Arg::new(flag).long(flag).value_name(key.noun).help(key.help)),
+            Some(flag) => {
+                let arg = Arg::new(flag).long(flag).value_name(key.noun).help(key.help);
+                command.arg(if flag == "metrics" {
+                    arg.num_args(0..=1)
+                } else {
+                    arg
+                })
+            }
             None => command,
         })
 }
@@ -254,12 +257,12 @@ fn serve(matches: &ArgMatches) -> Result<Serve, Failure> {
     for pair in matches.get_many::<String>("set").unwrap_or_default() {
         let Some((key, text)) = pair.split_once('=') else {
             return Err(usage(format!(
-                "--set: {pair:?} is no setting; allowed: KEY=VALUE"
+                "--set: {pair:?} is not a valid setting; allowed: KEY=VALUE"
             )));
         };
         if !settables.iter().any(|settable| settable.key == key) {
             let near = config::nearest_key(key).map(|near| format!("did you mean {near:?}?"));
-            let hint = near.unwrap_or_else(|| "`mainstem help config` lists all".to_owned());
+            let hint = near.unwrap_or_else(|| "`mainstem help config` lists all keys".to_owned());
             return Err(usage(format!("--set: {key}: unknown key; {hint}")));
         }
         flags.push(Setting {
@@ -285,6 +288,8 @@ fn serve(matches: &ArgMatches) -> Result<Serve, Failure> {
             file,
             environment: Sources::environment(),
             flags,
+            admin: matches.get_flag("admin"),
+            metrics: matches.contains_id("metrics") && matches.get_one::<String>("metrics").is_none(),
         },
         mode,
     })
@@ -298,14 +303,21 @@ fn help(topic: Option<&String>) -> Result<Action, Failure> {
         Some(topic) => match command.find_subcommand_mut(topic) {
             Some(command) => Ok(Action::Print(command.render_long_help().to_string())),
             None => Err(usage(format!(
-                "help: {topic:?} is no topic; allowed: config, or a command"
+                "help: {topic:?} is not a help topic; allowed: config, or a command"
             ))),
         },
     }
 }
 
 fn wrong(error: &clap::Error) -> Failure {
-    usage(error.render().to_string().trim_end().to_owned())
+    let mut text = error.render().to_string();
+    // clap echoes the offending argument, which may be a URL with credentials.
+    for (_, value) in error.context() {
+        if let ContextValue::String(value) = value {
+            text = text.replace(value.as_str(), &client::url::redact(value));
+        }
+    }
+    usage(text.trim_end().to_owned())
 }
 
 fn usage(line: String) -> Failure {
@@ -380,6 +392,60 @@ mod tests {
     }
 
     #[test]
+    fn admin_and_metrics_need_no_value() {
+        for (line, configured, expected) in [
+            (
+                "--kafka-port 9092 --mqtt-port 1883 --amqp-port 5672 --admin --metrics",
+                "7",
+                (Some(7), None),
+            ),
+            ("--metrics --admin", "off", (Some(8222), None)),
+            ("--metrics", "off", (None, Some(8222))),
+            ("--metrics 9", "7", (Some(7), Some(9))),
+            ("--metrics off", "off", (None, None)),
+            ("--admin --admin-port off", "7", (None, None)),
+        ] {
+            let mut sources = serve_line(line).sources;
+            sources.environment = vec![("MAINSTEM_ADMIN_PORT".to_owned(), configured.to_owned())];
+            let admin = sources.load().unwrap().admin;
+            assert_eq!((admin.port, admin.metrics_port), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn help_shows_effective_defaults() {
+        let settables = config::settables();
+        for (flag, default) in [
+            ("nats-port", "4222"),
+            ("mqtt-port", "1883"),
+            ("amqp-port", "5672"),
+            ("stomp-port", "61613"),
+            ("kafka-port", "9092"),
+            ("websocket-port", "off"),
+            ("max-store", "75%"),
+        ] {
+            let help = &settables.iter().find(|key| key.flag == Some(flag)).unwrap().help;
+            assert!(help.contains(&format!("[default: {default}")), "{help}");
+        }
+    }
+
+    #[test]
+    fn usage_errors_do_not_print_credentials() {
+        for line in [
+            "stream ls nats://ann:tulip@h",
+            "nats://tulip@h",
+            "bench idle --url tls://ann:tulip@h",
+            "bench idle --url nats://ann:tulip,x@h",
+            "bench mqtt idle --url mqtt://ann:tulip@h:x",
+            "bench amqp idle --url amqp://ann:tulip@",
+            "bench kafka produce --url nats://tulip@h",
+        ] {
+            let failure = parse_line(&format!("mainstem {line}")).unwrap_err();
+            assert!(!failure.to_string().contains("tulip"), "{failure}");
+        }
+    }
+
+    #[test]
     fn modes_are_switches() {
         assert_eq!(serve_line("--check-config").mode, Mode::Check);
         assert_eq!(serve_line("--print-config --check-config").mode, Mode::Print);
@@ -428,7 +494,7 @@ mod tests {
         ));
         for flag in ["--password=", "--password=\n", "--user="] {
             let failure = parse(&["mainstem", "cluster", "status", flag].map(OsString::from)).unwrap_err();
-            assert!(failure.to_string().contains("is given, and empty"), "{failure}");
+            assert!(failure.to_string().contains("is empty"), "{failure}");
         }
         for line in [
             "stream",
@@ -482,7 +548,7 @@ mod tests {
             ),
             (
                 "mainstem serve --set nats.port",
-                "--set: \"nats.port\" is no setting; allowed: KEY=VALUE",
+                "--set: \"nats.port\" is not a valid setting; allowed: KEY=VALUE",
             ),
             (
                 "mainstem serve --set nats.prot=1",
@@ -490,11 +556,11 @@ mod tests {
             ),
             (
                 "mainstem serve --set zebra=1",
-                "--set: zebra: unknown key; `mainstem help config` lists all",
+                "--set: zebra: unknown key; `mainstem help config` lists all keys",
             ),
             (
                 "mainstem help swim",
-                "help: \"swim\" is no topic; allowed: config, or a command",
+                "help: \"swim\" is not a help topic; allowed: config, or a command",
             ),
         ] {
             let failure = parse_line(line).unwrap_err();

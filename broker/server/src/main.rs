@@ -70,7 +70,7 @@ fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
             start::check(&options).map_err(|error| Failure::new(error.exit(), error.to_string()))?;
-            eprintln!("the configuration is right");
+            eprintln!("the configuration is valid");
             Ok(Exit::Ok.into())
         }
         Mode::Run => broker(

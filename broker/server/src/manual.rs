@@ -18,8 +18,8 @@ pub struct Completions {
 /// `mainstem man`.
 #[derive(Clone, Debug, Args)]
 pub struct Man {
-    /// Where the pages are written; made when it is missing
-    #[arg(value_name = "folder")]
+    /// Output directory; created if missing
+    #[arg(value_name = "directory")]
     folder: PathBuf,
 }
 
@@ -39,7 +39,7 @@ impl Man {
         write(&self.folder, command).map(|()| Exit::Ok).map_err(|error| {
             Failure::new(
                 Exit::CannotCreate,
-                format!("cannot write pages into {}: {error}", self.folder.display()),
+                format!("cannot write man pages to {}: {error}", self.folder.display()),
             )
         })
     }

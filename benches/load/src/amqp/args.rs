@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 
 use crate::Target;
-use crate::address::Address;
+use crate::address::{Address, UrlParser};
 use crate::amqp::{Backlog, Flow, Hold, Kind, Steps, WINDOW};
 use crate::args::Volume;
 use crate::idle::Idle;
@@ -27,7 +27,7 @@ pub(crate) enum Amqp {
         #[command(flatten)]
         volume: Volume,
     },
-    /// One publisher to an exchange that leads to N queues, each with a consumer
+    /// One publisher to an exchange bound to N queues, each with a consumer
     Fanout {
         #[arg(value_name = "N", default_value_t = 100)]
         queues: usize,
@@ -38,7 +38,7 @@ pub(crate) enum Amqp {
         #[command(flatten)]
         volume: Volume,
     },
-    /// Publish one message at a time: how long does its confirm take?
+    /// Measure confirm latency, publishing one message at a time
     Confirm {
         /// Payload
         #[arg(long, value_name = "bytes", default_value = "1KiB", value_parser = parse_bytes)]
@@ -58,7 +58,7 @@ pub(crate) enum Amqp {
         #[arg(long, value_name = "time", default_value = "5s", value_parser = parse_duration)]
         duration: Duration,
     },
-    /// Publish N messages to a queue that nobody reads: how much memory does that take?
+    /// Measure the memory used by N messages in a queue without consumers
     Backlog {
         #[arg(value_name = "N", default_value_t = 1_000_000)]
         messages: u64,
@@ -86,13 +86,13 @@ pub(crate) struct AmqpMessages {
     /// Payload
     #[arg(long, value_name = "bytes", default_value = "1KiB", value_parser = parse_bytes)]
     pub(crate) size: usize,
-    /// Messages that each publisher has under way; 0: without confirms
+    /// Unconfirmed messages per publisher; 0 disables confirms
     #[arg(long, value_name = "count", default_value_t = WINDOW)]
     pub(crate) window: u32,
-    /// Queues that are not durable, and messages that are not persistent
+    /// Use non-durable queues and transient messages
     #[arg(long)]
     pub(crate) transient: bool,
-    /// Consumers acknowledge nothing
+    /// Use automatic acknowledgement
     #[arg(long)]
     pub(crate) auto_ack: bool,
 }
@@ -100,7 +100,7 @@ pub(crate) struct AmqpMessages {
 /// What all work in AMQP shares.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct AmqpBroker {
-    /// amqp://[user:password@]host[:port]; several nodes of a cluster get connections in turn
+    /// amqp://[user:password@]host[:port]; connections are spread round-robin over multiple URLs
     #[arg(
         long,
         value_name = "url",
@@ -108,16 +108,16 @@ pub(crate) struct AmqpBroker {
         env = "AMQP_URL",
         hide_env_values = true,
         default_value = "amqp://127.0.0.1:5672",
-        value_parser = Address::parse_amqp
+        value_parser = UrlParser(Address::parse_amqp)
     )]
     pub(crate) url: Vec<Address>,
-    /// What the names of queues begin with. They are deleted afterwards
+    /// Queue name prefix. The queues are deleted afterwards
     #[arg(long, default_value = "bench")]
     pub(crate) name: String,
-    /// x-queue-type, such as quorum; the broker chooses otherwise
+    /// x-queue-type, such as quorum [default: chosen by the broker]
     #[arg(long, value_name = "type")]
     pub(crate) queue_type: Option<String>,
-    /// Process id of the broker, for its CPU time and memory; of several, in the order of their addresses
+    /// Broker process ID, to measure CPU time and memory; one per URL, in the same order
     #[arg(long, value_name = "pid", value_delimiter = ',')]
     pub(crate) server_pid: Vec<u32>,
     /// Print JSON

@@ -56,7 +56,7 @@ impl Client {
             .await_method("connection.tune", |method| {
                 matches!(method, Method::ConnectionTune(_))
             })
-            .context("the broker did not let us in")?;
+            .context("authentication failed")?;
         let mut out = Vec::new();
         let tune = ConnectionTuneOk {
             channel_max: CHANNEL,
@@ -91,7 +91,7 @@ impl Client {
         let method = method.into();
         let name = method.name();
         self.say(CHANNEL, method)?;
-        self.await_method(&format!("the answer to {name}"), is_answer)
+        self.await_method(&format!("the response to {name}"), is_answer)
     }
 
     fn say<'a>(&self, channel: u16, method: impl Into<Method<'a>>) -> Result<()> {
@@ -134,9 +134,9 @@ impl Client {
             Ok(()) => {}
             Err(error) => match error.kind() {
                 ErrorKind::Interrupted => return Ok(()),
-                ErrorKind::WouldBlock => bail!("the broker sends nothing any more"),
+                ErrorKind::WouldBlock => bail!("timed out waiting for the broker"),
                 ErrorKind::UnexpectedEof => bail!("the broker closed the connection; its log may say why"),
-                _ => return Err(anyhow!(error).context("the connection broke")),
+                _ => return Err(anyhow!(error).context("connection lost")),
             },
         }
         let mut at = 0;
@@ -146,7 +146,7 @@ impl Client {
                 match &method {
                     Method::ChannelClose(close) => bail!("the broker refused: {}", close.reply_text),
                     Method::ConnectionClose(close) => bail!("the broker refused: {}", close.reply_text),
-                    Method::BasicCancel(_) => bail!("the broker has ended a consumer"),
+                    Method::BasicCancel(_) => bail!("the broker cancelled a consumer"),
                     method => each(method)?,
                 }
             }
@@ -164,7 +164,7 @@ impl Client {
     /// # Errors
     /// The connection broke, or the broker takes nothing.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
-        (&self.stream).write_all(bytes).context("the connection broke")
+        (&self.stream).write_all(bytes).context("connection lost")
     }
 }
 

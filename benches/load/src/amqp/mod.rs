@@ -157,14 +157,14 @@ impl Flow {
         };
         let confirms = match self.window {
             0 => "no confirms".to_owned(),
-            window => format!("{window} under way"),
+            window => format!("{window} in flight"),
         };
         let acks = if self.is_auto_ack { ", no acks" } else { "" };
         format!("{shape}, {size} B, {kept}, {confirms}{acks}")
     }
 
     fn check(&self) -> Result<()> {
-        ensure!(self.queues > 0, "there are no queues");
+        ensure!(self.queues > 0, "at least one queue is required");
         ensure!(self.queues <= MAX_QUEUES, "more than {MAX_QUEUES} queues");
         ensure!(
             self.kind.name.len() <= MAX_NAME_BYTES,

@@ -174,7 +174,7 @@ impl Hold {
     /// A queue can't be made.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         if self.queues == 0 {
-            bail!("there are no queues");
+            bail!("at least one queue is required");
         }
         let before = memory(target)?;
         progress.begin(&self.title(), None);

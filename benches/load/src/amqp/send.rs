@@ -114,7 +114,7 @@ impl Sender {
         let unconfirmed = &mut self.unconfirmed;
         self.client.read(|method| match method {
             Method::BasicAck(ack) => unconfirmed.confirm(ack.delivery_tag, ack.multiple),
-            Method::BasicNack(_) => bail!("the broker does not take a message (basic.nack)"),
+            Method::BasicNack(_) => bail!("the broker rejected a message (basic.nack)"),
             _ => Ok(()),
         })
     }
@@ -181,10 +181,7 @@ impl Unconfirmed {
     fn confirm(&mut self, tag: u64, is_multiple: bool) -> Result<()> {
         let known = self.confirmed.len() as u64;
         let is_known = tag > self.first && tag - self.first <= known;
-        ensure!(
-            is_known,
-            "the broker confirms message {tag}, for which it was not asked"
-        );
+        ensure!(is_known, "the broker confirmed unknown delivery tag {tag}");
         let place = usize::try_from(tag - self.first)? - 1;
         if is_multiple {
             let missing = self.confirmed.drain(..=place).filter(|confirmed| !confirmed);

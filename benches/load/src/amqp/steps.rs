@@ -62,7 +62,7 @@ impl Steps {
                         is_confirmed = true;
                         Ok(())
                     }
-                    Method::BasicNack(_) => bail!("the broker does not take a message (basic.nack)"),
+                    Method::BasicNack(_) => bail!("the broker rejected a message (basic.nack)"),
                     _ => Ok(()),
                 })?;
             }

@@ -215,7 +215,7 @@ impl Work {
             } => (common, kept.job(stored::Work::Hold { streams })),
             Self::KillLeader { common, kept } => (common, kept.job(stored::Work::KillLeader)),
             Self::Compare(_) | Self::Mqtt { .. } | Self::Amqp { .. } | Self::Kafka { .. } => {
-                bail!("this is no single run in NATS")
+                bail!("not a single NATS benchmark")
             }
         })
     }

@@ -55,18 +55,18 @@ fn kinds_of_flow() {
 #[test]
 fn kinds_of_stored_work() {
     for (line, expected) in [
-        ("store", "1 publishing, 500 under way, 128 B"),
+        ("store", "1 publishing, 500 in flight, 128 B"),
         (
             "store --publishers 100 --outstanding 1",
             "100 publishing one at a time, 128 B",
         ),
         (
             "store --streams 10000 --memory",
-            "1 publishing, 500 under way, 128 B, 10,000 streams in turn, in memory",
+            "1 publishing, 500 in flight, 128 B, 10,000 streams in turn, in memory",
         ),
         (
             "store --subjects 10000",
-            "1 publishing, 500 under way, 128 B, 10,000 subjects in turn",
+            "1 publishing, 500 in flight, 128 B, 10,000 subjects in turn",
         ),
         (
             "store --publishers 16 --rate 60000 --replicas 3",
@@ -80,7 +80,7 @@ fn kinds_of_stored_work() {
         ("put --clients 64 --keys 5", "KV put, 64 clients, 5 keys, 128 B"),
         (
             "put --outstanding 9 --random",
-            "KV put, 16 clients, 9 under way each, 1,000 keys at random, 128 B",
+            "KV put, 16 clients, 9 in flight each, 1,000 keys at random, 128 B",
         ),
         ("get", "KV get, 16 clients, 1,000 keys, 128 B"),
         ("replay --stored 10", "ordered replay of 10 x 128 B"),
@@ -137,8 +137,8 @@ fn kinds_of_work_in_mqtt() {
     for (line, expected) in [
         ("pubsub", "QoS 0, 1:1, 64 B"),
         ("pubsub 1:1000 --size 16", "QoS 0, 1:1000, 16 B"),
-        ("pubsub --qos 1", "QoS 1, 1:1, 64 B, 100 under way"),
-        ("pubsub 2:2 --qos 2 --window 7", "QoS 2, 2:2, 64 B, 7 under way"),
+        ("pubsub --qos 1", "QoS 1, 1:1, 64 B, 100 in flight"),
+        ("pubsub 2:2 --qos 2 --window 7", "QoS 2, 2:2, 64 B, 7 in flight"),
         ("idle 10", "10 idle connections"),
     ] {
         assert_eq!(split(line).unwrap().1.title(), expected, "{line}");

@@ -49,14 +49,14 @@ impl Broker {
             .split_whitespace()
             .map(str::to_owned)
             .collect();
-        let program = words.first().context("there is no command")?;
+        let program = words.first().context("the broker command is empty")?;
         let program_name = Path::new(program)
             .file_name()
             .map(|name| name.to_string_lossy().into_owned());
         let name = name
             .map(str::to_owned)
             .or(program_name)
-            .context("there is no name")?;
+            .context("the broker name is missing")?;
         Ok(Self {
             name,
             words,
@@ -98,7 +98,7 @@ impl Broker {
         let mut running = Running { nodes: nodes? };
         running
             .await_ready(self.protocol)
-            .with_context(|| format!("{:?} does not start", self.words.join(" ")))?;
+            .with_context(|| format!("{:?} failed to start", self.words.join(" ")))?;
         Ok(running)
     }
 
@@ -204,7 +204,7 @@ mod tests {
             .unwrap_err();
         assert_eq!(
             format!("{error:#}"),
-            "\"true\" does not start: it ended with exit status: 0"
+            "\"true\" failed to start: the process exited with exit status: 0"
         );
         let error = Broker::new(Some("no-such-program-here"), None, false)
             .unwrap()

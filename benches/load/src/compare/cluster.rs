@@ -43,7 +43,7 @@ pub fn await_ready(target: &Target) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while let Err(error) = try_stream(target) {
         if Instant::now() > until {
-            return Err(error.context("no stream can be made on all nodes"));
+            return Err(error.context("cannot create a stream replicated to all nodes"));
         }
         nap(PAUSE);
     }

@@ -69,7 +69,7 @@ const LATENCY: [Column; 3] = [
 ];
 
 const DISK: [Column; 1] = [Column {
-    title: "bytes written a payload byte",
+    title: "bytes written per payload byte",
     read: |report| {
         let each = report.broker.as_ref()?.written_bytes_each?;
         let is_kept = report.unit == Unit::Message && each > 0.0;
@@ -102,7 +102,7 @@ const FIXED_RATE: [Column; 4] = [
     },
     RESIDENT,
     Column {
-        title: "sent late, p99",
+        title: "send delay, p99",
         read: |report| report.send_delay.as_ref().map(|delay| delay.p99_ns as f64),
         write: nanoseconds,
         has_ratio: false,
@@ -117,7 +117,7 @@ const STREAMS: [Column; 3] = [
         has_ratio: true,
     },
     Column {
-        title: "CPU a node",
+        title: "CPU per node",
         read: |report| Some(report.broker.as_ref()?.cpu_percent_a_node()),
         write: |percent| format!("{percent:.1}%"),
         has_ratio: true,
@@ -126,7 +126,7 @@ const STREAMS: [Column; 3] = [
 ];
 
 const RESIDENT: Column = Column {
-    title: "resident a node",
+    title: "resident per node",
     read: |report| Some(report.broker.as_ref()?.resident_bytes_a_node()),
     write: |bytes| format!("{:.1} MiB", bytes / 1_048_576.0),
     has_ratio: true,
@@ -140,7 +140,7 @@ const GAP: [Column; 2] = [
         has_ratio: true,
     },
     Column {
-        title: "sent again",
+        title: "resent",
         read: |report| report.gap.as_ref().map(|gap| gap.sent_again as f64),
         write: |count| format!("{count:.0}"),
         has_ratio: false,

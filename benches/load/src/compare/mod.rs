@@ -26,29 +26,29 @@ use crate::usage::raise_file_limit;
 /// Start brokers in turn and print how they compare.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Command of the broker to measure, split at blanks. In it, {port} becomes a free port, else
-    /// `-a 127.0.0.1 -p <port>` is appended; {dir} becomes an empty folder
+    /// Command that starts the broker, split at spaces. {port} is replaced by a free port (without it,
+    /// `-a 127.0.0.1 -p <port>` is appended) and {dir} by an empty directory
     #[arg(long, value_name = "command")]
     pub server_a: Option<String>,
-    /// Command of a broker to compare with, once for each; ratios are the first divided by this one
+    /// Command that starts a broker to compare with; may be repeated. Ratios are the first broker divided by this one
     #[arg(long, value_name = "command")]
     pub server_b: Vec<String>,
-    /// What the first is called; the program's name otherwise
+    /// Label of the first broker [default: the program name]
     #[arg(long, value_name = "name")]
     pub name_a: Option<String>,
-    /// What those to compare with are called, in the same order
+    /// Labels of the other brokers, in the same order
     #[arg(long, value_name = "name")]
     pub name_b: Vec<String>,
-    /// Runs of each row with each broker
+    /// Runs per row and broker
     #[arg(long, value_name = "count", default_value_t = 5)]
     pub runs: usize,
-    /// Time of one run
+    /// Duration of each run
     #[arg(long, value_name = "time", default_value = "3s", value_parser = parse_duration)]
     pub duration: Duration,
     /// Only these rows, separated by commas
     #[arg(long, value_name = "rows", value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Measure streams instead of messages that are not kept
+    /// Measure streams instead of core NATS
     #[arg(long)]
     pub log: bool,
     /// Measure MQTT
@@ -60,13 +60,13 @@ pub struct Args {
     /// Measure Kafka's protocol
     #[arg(long, conflicts_with_all = ["log", "cluster", "mqtt", "amqp"])]
     pub kafka: bool,
-    /// With --kafka: each broker produces and consumes for so long before a run. A JVM is ten times as slow at first
+    /// With --kafka: how long each broker produces and consumes before a run, to warm up the JVM
     #[arg(long, value_name = "time", default_value = "30s", value_parser = parse_duration)]
     pub warm_up: Duration,
-    /// Start so many nodes of a cluster a side and measure it; nats-server's flags of a node are appended as well
+    /// Measure clusters of this many nodes; nats-server's cluster flags are appended to each command
     #[arg(long, value_name = "nodes", conflicts_with = "log", value_parser = cluster_size)]
     pub cluster: Option<usize>,
-    /// Messages that are written before they are read
+    /// Number of messages to preload for read benchmarks
     #[arg(long, value_name = "count", default_value_t = 2_000_000)]
     pub stored: u64,
     /// Print the names of the rows
@@ -75,7 +75,7 @@ pub struct Args {
     /// Print JSON, with every single run
     #[arg(long)]
     pub json: bool,
-    /// Show what the brokers print
+    /// Show the brokers' output
     #[arg(long)]
     pub broker_output: bool,
 }
@@ -181,7 +181,7 @@ fn select(all: Vec<Row>, wanted: &[String]) -> Result<Vec<Row>> {
         .find(|name| all.iter().all(|row| row.name != **name))
     {
         let known: Vec<&str> = all.iter().map(|row| row.name).collect();
-        bail!("{unknown:?} is no row; allowed: {}", known.join(", "));
+        bail!("unknown row {unknown:?}; allowed: {}", known.join(", "));
     }
     Ok(all
         .into_iter()
@@ -254,7 +254,7 @@ mod tests {
         assert_eq!(names(&["idle", "1:100"]).unwrap(), ["1:100", "idle"]);
         let error = names(&["2:2"]).unwrap_err().to_string();
         assert!(
-            error.starts_with("\"2:2\" is no row; allowed: 1:1-16, "),
+            error.starts_with("unknown row \"2:2\"; allowed: 1:1-16, "),
             "{error}"
         );
     }

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use crate::Target;
-use crate::address::Address;
+use crate::address::{Address, UrlParser};
 use crate::args::Volume;
 use crate::job::Job;
 use crate::kafka::{BATCH, Flow, WINDOW, Work};
@@ -27,7 +27,7 @@ pub(crate) enum Kafka {
     Consume {
         #[arg(value_name = "N", default_value_t = 1)]
         partitions: usize,
-        /// Records to read, which are produced before
+        /// Number of records to preload and read
         #[arg(long, value_name = "count", default_value_t = 500_000)]
         stored: u64,
         #[command(flatten)]
@@ -43,10 +43,10 @@ pub(crate) struct KafkaRecords {
     /// Payload
     #[arg(long, value_name = "bytes", default_value = "1KiB", value_parser = parse_bytes)]
     pub(crate) size: usize,
-    /// Records of a batch
+    /// Records per batch
     #[arg(long, value_name = "count", default_value_t = BATCH)]
     pub(crate) batch: u32,
-    /// Batches that each producer has under way
+    /// In-flight batches per producer
     #[arg(long, value_name = "count", default_value_t = WINDOW)]
     pub(crate) window: u32,
 }
@@ -54,20 +54,20 @@ pub(crate) struct KafkaRecords {
 /// What all work over Kafka's protocol shares.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct KafkaBroker {
-    /// kafka://[user:password@]host[:port], of any node
+    /// Bootstrap server: kafka://[user:password@]host[:port]
     #[arg(
         long,
         value_name = "url",
         env = "KAFKA_URL",
         hide_env_values = true,
         default_value = "kafka://127.0.0.1:9092",
-        value_parser = Address::parse_kafka
+        value_parser = UrlParser(Address::parse_kafka)
     )]
     pub(crate) url: Address,
-    /// What the name of the topic begins with. It is deleted afterwards
+    /// Topic name prefix. The topic is deleted afterwards
     #[arg(long, default_value = "bench")]
     pub(crate) topic: String,
-    /// Process id of the broker, for its CPU time and memory; of several, one after the other
+    /// Broker process ID, to measure CPU time and memory; may be repeated
     #[arg(long, value_name = "pid", value_delimiter = ',')]
     pub(crate) server_pid: Vec<u32>,
     /// Print JSON

@@ -71,12 +71,12 @@ impl Client {
             mechanism: "PLAIN".to_owned(),
         };
         let answer: SaslHandshakeResponse = client.ask(HANDSHAKE, &mechanism)?;
-        ensure!(answer.error.is_none(), "the broker takes no passwords");
+        ensure!(answer.error.is_none(), "the broker does not support SASL PLAIN");
         let login = SaslAuthenticateRequest {
             message: Bytes::from(format!("\0{name}\0{password}")),
         };
         let answer: SaslAuthenticateResponse = client.ask(AUTHENTICATE, &login)?;
-        ensure!(answer.error.is_none(), "the broker did not let us in");
+        ensure!(answer.error.is_none(), "authentication failed");
         Ok(client)
     }
 
@@ -102,7 +102,7 @@ impl Client {
             let length = frame_bytes(unused)?.map(|length| FRAME_LENGTH_BYTES + length);
             if let Some(frame) = length.and_then(|length| unused.get(..length)) {
                 let answer = frame.get(FRAME_LENGTH_BYTES + NUMBER_BYTES..);
-                let taken = read(answer.context("an answer has no number")?);
+                let taken = read(answer.context("response has no correlation ID")?);
                 let length = frame.len();
                 self.input.consume(length);
                 return taken;
@@ -111,11 +111,11 @@ impl Client {
             self.input
                 .fill(&self.stream)
                 .map_err(|error| match error.kind() {
-                    ErrorKind::WouldBlock => anyhow!("the broker sends nothing any more"),
+                    ErrorKind::WouldBlock => anyhow!("timed out waiting for the broker"),
                     ErrorKind::UnexpectedEof => {
                         anyhow!("the broker closed the connection; its log may say why")
                     }
-                    _ => anyhow!(error).context("the connection broke"),
+                    _ => anyhow!(error).context("connection lost"),
                 })?;
         }
     }
@@ -123,7 +123,7 @@ impl Client {
     /// # Errors
     /// The connection broke, or the broker takes nothing.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
-        (&self.stream).write_all(bytes).context("the connection broke")
+        (&self.stream).write_all(bytes).context("connection lost")
     }
 }
 

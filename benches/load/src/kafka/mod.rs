@@ -227,7 +227,7 @@ impl Flow {
         ensure!(
             partitions.contains(&self.partitions)
                 || (matches!(self.work, Work::Idle(_)) && self.partitions > 0),
-            "not 1 to {MAX_PARTITIONS} partitions"
+            "the partition count must be 1 to {MAX_PARTITIONS}"
         );
         ensure!(self.batch > 0 && self.window > 0, "there is nothing to produce");
         let bytes = self.batch as usize * self.payload_bytes;
@@ -249,10 +249,10 @@ impl Flow {
         match self.work {
             Work::Produce(_) => {
                 let (batch, window) = (self.batch, self.window);
-                format!("produce to {partitions}, {size} B, {window} batches of {batch} under way")
+                format!("produce to {partitions}, {size} B, {window} batches of {batch} in flight")
             }
             Work::Latency(rate, _) => format!(
-                "producer to consumer, {} a second, {size} B",
+                "producer to consumer, {} per second, {size} B",
                 thousands(rate.into())
             ),
             Work::Idle(_) => format!("{partitions}, idle"),

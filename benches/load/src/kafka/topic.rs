@@ -53,8 +53,8 @@ impl Topic {
         let made = made
             .topics
             .first()
-            .context("the broker says nothing of the topic")?;
-        check("making a topic", made.error)?;
+            .context("the topic is missing from the broker's response")?;
+        check("creating a topic", made.error)?;
         let begun = Instant::now();
         loop {
             if let Some(leaders) = leaders(&mut client, target.address(0), &name, partitions)? {

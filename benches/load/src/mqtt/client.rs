@@ -81,12 +81,12 @@ impl Client {
         })?;
         let reason = match code {
             0 => return Ok(()),
-            1 => "it does not speak MQTT 3.1.1",
-            2 => "it does not allow the client id",
-            3 => "it is unavailable",
-            4 => "user name or password are wrong",
+            1 => "MQTT 3.1.1 is not supported",
+            2 => "client ID rejected",
+            3 => "server unavailable",
+            4 => "bad user name or password",
             5 => "not authorized",
-            _ => "for no known reason",
+            _ => "unknown reason",
         };
         bail!("the broker refused the connection: {reason} (CONNACK with code {code})")
     }
@@ -99,7 +99,7 @@ impl Client {
         ensure!(code <= 2, "the broker refused a subscription");
         ensure!(
             code == qos as u8,
-            "the broker grants QoS {code} to who asks for QoS {}",
+            "the broker granted QoS {code} instead of QoS {}",
             qos as u8
         );
         Ok(())
@@ -141,16 +141,16 @@ impl Client {
         };
         match error.kind() {
             ErrorKind::Interrupted => Ok(()),
-            ErrorKind::WouldBlock => bail!("the broker sends nothing any more"),
+            ErrorKind::WouldBlock => bail!("timed out waiting for the broker"),
             ErrorKind::UnexpectedEof => bail!("the broker closed the connection; its log may say why"),
-            _ => Err(anyhow!(error).context("the connection broke")),
+            _ => Err(anyhow!(error).context("connection lost")),
         }
     }
 
     /// # Errors
     /// The connection broke, or the broker takes nothing.
     pub fn write(&self, bytes: &[u8]) -> Result<()> {
-        (&self.stream).write_all(bytes).context("the connection broke")
+        (&self.stream).write_all(bytes).context("connection lost")
     }
 }
 

@@ -153,14 +153,14 @@ impl Flow {
         );
         match self.qos {
             Qos::AtMostOnce => title,
-            _ => format!("{title}, {window} under way"),
+            _ => format!("{title}, {window} in flight"),
         }
     }
 
     fn check(&self) -> Result<()> {
         ensure!(
             self.publishers > 0 && self.subscribers > 0,
-            "there is nobody on one side"
+            "at least one client is required on each side"
         );
         ensure!(
             self.publishers <= MAX_PUBLISHERS,
@@ -172,9 +172,9 @@ impl Flow {
         );
         ensure!(
             self.subscribers.is_multiple_of(self.topic_count()),
-            "subscribers are no multiple of publishers"
+            "the subscriber count must be a multiple of the publisher count"
         );
-        ensure!(self.window > 0, "nothing may be under way");
+        ensure!(self.window > 0, "the in-flight window must be at least 1");
         check_topic(&self.topic)
     }
 
@@ -229,7 +229,7 @@ impl Flow {
 fn check_topic(topic: &str) -> Result<()> {
     ensure!(
         topic.len() <= MAX_TOPIC_BYTES && !topic.contains(['+', '#', '\0']),
-        "{topic:?} is no topic to publish to"
+        "{topic:?} is not a valid topic name"
     );
     Ok(())
 }

@@ -66,7 +66,7 @@ impl Offline {
                 .zip(memory(target)?)
                 .map(|(before, after)| each(before, after, sessions)),
         });
-        progress.begin("coming back", Some(sessions));
+        progress.begin("reconnecting", Some(sessions));
         let meter = Meter::start(&target.server_pids)?;
         self.visit(target, progress, Session::Kept, |_, _| Ok(()), take)?;
         meter.stop(Instant::now(), sessions, &mut report)?;

@@ -62,7 +62,7 @@ pub fn scan(buf: &[u8]) -> Result<Option<(Packet, usize)>> {
     // Before its length: what speaks another protocol is found out at once.
     ensure!(
         matches!(first, 0x20 | 0x30..=0x35 | 0x38..=0x3D | 0x40 | 0x50 | 0x62 | 0x70 | 0x90),
-        "not what an MQTT broker sends: it begins with {first:#04x}"
+        "unexpected MQTT packet: first byte {first:#04x}"
     );
     let Some((len, start)) = remaining_length(&buf[1..])? else {
         return Ok(None);
@@ -75,14 +75,14 @@ pub fn scan(buf: &[u8]) -> Result<Option<(Packet, usize)>> {
         (0x20, &[_, code]) => Packet::ConnAck(code),
         (0x30..=0x3D, body) => match scan_publish(first, body) {
             Some(packet) => packet,
-            None => bail!("a PUBLISH that cannot be"),
+            None => bail!("malformed PUBLISH packet"),
         },
         (0x40, &[high, low]) => Packet::PubAck(u16::from_be_bytes([high, low])),
         (0x50, &[high, low]) => Packet::PubRec(u16::from_be_bytes([high, low])),
         (0x62, &[high, low]) => Packet::PubRel(u16::from_be_bytes([high, low])),
         (0x70, &[high, low]) => Packet::PubComp(u16::from_be_bytes([high, low])),
         (0x90, &[_, _, code]) => Packet::SubAck(code),
-        _ => bail!("a packet that cannot be: it begins with {first:#04x} and has {len} B more"),
+        _ => bail!("malformed packet: first byte {first:#04x}, remaining length {len} B"),
     };
     Ok(Some((packet, end)))
 }
@@ -97,7 +97,7 @@ fn remaining_length(buf: &[u8]) -> Result<Option<(usize, usize)>> {
             return Ok(Some((len, place + 1)));
         }
     }
-    ensure!(buf.len() < 4, "the length of a packet has no end");
+    ensure!(buf.len() < 4, "malformed remaining length");
     Ok(None)
 }
 

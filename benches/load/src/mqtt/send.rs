@@ -137,7 +137,7 @@ impl Sender {
         })?;
         ensure!(
             self.acknowledged <= self.sent,
-            "the broker acknowledges more than it got"
+            "the broker acknowledged more messages than were sent"
         );
         Ok(())
     }

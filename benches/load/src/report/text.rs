@@ -65,7 +65,7 @@ impl Display for Report {
             write!(f, "  created    {created} streams in {create_seconds:.2} s")?;
             match put_off {
                 0 => writeln!(f)?,
-                times => writeln!(f, ", put off {times} times")?,
+                times => writeln!(f, ", deferred {times} times")?,
             }
         }
         if let Some(idle) = &self.idle {
@@ -80,12 +80,12 @@ impl Display for Report {
             writeln!(f, "  latency    {latency}")?;
         }
         if let Some(delay) = &self.send_delay {
-            writeln!(f, "  sent late  {delay}")?;
+            writeln!(f, "  send delay {delay}")?;
         }
         if let Some(broker) = &self.broker {
             writeln!(
                 f,
-                "  broker     {:.0} ns CPU a {unit}, {broker}",
+                "  broker     {:.0} ns CPU per {unit}, {broker}",
                 broker.cpu_ns_each
             )?;
         }
@@ -93,7 +93,7 @@ impl Display for Report {
             cpu_ns_each: ns,
             cores,
         } = self.generator;
-        write!(f, "  generator  {ns:.0} ns CPU a {unit}, {cores:.2} cores")
+        write!(f, "  generator  {ns:.0} ns CPU per {unit}, {cores:.2} cores")
     }
 }
 
@@ -106,7 +106,7 @@ impl Display for BrokerUse {
                 self.cpu_percent_a_node(),
                 self.resident_bytes_a_node() / 1_048_576.0,
             );
-            write!(f, "; a node {percent:.1}% of a core, {mib:.0} MiB")?;
+            write!(f, "; per node {percent:.1}% of a core, {mib:.0} MiB")?;
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Display for Gap {
         let longest = nanoseconds(self.longest_ns as f64);
         writeln!(
             f,
-            "  gap        {longest} at most, {} sent again",
+            "  gap        {longest} at most, {} resent",
             thousands(self.sent_again)
         )
     }
@@ -164,7 +164,7 @@ impl Display for Idle {
             Some(bytes) => {
                 let kib = bytes / 1024.0;
                 let mib = kib * self.held as f64 / 1024.0;
-                writeln!(f, "  memory     {kib:.2} KiB each, {mib:.1} MiB in all")
+                writeln!(f, "  memory     {kib:.2} KiB each, {mib:.1} MiB in total")
             }
             None => Ok(()),
         }

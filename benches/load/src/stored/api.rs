@@ -53,7 +53,7 @@ impl Api {
             answer = Some(serde_json::from_slice(payload)?);
             Ok(())
         })?;
-        answer.context("no answer")
+        answer.context("no response")
     }
 
     /// Asks much, of which some is under way at any time, and awaits all answers; how many times it was told to come
@@ -90,7 +90,7 @@ impl Api {
                         each(message.payload)
                     }
                     Err(error) if is_for_now(message) => {
-                        waiting.push_back(index(message.subject).context("an answer to nothing")?);
+                        waiting.push_back(index(message.subject).context("unsolicited response")?);
                         refusal = Some(error);
                         Ok(())
                     }
@@ -118,13 +118,15 @@ impl Api {
         self.connection
             .stream
             .write_all(request.as_bytes())
-            .context("the connection broke")
+            .context("connection lost")
     }
 
     /// Waits, and hands out the answers that come.
     fn read(&mut self, mut each: impl FnMut(&Message<'_>) -> Result<()>) -> Result<()> {
         let Connection { stream, input } = &mut self.connection;
-        input.fill(&*stream).context("waiting for an answer of the API")?;
+        input
+            .fill(&*stream)
+            .context("waiting for a JetStream API response")?;
         input.drain(|frame| {
             match frame {
                 Frame::Message(message) => each(&message)?,

@@ -66,7 +66,7 @@ impl Asker {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 return Ok(());
             }
-            Err(error) => return Err(anyhow!(error)).context("a connection broke"),
+            Err(error) => return Err(anyhow!(error)).context("connection lost"),
         }
         let out = &mut self.out;
         input.drain(|frame| {
@@ -92,7 +92,7 @@ impl Asker {
                 Ok(count) => at += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(anyhow!(error)).context("a connection broke"),
+                Err(error) => return Err(anyhow!(error)).context("connection lost"),
             }
         }
         self.out.drain(..at);

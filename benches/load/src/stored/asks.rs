@@ -97,7 +97,7 @@ impl Asks {
         run.until(End { requests, at: None }, &Progress::hidden())?;
         ensure!(
             run.answered == requests,
-            "{} answers to {requests} requests",
+            "{} responses to {requests} requests",
             run.answered
         );
         Ok(())
@@ -106,7 +106,7 @@ impl Asks {
     fn connect(&self, target: &Target) -> Result<Run<'_>> {
         ensure!(
             self.connections > 0 && self.outstanding > 0,
-            "there is nobody who asks"
+            "at least one client is required"
         );
         let poll = Poll::new()?;
         let askers: Result<Vec<Closed>> = (0..self.connections)
@@ -160,7 +160,7 @@ impl Run<'_> {
                 progress.at(self.answered);
             } else if now - last > PATIENCE {
                 let missing = self.asked - self.answered;
-                bail!("{missing} requests are not answered and none was for {PATIENCE:?}");
+                bail!("{missing} requests timed out: no response for {PATIENCE:?}");
             }
         }
         Ok(last)
@@ -219,7 +219,7 @@ impl Closed {
             answers += 1;
             refuse_error(message.header, message.payload)
         })?;
-        ensure!(answers <= self.in_flight, "more answers than requests");
+        ensure!(answers <= self.in_flight, "more responses than requests");
         self.in_flight -= answers;
         if answers > 0 && self.in_flight == 0 {
             latency.saturating_record(whole_nanoseconds(now - self.asked_at));

@@ -13,7 +13,7 @@ use crate::units::whole_nanoseconds;
 impl Stored {
     /// Makes so many streams.
     pub(super) fn create_streams(&self, api: &mut Api, streams: usize, limits: Limits) -> Result<Streams> {
-        ensure!(streams > 0, "there is no stream");
+        ensure!(streams > 0, "at least one stream is required");
         let create = |at: usize, name: String, subject: String| {
             let is_limited = at + limits.unlimited < streams;
             let max_age = limits.max_age.filter(|_| is_limited).map_or(0, whole_nanoseconds);

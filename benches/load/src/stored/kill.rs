@@ -77,7 +77,7 @@ fn apart(
         let first_leader = leader(api, names)?;
         let place = (0..names.len())
             .find(|&node| node != first_leader)
-            .context("there is no node that does not lead")?;
+            .context("no follower node is available")?;
         let mut publisher = Publisher::connect(target, place, payload_bytes)?;
         publisher.publish_until(Instant::now() + BEFORE, progress)?;
         let leader = leader(api, names)?;
@@ -85,22 +85,24 @@ fn apart(
             return Ok((publisher, leader));
         }
     }
-    bail!("the lead went to the publisher's node {TRIES} times")
+    bail!("leadership moved to the publisher's node {TRIES} times")
 }
 
 /// Which node leads the stream.
 fn leader(api: &mut Api, names: &[String]) -> Result<usize> {
     let info = api.request(&format!("$JS.API.STREAM.INFO.{NAME}"), &json!({}))?;
-    let leader = info["cluster"]["leader"].as_str().context("nobody leads")?;
+    let leader = info["cluster"]["leader"]
+        .as_str()
+        .context("the stream has no leader")?;
     names
         .iter()
         .position(|name| name == leader)
-        .with_context(|| format!("no address leads to {leader}"))
+        .with_context(|| format!("no --url matches the leader {leader}"))
 }
 
 fn kill(pid: u32) -> Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-    kill_process(pid.context("no process id")?, Signal::KILL).context("the leader can not be killed")
+    kill_process(pid.context("no process id")?, Signal::KILL).context("cannot kill the leader")
 }
 
 struct Publisher {
@@ -163,7 +165,7 @@ impl Publisher {
         out.resize(out.len() + size, b'x');
         out.extend_from_slice(b"\r\n");
         let mut stream = &self.connection.stream;
-        stream.write_all(&out).context("the publisher's connection broke")
+        stream.write_all(&out).context("publisher connection lost")
     }
 
     /// Whether the message is acknowledged, and not refused or silently gone.
@@ -182,7 +184,7 @@ impl Publisher {
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                     continue;
                 }
-                Err(error) => return Err(error).context("the publisher's connection broke"),
+                Err(error) => return Err(error).context("publisher connection lost"),
             }
             input.drain(|frame| {
                 match frame {

@@ -82,13 +82,13 @@ pub enum Drive {
 /// What streams that are published to keep.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct Limits {
-    /// What each stream keeps at most
+    /// Maximum size of each stream
     #[arg(long, value_name = "bytes", value_parser = parse_bytes)]
     pub max_bytes: Option<usize>,
-    /// How long each stream keeps a message
+    /// Maximum message age in each stream
     #[arg(long, value_name = "time", value_parser = parse_duration)]
     pub max_age: Option<Duration>,
-    /// Streams that have no such limits
+    /// Number of streams without these limits
     #[arg(long, value_name = "count", default_value_t = 0)]
     pub unlimited: usize,
 }
@@ -215,7 +215,7 @@ impl Stored {
     fn time(&self) -> Result<Duration> {
         match self.stop {
             Stop::After(time) => Ok(time),
-            Stop::AfterMessages(_) => bail!("this ends after a time, and not after messages"),
+            Stop::AfterMessages(_) => bail!("this benchmark supports --duration, not --msgs"),
         }
     }
 

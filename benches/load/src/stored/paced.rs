@@ -164,7 +164,7 @@ impl<'a> Run<'a> {
         let now = epoch.elapsed();
         let (paced, latency, refused) = (self.paced, &mut self.latency, &mut self.refused);
         self.askers[index].read(|message| {
-            let number = number(message.subject).context("an answer to nothing")?;
+            let number = number(message.subject).context("unsolicited response")?;
             let due = paced.due(number);
             match refuse_error(message.header, message.payload) {
                 Ok(()) => latency.saturating_record(whole_nanoseconds(now.saturating_sub(due))),

@@ -34,7 +34,7 @@ pub fn create(api: &mut Api) -> Result<()> {
 /// Receives `messages` messages; when the last was acknowledged.
 pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) -> Result<Instant> {
     const STEP: Duration = Duration::from_millis(100);
-    ensure!(clients > 0, "there is nobody who pulls");
+    ensure!(clients > 0, "at least one pull client is required");
     let mut poll = Poll::new()?;
     let mut pullers = Vec::with_capacity(clients);
     for index in 0..clients {
@@ -58,7 +58,7 @@ pub fn run(target: &Target, clients: usize, messages: u64, progress: &Progress) 
         } else if last.elapsed() > PATIENCE {
             let said: Vec<_> = pullers.iter().map(|puller| &*puller.last_status).collect();
             bail!(
-                "{} messages are missing and none came for {PATIENCE:?}; the server said {said:?}",
+                "{} messages are missing and none arrived for {PATIENCE:?}; server status: {said:?}",
                 messages - seen
             );
         }
@@ -108,7 +108,7 @@ impl Puller {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 return Ok(0);
             }
-            Err(error) => return Err(anyhow!(error)).context("a connection broke"),
+            Err(error) => return Err(anyhow!(error)).context("connection lost"),
         }
         let (mut seen, mut is_over) = (0, false);
         let (out, last_status) = (&mut self.out, &mut self.last_status);
@@ -150,7 +150,7 @@ impl Puller {
             return Ok(());
         }
         stream.set_nonblocking(false)?;
-        (&*stream).write_all(&self.out).context("a connection broke")?;
+        (&*stream).write_all(&self.out).context("connection lost")?;
         stream.set_nonblocking(true)?;
         self.out.clear();
         Ok(())

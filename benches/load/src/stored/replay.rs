@@ -32,7 +32,7 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
     let mut out = Vec::new();
     while seen < messages {
         let Connection { stream, input } = &mut connection;
-        input.fill(&*stream).context("the reader's connection broke")?;
+        input.fill(&*stream).context("consumer connection lost")?;
         input.drain(|frame| {
             match frame {
                 Frame::Message(message) if message.header.starts_with(b"NATS/1.0 100") => {
@@ -41,7 +41,7 @@ pub fn run(api: &mut Api, target: &Target, messages: u64, progress: &Progress) -
                 Frame::Message(message) => {
                     seen += 1;
                     let seq = sequence(message.reply).context("no sequence in the reply subject")?;
-                    ensure!(seq == seen, "message {seq} came instead of {seen}");
+                    ensure!(seq == seen, "received message {seq} instead of {seen}");
                 }
                 Frame::Ping => out.extend_from_slice(b"PONG\r\n"),
                 _ => {}

@@ -23,7 +23,7 @@ impl Stored {
             } => {
                 let how = match drive {
                     Drive::Outstanding(1) if *streams == 1 => " one at a time".to_owned(),
-                    Drive::Outstanding(count) => format!(", {count} under way"),
+                    Drive::Outstanding(count) => format!(", {count} in flight"),
                     Drive::Rate(rate) => format!(" {}/s", thousands(*rate)),
                 };
                 let many = match (*streams, *subjects) {
@@ -41,7 +41,7 @@ impl Stored {
             } => {
                 let each = match outstanding {
                     1 => String::new(),
-                    count => format!(", {count} under way each"),
+                    count => format!(", {count} in flight each"),
                 };
                 let order = if *at_random { " at random" } else { "" };
                 format!(

@@ -57,11 +57,11 @@ fn every_delivery_is_counted() {
 fn what_the_broker_says_is_repeated() {
     assert_eq!(
         error_of(Fault::RefuseLogin),
-        "the broker did not let us in: waiting for connection.tune: the broker refused: ACCESS_REFUSED"
+        "authentication failed: waiting for connection.tune: the broker refused: ACCESS_REFUSED"
     );
     assert_eq!(
         error_of(Fault::Nack),
-        "publishing: the broker does not take a message (basic.nack)"
+        "publishing: the broker rejected a message (basic.nack)"
     );
     let text = error_of(Fault::CutConsumer);
     assert!(text.starts_with("consumer "), "{text}");

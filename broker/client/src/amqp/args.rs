@@ -12,7 +12,7 @@ use crate::args::Client;
 pub struct Reach {
     #[command(flatten)]
     pub client: Client,
-    /// Those of this account, which is a virtual host to AMQP. Users of the system account may name any, others have their own
+    /// Account (AMQP virtual host). System account users may select any account, other users only their own
     #[arg(long, global = true, value_name = "name")]
     pub account: Option<String>,
 }
@@ -28,59 +28,59 @@ pub struct Queue {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum QueueVerb {
-    /// List queues, with what waits in them
+    /// List queues and their message counts
     Ls,
-    /// Show a queue, what it was told and what it holds
+    /// Show a queue's settings and state
     Info { name: String },
-    /// Make a queue. One that is there already has to be the same
+    /// Declare a queue. An existing queue must have the same settings
     Declare {
         name: String,
-        /// Its messages are kept in memory
+        /// Keep messages in memory only
         #[arg(long)]
         transient: bool,
-        /// It goes with its last consumer
+        /// Delete the queue when its last consumer unsubscribes
         #[arg(long)]
         auto_delete: bool,
-        /// Such as x-message-ttl=60000; may be repeated
+        /// Queue argument, such as x-message-ttl=60000; may be repeated
         #[arg(long = "arg", short, value_name = "name=value", value_parser = argument)]
         arguments: Vec<(String, Value)>,
     },
     /// Delete all messages of a queue
     Purge {
         name: String,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },
     /// Delete a queue with its messages and bindings
     Delete {
         name: String,
-        /// Only if nobody reads it
+        /// Only if the queue has no consumers
         #[arg(long)]
         if_unused: bool,
-        /// Only if no message waits in it
+        /// Only if the queue is empty
         #[arg(long)]
         if_empty: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },
-    /// Print the first messages. They go back to their places, marked as redelivered
+    /// Print the first messages, then requeue them in place, marked as redelivered
     Get {
         name: String,
-        /// So many at most
+        /// Maximum number of messages
         #[arg(long, short = 'n', value_name = "count", default_value_t = 1)]
         count: usize,
-        /// Acknowledge them: they are gone then
+        /// Acknowledge the messages, removing them from the queue
         #[arg(long)]
         ack: bool,
     },
     /// Publish a message to a queue, and wait until it is stored
     Publish {
         name: String,
-        /// Standard input without it
+        /// Read from standard input if omitted
         payload: Option<String>,
-        /// Such as priority=5; may be repeated
+        /// Message header, such as priority=5; may be repeated
         #[arg(long = "header", short = 'H', value_name = "name=value", value_parser = header)]
         headers: Vec<(String, String)>,
     },
@@ -101,19 +101,19 @@ pub enum ExchangeVerb {
     Ls,
     /// Show an exchange and its bindings
     Info { name: String },
-    /// Make an exchange. One that is there already has to be the same
+    /// Declare an exchange. An existing exchange must have the same settings
     Declare {
         name: String,
         /// direct, topic, fanout, headers or x-consistent-hash
         #[arg(long = "type", value_name = "type", default_value = "direct")]
         kind: String,
-        /// It goes with its last binding
+        /// Delete the exchange when its last binding is removed
         #[arg(long)]
         auto_delete: bool,
-        /// Only other exchanges send to it
+        /// Accept messages only from other exchanges
         #[arg(long)]
         internal: bool,
-        /// Such as alternate-exchange=lost; may be repeated
+        /// Exchange argument, such as alternate-exchange=lost; may be repeated
         #[arg(long = "arg", short, value_name = "name=value", value_parser = argument)]
         arguments: Vec<(String, Value)>,
     },
@@ -123,30 +123,30 @@ pub enum ExchangeVerb {
         /// Only if nothing is bound to it
         #[arg(long)]
         if_unused: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
     },
-    /// Have an exchange send messages to a queue, or to another exchange
+    /// Bind a queue or another exchange to an exchange
     Bind(Binding),
-    /// End that. Key and arguments have to be those of the binding
+    /// Remove a binding. The key and arguments must match
     Unbind(Binding),
 }
 
 /// From where to where.
 #[derive(Clone, Debug, Args)]
 pub struct Binding {
-    /// The exchange that messages come from
+    /// Source exchange
     pub exchange: String,
-    /// The queue that they go to
+    /// Destination queue
     pub to: String,
-    /// It is no queue but an exchange
+    /// The destination is an exchange, not a queue
     #[arg(long)]
     pub to_exchange: bool,
     /// The binding key
     #[arg(long, value_name = "key", default_value = "")]
     pub key: String,
-    /// Such as x-match=any; may be repeated
+    /// Binding argument, such as x-match=any; may be repeated
     #[arg(long = "arg", short, value_name = "name=value", value_parser = argument)]
     pub arguments: Vec<(String, Value)>,
 }
@@ -164,22 +164,22 @@ pub struct Policy {
 pub enum PolicyVerb {
     /// List policies
     Ls,
-    /// Tell queues something by their names, those that are there too
+    /// Create or update a policy. It applies to existing and new queues with matching names
     Set {
         name: String,
-        /// A regular expression that is looked for in the names of queues
+        /// Regular expression matched against queue names (unanchored)
         pattern: String,
-        /// Such as message-ttl=60000: arguments of queues without their x-
+        /// Queue arguments without the x- prefix, such as message-ttl=60000
         #[arg(value_name = "name=value", value_parser = argument, required = true)]
         arguments: Vec<(String, Value)>,
-        /// Of several policies that fit, the one with the highest number counts
+        /// If several policies match, the highest priority wins
         #[arg(long, value_name = "number", default_value_t = 0)]
         priority: i64,
-        /// queues, or those of one type: classic_queues, quorum_queues, streams
+        /// queues, or a single queue type: classic_queues, quorum_queues, streams
         #[arg(long, value_name = "kind", default_value = "queues")]
         apply_to: String,
     },
-    /// Remove a policy: queues are what they were declared as
+    /// Remove a policy. Queues revert to their declared arguments
     Rm { name: String },
 }
 
@@ -194,17 +194,17 @@ pub struct Definitions {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum DefinitionsVerb {
-    /// Make the queues, exchanges and bindings of a file that RabbitMQ or this broker has exported
+    /// Import queues, exchanges, bindings and policies exported by RabbitMQ or Mainstem
     Import {
-        /// Standard input without it
+        /// Read from standard input if omitted
         file: Option<PathBuf>,
-        /// Only this virtual host of the file. Without it, each one goes to the account of its name, and / to the user's own
+        /// Import only this virtual host. By default each maps to the account of the same name, and / to the user's account
         #[arg(long, value_name = "name")]
         vhost: Option<String>,
     },
-    /// Write queues, exchanges and bindings as RabbitMQ does
+    /// Export queues, exchanges, bindings and policies in RabbitMQ's format
     Export {
-        /// Standard output without it
+        /// Write to standard output if omitted
         file: Option<PathBuf>,
     },
 }

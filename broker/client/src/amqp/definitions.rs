@@ -29,7 +29,7 @@ impl Server {
             DefinitionsVerb::Import { file, vhost } => {
                 let text = read(file.as_deref())?;
                 let definitions: Value =
-                    serde_json::from_str(&text).context("this is no JSON of RabbitMQ's definitions")?;
+                    serde_json::from_str(&text).context("the definitions are not valid JSON")?;
                 self.import(&definitions, account, vhost.as_deref()).await
             }
             DefinitionsVerb::Export { file } => {
@@ -76,16 +76,16 @@ impl Server {
             crate::desk::print_json(&done)?;
         } else {
             eprintln!(
-                "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies are there"
+                "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies imported"
             );
             if !users.is_empty() {
-                eprintln!("users are configuration; those of the file, without their passwords:");
+                eprintln!("users are not imported; add these to the configuration and set their passwords:");
                 std::io::stdout().lock().write_all(users.as_bytes())?;
             }
         }
         match failed {
             0 => Ok(()),
-            failed => bail!("{failed} could not be made"),
+            failed => bail!("{failed} could not be imported"),
         }
     }
 
@@ -135,11 +135,11 @@ impl Server {
 
 fn read(file: Option<&Path>) -> Result<String> {
     match file {
-        Some(path) => fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display())),
+        Some(path) => crate::text::read(path).with_context(|| format!("cannot read {}", path.display())),
         None => {
-            let mut text = String::new();
-            std::io::stdin().lock().read_to_string(&mut text)?;
-            Ok(text)
+            let mut bytes = Vec::new();
+            std::io::stdin().lock().read_to_end(&mut bytes)?;
+            Ok(crate::text::decode(&bytes)?)
         }
     }
 }
@@ -205,7 +205,7 @@ fn users(definitions: &Value, vhost: Option<&str>) -> String {
         }
         let had = ["configure", "write", "read"].map(|name| format!("{name} {}", text(&right[name])));
         out += &format!(
-            "      password:    # to be chosen; there it had the rights to {}\n",
+            "      password:    # set a password; the user had permissions on {}\n",
             had.join(", ")
         );
     }
@@ -228,9 +228,7 @@ mod tests {
         let all = users(&definitions, None);
         assert_eq!(
             all,
-            "auth:\n  accounts:\n    - name: \"shop\"\n  users:\n    - name: \"a\"\n      password:    # to be chosen; there it had the rights to \
-             configure \"\", write \"^o\", read \".*\"\n    - name: \"a\\n- b\"\n      account: \"shop\"\n      \
-             password:    # to be chosen; there it had the rights to configure \"\", write \"\", read \"\"\n"
+            "auth:\n  accounts:\n    - name: \"shop\"\n  users:\n    - name: \"a\"\n      password:    # set a password; the user had permissions on configure \"\", write \"^o\", read \".*\"\n    - name: \"a\\n- b\"\n      account: \"shop\"\n      password:    # set a password; the user had permissions on configure \"\", write \"\", read \"\"\n"
         );
         assert!(!users(&definitions, Some("/")).contains("shop"));
         assert_eq!(users(&json!({}), None), "");

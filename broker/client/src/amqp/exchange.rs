@@ -31,7 +31,7 @@ impl Server {
                     "arguments": table(arguments),
                 });
                 let done = self.ask_amqp("EXCHANGE.DECLARE", account, question).await?;
-                self.say_done(&done, &format!("{} is there", tame::text(&name)))
+                self.say_done(&done, &format!("declared {}", tame::text(&name)))
             }
             ExchangeVerb::Delete {
                 name,
@@ -52,7 +52,7 @@ impl Server {
                 let done = self
                     .ask_amqp("BINDING.REMOVE", account, question(binding))
                     .await?;
-                self.say_done(&done, "not bound any more")
+                self.say_done(&done, "binding removed")
             }
         }
     }
@@ -75,7 +75,7 @@ impl Server {
         let all = self.ask_amqp("EXCHANGE.LIST", account, json!({})).await?;
         let mut all = all["exchanges"].as_array().into_iter().flatten();
         let Some(exchange) = all.find(|exchange| exchange["name"] == name) else {
-            bail!("no exchange is called {}", tame::text(name));
+            bail!("exchange {} not found", tame::text(name));
         };
         let question = json!({ "source": name });
         let bindings = self.all_of("BINDING.LIST", account, question, "bindings").await?;
@@ -97,7 +97,7 @@ impl Server {
         };
         let mut out = std::io::stdout().lock();
         writeln!(out)?;
-        let titles = ["TO", "WHICH IS", "KEY", "ARGUMENTS"];
+        let titles = ["DESTINATION", "TYPE", "KEY", "ARGUMENTS"];
         print::table(&mut out, &titles, bindings.iter().map(row).collect())
     }
 }

@@ -19,7 +19,7 @@ impl Server {
     async fn ask_amqp(&self, verb: &str, account: Option<&str>, mut question: Value) -> Result<Value> {
         question["account"] = json!(account);
         let answers = self.ask_desk((PREFIX, verb), &question, Some(1)).await?;
-        let answer = answers.into_iter().next().context("there is no answer")?;
+        let answer = answers.into_iter().next().context("no response")?;
         Ok(answer["data"].clone())
     }
 

@@ -28,13 +28,13 @@ impl Server {
                     "definition": table(arguments),
                 });
                 let done = self.ask_amqp("POLICY.SET", account, question).await?;
-                self.say_done(&done, &format!("queues go by {}", tame::text(&name)))
+                self.say_done(&done, &format!("set policy {}", tame::text(&name)))
             }
             PolicyVerb::Rm { name } => {
                 let done = self
                     .ask_amqp("POLICY.REMOVE", account, json!({ "name": name }))
                     .await?;
-                self.say_done(&done, &format!("no queue goes by {} any more", tame::text(&name)))
+                self.say_done(&done, &format!("removed policy {}", tame::text(&name)))
             }
         }
     }

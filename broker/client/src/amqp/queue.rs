@@ -33,7 +33,7 @@ impl Server {
                     .await?;
                 let queues = found["queues"].as_array().cloned().unwrap_or_default();
                 if queues.is_empty() {
-                    bail!("no queue is called {}", tame::text(&name));
+                    bail!("queue {} not found", tame::text(&name));
                 }
                 queues.iter().try_for_each(|queue| self.show_queue(queue))
             }
@@ -57,7 +57,7 @@ impl Server {
                     .await?;
                 self.say_done(
                     &done,
-                    &format!("deleted {} messages of {shown}", done["messages"]),
+                    &format!("deleted {} messages from {shown}", done["messages"]),
                 )
             }
             QueueVerb::Delete {
@@ -140,15 +140,16 @@ impl Server {
     async fn get_messages(&self, name: &str, count: usize, ack: bool) -> Result<()> {
         let shown = tame::text(name);
         let stream = self.context.get_stream(stream_of(name)).await;
-        let stream = stream.with_context(|| format!("no queue is called {shown}"))?;
+        let stream = stream.with_context(|| format!("queue {shown} not found"))?;
         let consumer: Result<PullConsumer, _> = stream.get_consumer(CONSUMER).await;
-        let consumer = consumer.map_err(|error| anyhow::anyhow!("queue {shown} can not be read: {error}"))?;
+        let consumer = consumer.map_err(|error| anyhow::anyhow!("cannot read queue {shown}: {error}"))?;
         let batch = consumer
             .fetch()
             .max_messages(count)
             .expires(SILENCE.min(self.timeout));
         let mut batch = batch.messages().await?;
-        let unknown = |error| anyhow::anyhow!("what becomes of a message is not known: {error}");
+        let unknown =
+            |error| anyhow::anyhow!("message acknowledgement or requeue was not confirmed: {error}");
         let mut taken = Vec::new();
         while let Some(message) = batch.next().await {
             // The client's own error type is not one that anyhow takes.
@@ -167,7 +168,7 @@ impl Server {
         // What it counts as acknowledged is on disk.
         let info = consumer.get_info().await;
         info.map(drop)
-            .with_context(|| format!("what becomes of messages of {shown} is not known"))
+            .with_context(|| format!("acknowledgement or requeue of messages from {shown} was not confirmed"))
     }
 
     fn print_message(&self, message: &async_nats::jetstream::Message) -> Result<()> {
@@ -212,16 +213,17 @@ impl Server {
         for (name, value) in headers {
             let name: async_nats::HeaderName = name
                 .parse()
-                .with_context(|| format!("{name:?} is no name of a header"))?;
-            let value: async_nats::HeaderValue =
-                value.parse().with_context(|| format!("{value:?} is no header"))?;
+                .with_context(|| format!("invalid header name {name:?}"))?;
+            let value: async_nats::HeaderValue = value
+                .parse()
+                .with_context(|| format!("invalid header value {value:?}"))?;
             map.append(name, value);
         }
         let sent = self
             .context
             .publish_with_headers(subject_of(name), map, payload.into());
         let stored = async { sent.await?.await }.await;
-        let refused = |error| anyhow::anyhow!("queue {} did not take it: {error}", tame::text(name));
+        let refused = |error| anyhow::anyhow!("cannot publish to queue {}: {error}", tame::text(name));
         let stored = stored.map_err(refused)?;
         self.say_done(&json!({ "stored": stored.sequence > 0 }), "stored")
     }

@@ -18,7 +18,7 @@ pub struct Mqtt {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum MqttVerb {
-    /// List clients of all nodes, and sessions whose clients are away
+    /// List connected clients and offline sessions on all nodes
     Clients {
         /// Only the client with this id
         #[arg(long, value_name = "id")]
@@ -29,34 +29,34 @@ pub enum MqttVerb {
         #[arg(long)]
         subscriptions: bool,
     },
-    /// Cut a client. It may come back
+    /// Disconnect a client. It may reconnect
     Kick {
         #[arg(value_name = "id")]
         client_id: String,
-        /// Its session goes as well, with its subscriptions and the messages that wait for it
+        /// Also delete its session, including subscriptions and queued messages
         #[arg(long)]
         forget: bool,
     },
-    /// List retained messages, show what they say, or delete them
+    /// List, show or delete retained messages
     Retained {
         /// A topic, or a filter such as house/#
         #[arg(default_value = "#")]
         filter: String,
-        /// Show what they say
+        /// Show payloads
         #[arg(long, conflicts_with = "delete")]
         payload: bool,
-        /// Delete them
+        /// Delete the matching messages
         #[arg(long)]
         delete: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long, short, requires = "delete")]
         force: bool,
     },
-    /// Print each packet of a client, wherever it is connected or connects to, until Ctrl-C
+    /// Trace a client's packets on any node, across reconnects, until Ctrl-C
     Trace {
         #[arg(value_name = "id")]
         client_id: String,
-        /// Show what messages say
+        /// Show payloads
         #[arg(long)]
         payload: bool,
     },
@@ -64,9 +64,9 @@ pub enum MqttVerb {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum State {
-    /// Connected to some node
+    /// Connected to any node
     Connected,
-    /// Its session waits for it
+    /// Offline, with a persistent session
     Away,
 }
 
@@ -84,12 +84,12 @@ pub struct Trace {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Traced {
-    /// Print each packet of an MQTT client, wherever it is connected or connects to, until Ctrl-C
+    /// Trace an MQTT client's packets on any node, across reconnects, until Ctrl-C
     Mqtt {
-        /// The client with this id
+        /// Client ID
         #[arg(long, value_name = "id")]
         client_id: String,
-        /// Show what messages say
+        /// Show payloads
         #[arg(long)]
         payload: bool,
     },

@@ -133,15 +133,15 @@ impl Server {
         let (kicked, forgotten) = (sum("kicked"), sum("forgotten"));
         let client_id = tame::text(client_id);
         if kicked + forgotten == 0 {
-            bail!("no client is called {client_id}");
+            bail!("client {client_id} not found");
         }
         if self.as_json {
             return print_json(&json!({ "kicked": kicked, "forgotten": forgotten }));
         }
         match (kicked, question["forget"] == true) {
-            (0, _) => eprintln!("{client_id} was away, and its session is gone"),
-            (_, true) => eprintln!("{client_id} was cut, and its session is gone"),
-            (_, false) => eprintln!("{client_id} was cut"),
+            (0, _) => eprintln!("{client_id} was offline; its session was deleted"),
+            (_, true) => eprintln!("{client_id} was disconnected and its session deleted"),
+            (_, false) => eprintln!("{client_id} was disconnected"),
         }
         Ok(())
     }

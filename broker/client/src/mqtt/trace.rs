@@ -37,7 +37,7 @@ impl Server {
             if said["nodes"].is_u64() {
                 nodes += 1;
                 if nodes == said["nodes"].as_u64().unwrap_or(1) {
-                    eprintln!("looking at {}; Ctrl-C ends it", tame::text(client_id));
+                    eprintln!("tracing {}; press Ctrl-C to stop", tame::text(client_id));
                 }
                 continue;
             }
@@ -65,7 +65,7 @@ fn line(said: &Value) -> String {
     let mut line = format!("{} {} {arrow} ", tame::text(time), node_name(&said["node"]));
     // Writing to a string cannot fail.
     if let Some(left_out) = said["left_out"].as_u64() {
-        let _ = write!(line, "({left_out} packets came too fast and are left out) ");
+        let _ = write!(line, "({left_out} packets omitted: trace rate exceeded) ");
     }
     if !said["closed"].is_null() {
         let _ = write!(line, "closed: {}", tame::cell(&said["closed"]));

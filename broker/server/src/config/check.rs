@@ -28,7 +28,7 @@ fn cluster(options: &Options, report: &mut Report) {
         .as_ref()
         .filter(|founder| !cluster.peers.contains(founder))
     {
-        let text = format!("{founder:?} is not in cluster.peers; allowed: one of these");
+        let text = format!("{founder:?} is not in cluster.peers; allowed: an address from that list");
         report.problem_of("cluster.founder", text);
     }
 }
@@ -133,7 +133,7 @@ fn ports(options: &Options, report: &mut Report) {
         report.problem_of(
             blamed.key,
             format!(
-                "{} is also the port of {} ({place}); allowed: a port of its own, or 0",
+                "{} is already used by {} ({place}); allowed: a different port, or 0",
                 one.port, other.key
             ),
         );
@@ -156,7 +156,7 @@ fn auth(options: &Options, report: &mut Report) {
     if system != SYSTEM_ACCOUNT && !auth.accounts.iter().any(|account| account.name == system) {
         report.problem_of(
             "auth.system_account",
-            format!("no account {system:?}; allowed: a name of auth.accounts"),
+            format!("unknown account {system:?}; allowed: a name from auth.accounts"),
         );
     }
     for (index, user) in auth.users.iter().enumerate() {
@@ -167,12 +167,15 @@ fn auth(options: &Options, report: &mut Report) {
             let key = format!("auth.users[{index}].account");
             report.problem_of(
                 &key,
-                format!("no account {name:?}; allowed: a name of auth.accounts"),
+                format!("unknown account {name:?}; allowed: a name from auth.accounts"),
             );
         }
     }
     if auth.token.is_some() && (!auth.users.is_empty() || auth.users_file.is_some()) {
-        report.problem_of("auth.token", "a token together with users; allowed: one of both");
+        report.problem_of(
+            "auth.token",
+            "cannot be combined with auth.users or auth.users_file",
+        );
     }
     no_auth_user(auth, auth.no_auth_user.as_deref(), "auth.no_auth_user", report);
     let websocket = options.nats.websocket.as_ref();
@@ -188,12 +191,12 @@ fn streams(options: &Options, report: &mut Report) {
         if name == system {
             report.problem_of(
                 &key,
-                format!("{name:?} is the system account, which has no streams; allowed: another"),
+                format!("{name:?} is the system account, which cannot have streams"),
             );
         } else if name != GLOBAL_ACCOUNT && !options.auth.accounts.iter().any(|one| one.name == name) {
             report.problem_of(
                 &key,
-                format!("no account {name:?}; allowed: a name of auth.accounts, or $G"),
+                format!("unknown account {name:?}; allowed: a name from auth.accounts, or $G"),
             );
         }
     }
@@ -204,7 +207,7 @@ fn no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: &mut R
     if let Some(name) = name.filter(|name| !names.any(|user| user.name == *name)) {
         report.problem_of(
             key,
-            format!("no user {name:?}; allowed: a name or nkey of auth.users"),
+            format!("unknown user {name:?}; allowed: a name or nkey from auth.users"),
         );
     }
 }
@@ -213,7 +216,7 @@ fn nats(options: &Options, report: &mut Report) {
     let (payload, pending) = (options.nats.max_payload_bytes, options.limits.max_pending_bytes);
     if payload > pending {
         let [payload, pending] = [payload, pending].map(|bytes| units::print_size(bytes as u64));
-        let text = format!("{payload} is more than limits.max_pending ({pending}); allowed: at most that");
+        let text = format!("{payload} must not exceed limits.max_pending ({pending})");
         report.problem_of("nats.max_payload", text);
     }
     let (grace, duration) = (
@@ -224,12 +227,10 @@ fn nats(options: &Options, report: &mut Report) {
         let [grace, duration] = [grace, duration].map(units::print_duration);
         // Blame the one that the operator wrote, the other may be a default.
         if report.is_given("nats.lame_duck_grace") {
-            let text =
-                format!("{grace} is longer than nats.lame_duck_duration ({duration}); allowed: at most that");
+            let text = format!("{grace} must not exceed nats.lame_duck_duration ({duration})");
             report.problem_of("nats.lame_duck_grace", text);
         } else {
-            let text =
-                format!("{duration} is shorter than nats.lame_duck_grace ({grace}); allowed: at least that");
+            let text = format!("{duration} must be at least nats.lame_duck_grace ({grace})");
             report.problem_of("nats.lame_duck_duration", text);
         }
     }
@@ -242,7 +243,10 @@ fn folders(options: &Options, report: &mut Report) {
     ];
     for (key, folder) in folders {
         if let Some(folder) = folder.filter(|folder| folder.exists() && !folder.is_dir()) {
-            report.problem_of(key, format!("{} is a file; allowed: a folder", folder.display()));
+            report.problem_of(
+                key,
+                format!("{} is a file; allowed: a directory", folder.display()),
+            );
         }
     }
 }

@@ -1,16 +1,20 @@
 //! What a key's value may look like: reading it from text, saying what is allowed, printing it again.
 
+use mainstem_client::url::redact;
+
 use super::units::{self, BadQuantity};
 use crate::secret;
 
 /// What is wrong with a value that is there, and says nothing.
-pub const EMPTY: &str = "it is given, and empty";
+pub const EMPTY: &str = "the value is empty";
 
 /// A value between the file and the options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// Not set: the key is optional.
     Unset,
+    /// A port that is turned off.
+    Off,
     Switch(bool),
     Number(u64),
     Text(String),
@@ -33,8 +37,10 @@ pub enum Kind {
     /// Several texts: a YAML list, or separated by commas in a flag or variable.
     Texts(Rule),
     Choice(&'static [&'static str]),
-    /// 0 to 65535; 0 asks the system for a free port.
+    /// 0 to 65535; 0 asks the system for a free port. `off` disables the listener.
     Port,
+    /// Like `Port`, but unset means the standard port of the protocol.
+    ProtocolPort,
     Count {
         min: u64,
         max: u64,
@@ -62,9 +68,9 @@ impl Kind {
     pub fn read(&self, text: &str) -> Result<Value, String> {
         match self {
             Self::Switch => match text {
-                "true" => Ok(Value::Switch(true)),
-                "false" => Ok(Value::Switch(false)),
-                _ => Err(format!("{text:?} is not a switch")),
+                "true" | "True" | "TRUE" => Ok(Value::Switch(true)),
+                "false" | "False" | "FALSE" => Ok(Value::Switch(false)),
+                _ => Err(format!("{text:?} is not a boolean")),
             },
             Self::Text(rule) => rule.read(text).map(Value::Text),
             Self::Secret => match secret::read(text) {
@@ -83,8 +89,9 @@ impl Kind {
                     .map(Value::Texts)
             }
             Self::Choice(words) if words.contains(&text) => Ok(Value::Text(text.to_owned())),
-            Self::Choice(_) => Err(format!("{text:?} is not a choice")),
-            Self::Port => match text.parse::<u16>() {
+            Self::Choice(_) => Err(format!("{text:?} is not a valid choice")),
+            Self::Port | Self::ProtocolPort if text.eq_ignore_ascii_case("off") => Ok(Value::Off),
+            Self::Port | Self::ProtocolPort => match text.parse::<u16>() {
                 Ok(port) if is_digits(text) => Ok(Value::Number(port.into())),
                 _ => Err(format!("{text:?} is not a port")),
             },
@@ -122,8 +129,8 @@ impl Kind {
             Self::Secret => secret::ALLOWED.to_owned(),
             Self::Texts(rule) => format!("a list, each {}", rule.allowed),
             Self::Choice(words) => words.join(", "),
-            Self::Port => "1 to 65535, or 0 for any free port".to_owned(),
-            Self::Count { min, max } => format!("a whole number from {min} to {max}"),
+            Self::Port | Self::ProtocolPort => "1 to 65535, 0 for any free port, or off".to_owned(),
+            Self::Count { min, max } => format!("an integer from {min} to {max}"),
             Self::Size { min, max } => {
                 let (min, max) = (units::print_size(*min), units::print_size(*max));
                 format!("{min} to {max}, in B, KiB, MiB, GiB, KB, MB or GB")
@@ -139,6 +146,7 @@ impl Kind {
     pub fn print(&self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Unset) => self.unset_word().to_owned(),
+            (_, Value::Off) => "off".to_owned(),
             (_, Value::Switch(on)) => on.to_string(),
             (Self::Size { .. }, Value::Number(bytes)) => units::print_size(*bytes),
             (Self::Duration { .. } | Self::ChoiceOrDuration { .. }, Value::Number(ms)) => {
@@ -162,7 +170,7 @@ impl Kind {
     /// How an optional key of this kind is switched off. Texts could not be told from the word `off`.
     pub fn unset_word(&self) -> &'static str {
         match self {
-            Self::Text(_) | Self::Secret | Self::Texts(_) | Self::Choice(_) => "null",
+            Self::Text(_) | Self::Secret | Self::Texts(_) | Self::Choice(_) | Self::ProtocolPort => "null",
             _ => "off",
         }
     }
@@ -170,11 +178,11 @@ impl Kind {
     /// One word for flags and the reference.
     pub fn noun(&self) -> &'static str {
         match self {
-            Self::Switch => "switch",
-            Self::Text(_) | Self::Secret => "text",
+            Self::Switch => "boolean",
+            Self::Text(_) | Self::Secret => "string",
             Self::Texts(_) => "list",
             Self::Choice(_) => "choice",
-            Self::Port => "port",
+            Self::Port | Self::ProtocolPort => "port",
             Self::Count { .. } => "count",
             Self::Size { .. } => "size",
             Self::Duration { .. } => "duration",
@@ -188,7 +196,7 @@ impl Rule {
         if (self.accepts)(text) {
             Ok(text.to_owned())
         } else {
-            Err(format!("{text:?} is not {}", self.allowed))
+            Err(format!("{:?} is not {}", redact(text), self.allowed))
         }
     }
 }

@@ -16,6 +16,13 @@ pub struct LeafInfo<'a> {
     pub in_records: bool,
 }
 
+impl LeafInfo<'_> {
+    /// What happens by default, for a key that is unset by default.
+    pub fn default_behavior(&self) -> Option<&'static str> {
+        self.unset.filter(|_| *self.default == Value::Unset)
+    }
+}
+
 /// All keys with a value, in the order of the table.
 pub fn leaves(entries: &[Entry]) -> Vec<LeafInfo<'_>> {
     let mut found = Vec::new();
@@ -45,7 +52,16 @@ fn collect<'a>(entries: &'a [Entry], path: &str, in_records: bool, found: &mut V
                     in_records,
                 });
             }
-            Content::Section { entries, .. } => collect(entries, &path, in_records, found),
+            Content::Section { entries, present } => {
+                let first = found.len();
+                collect(entries, &path, in_records, found);
+                // Nothing listens on the port of an absent section.
+                for leaf in &mut found[first..] {
+                    if !*present && matches!(leaf.kind, Kind::Port) {
+                        leaf.default = &Value::Off;
+                    }
+                }
+            }
             Content::Records { sample, .. } => collect(sample, &format!("{path}[]"), true, found),
         }
     }

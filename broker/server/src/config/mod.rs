@@ -19,8 +19,8 @@ mod yaml;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::string::FromUtf16Error;
 
+use mainstem_admin::config::AdminConfig;
 pub use mainstem_client::units;
 use mainstem_core::config::AuthConfig;
 
@@ -45,6 +45,10 @@ pub struct Sources {
     pub environment: Vec<(String, String)>,
     /// Values given by flags.
     pub flags: Vec<Setting>,
+    /// `--admin`: open the monitoring port even if the file or a variable turns it off.
+    pub admin: bool,
+    /// `--metrics` without a port: serve metrics even if monitoring is off.
+    pub metrics: bool,
 }
 
 /// One key set by a flag.
@@ -103,15 +107,26 @@ impl Sources {
             report.explain(&text);
         }
         self.read_environment(&mut options, &mut report);
+        let default_port = AdminConfig::default().port;
+        if self.admin {
+            options.admin.port = options.admin.port.or(default_port);
+        }
         for Setting { flag, key, text } in &self.flags {
             set(key, text, Origin::Flag(flag.clone()), &mut options, &mut report);
         }
+        if self.metrics && options.admin.port.is_none() {
+            options.admin.metrics_port = options.admin.metrics_port.or(default_port);
+        }
+        if report.is_off("nats.port") {
+            report.problem_of("nats.port", "the NATS port cannot be turned off");
+        }
         if report.is_clean() {
+            close_ports(&mut options, &report);
             settle(&mut options);
             users::load(&mut options.auth, &mut report);
             if is_open(&options.auth) && report.is_given("auth.users") {
                 let origin = report.exact_origin("auth.users");
-                let warning = format!("{origin}: auth.users names nobody: everyone may connect");
+                let warning = format!("{origin}: auth.users is empty: authentication is disabled");
                 options.warnings.push(warning);
             }
             options.warnings.extend(secret::warnings(&options.auth));
@@ -154,7 +169,7 @@ impl Sources {
                         .unwrap_or_default();
                     options
                         .warnings
-                        .push(format!("{name} is no known variable and is ignored{hint}"));
+                        .push(format!("{name} is not a known variable and is ignored{hint}"));
                 }
             }
         }
@@ -183,7 +198,8 @@ pub fn settables() -> Vec<Settable> {
             "{} [{}] [default: {}]",
             leaf.doc,
             leaf.kind.allowed(),
-            leaf.kind.print(leaf.default)
+            leaf.default_behavior()
+                .map_or_else(|| leaf.kind.print(leaf.default), str::to_owned)
         ),
         noun: leaf.kind.noun(),
         flag: leaf.flag,
@@ -220,25 +236,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
             yaml::MAX_FILE_BYTES
         )));
     }
-    if let Some(text) = utf_16(&bytes) {
-        return text.map_err(|error| failure(format!("not UTF-16, although it begins like that: {error}")));
-    }
-    String::from_utf8(bytes).map_err(|error| failure(format!("not UTF-8: {error}")))
-}
-
-/// The text of a file that begins with the mark of UTF-16, as PowerShell writes files.
-fn utf_16(bytes: &[u8]) -> Option<Result<String, FromUtf16Error>> {
-    let read = match bytes.first_chunk()? {
-        [0xff, 0xfe] => u16::from_le_bytes,
-        [0xfe, 0xff] => u16::from_be_bytes,
-        _ => return None,
-    };
-    let units = bytes[2..].chunks(2).map(|pair| match pair {
-        [one, other] => read([*one, *other]),
-        // Half a character: no text has this one.
-        _ => 0xd800,
-    });
-    Some(String::from_utf16(&units.collect::<Vec<_>>()))
+    mainstem_client::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
 }
 
 /// Reads one value as if the file held nothing else.
@@ -258,10 +256,10 @@ fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mu
     schema::read_section(table::ROOT, &node, "", options, report);
     let taken = [
         ("token", had_token && options.auth.token.is_none()),
-        ("file of users", had_users && options.auth.users_file.is_none()),
+        ("users file", had_users && options.auth.users_file.is_none()),
     ];
     for (what, _) in taken.iter().filter(|(_, is_taken)| *is_taken) {
-        let warning = format!("{origin} takes away the {what} that was set before it");
+        let warning = format!("{origin} unsets the {what} that was configured earlier");
         options.warnings.push(warning);
     }
 }
@@ -269,6 +267,42 @@ fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mu
 /// Everybody may connect.
 fn is_open(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
+}
+
+/// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.
+fn close_ports(options: &mut Options, report: &Report) {
+    for (key, websocket) in [
+        ("nats.websocket.port", &mut options.nats.websocket),
+        ("mqtt.websocket.port", &mut options.mqtt.websocket),
+        ("stomp.websocket.port", &mut options.stomp.websocket),
+    ] {
+        if report.is_off(key) {
+            *websocket = None;
+        }
+    }
+    for (key, enabled, has_websocket) in [
+        (
+            "mqtt.port",
+            &mut options.mqtt.enabled,
+            options.mqtt.websocket.is_some(),
+        ),
+        (
+            "stomp.port",
+            &mut options.stomp.enabled,
+            options.stomp.websocket.is_some(),
+        ),
+        ("amqp.port", &mut options.amqp.enabled, false),
+        ("kafka.port", &mut options.kafka.enabled, false),
+    ] {
+        if report.is_off(key) {
+            *enabled = false;
+            if has_websocket {
+                options.warnings.push(format!(
+                    "{key} is off, which also disables the protocol's WebSocket port"
+                ));
+            }
+        }
+    }
 }
 
 /// What follows from the values given.

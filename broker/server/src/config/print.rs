@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use super::kind::{Kind, Value};
-use super::leaves::{env_name, leaves};
+use super::leaves::{LeafInfo, env_name, leaves};
 use super::schema::{Content, Entry};
 
 /// Longest comment line.
@@ -29,10 +29,11 @@ pub fn yaml(entries: &[Entry]) -> String {
 /// All keys as a table in Markdown.
 pub fn reference(entries: &[Entry]) -> String {
     let mut out =
-        String::from("| key | value | default | flag and variable | meaning |\n|---|---|---|---|---|\n");
+        String::from("| Key | Type | Default | Flag and variable | Description |\n|---|---|---|---|---|\n");
     for leaf in leaves(entries) {
         let unset = leaf
             .unset
+            .filter(|_| leaf.default_behavior().is_none())
             .map(|unset| format!(" `{}`: {unset}.", leaf.kind.unset_word()))
             .unwrap_or_default();
         let flag = leaf.flag.map(|flag| format!("`--{flag}` ")).unwrap_or_default();
@@ -48,7 +49,7 @@ pub fn reference(entries: &[Entry]) -> String {
             leaf.path,
             leaf.kind.noun(),
             leaf.kind.allowed(),
-            default_of(leaf.kind, leaf.default),
+            default_of(&leaf),
             leaf.doc,
         );
     }
@@ -67,8 +68,8 @@ pub fn man_page(entries: &[Entry]) -> String {
     page.text([roman("mainstem.yaml - configuration of the broker")]);
     page.control("SH", ["DESCRIPTION"]);
     page.text([roman(
-        "One YAML file, overridden by variables, overridden by flags. Below, a dot stands between a section and its key, and [] \
-         behind a list.",
+        "Flags override environment variables, which override the YAML file. Below, a dot separates a section from its \
+         key, and [] marks a list.",
     )]);
     page.control("SH", ["KEYS"]);
     for leaf in leaves(entries) {
@@ -101,10 +102,13 @@ pub fn man_page(entries: &[Entry]) -> String {
     page.render()
 }
 
-fn default_of(kind: &Kind, default: &Value) -> String {
-    match default {
+fn default_of(leaf: &LeafInfo<'_>) -> String {
+    if let Some(behavior) = leaf.default_behavior() {
+        return format!("{behavior} (`{}`)", leaf.kind.unset_word());
+    }
+    match leaf.default {
         Value::Text(text) if text.is_empty() => String::new(),
-        default => format!("`{}`", kind.print(default)),
+        default => format!("`{}`", leaf.kind.print(default)),
     }
 }
 

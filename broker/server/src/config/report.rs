@@ -1,6 +1,6 @@
 //! Where values come from, and what is wrong with them: one line a problem, with its place first.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -61,6 +61,8 @@ impl fmt::Display for Problem {
 pub struct Report {
     problems: Vec<Problem>,
     origins: HashMap<String, Origin>,
+    /// Port keys whose last value was `off`.
+    off: HashSet<String>,
     /// Dotted paths of all keys, to find the one that was meant.
     known_keys: Vec<String>,
 }
@@ -108,6 +110,19 @@ impl Report {
         self.origins
             .entry(key.to_owned())
             .or_insert_with(|| origin.clone());
+    }
+
+    /// Records whether a key is `off`; the last source wins.
+    pub fn set_off(&mut self, key: &str, is_off: bool) {
+        if is_off {
+            self.off.insert(key.to_owned());
+        } else {
+            self.off.remove(key);
+        }
+    }
+
+    pub fn is_off(&self, key: &str) -> bool {
+        self.off.contains(key)
     }
 
     /// Was the key given at all?

@@ -268,10 +268,13 @@ impl<T, U> Tree<T> for Records<T, U> {
 
 fn read_leaf<T>(leaf: &Leaf<T>, node: &Node, path: &str, into: &mut T, report: &mut Report) {
     match read_value(leaf, node) {
-        Ok(value) => (leaf.field.set)(into, value),
+        Ok(value) => {
+            report.set_off(path, value == Value::Off);
+            (leaf.field.set)(into, value);
+        }
         Err((node, wrong)) => {
             let mut allowed = leaf.kind.allowed();
-            if leaf.unset.is_some() {
+            if leaf.unset.is_some() && !matches!(leaf.kind, Kind::Port) {
                 allowed = format!("{allowed}, or {}", leaf.kind.unset_word());
             }
             report.problem(&node.origin, path, format!("{wrong}; allowed: {allowed}"));
@@ -295,7 +298,7 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         (Body::Scalar { .. }, _) if node.is_null() => Err((node, "no value".to_owned())),
         // Also in quotes, as templates write it: `off` alone is a switch to YAML 1.1.
         (Body::Scalar { text, .. }, kind)
-            if leaf.unset.is_some() && text == "off" && kind.unset_word() == "off" =>
+            if leaf.unset.is_some() && text.eq_ignore_ascii_case("off") && kind.unset_word() == "off" =>
         {
             Ok(Value::Unset)
         }
@@ -329,7 +332,7 @@ fn unknown_key<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
 
 fn found(node: &Node) -> String {
     match &node.body {
-        Body::Scalar { text, .. } => format!("{text:?}"),
+        Body::Scalar { text, .. } => format!("{:?}", mainstem_client::url::redact(text)),
         Body::List(_) => "a list".to_owned(),
         Body::Map(_) => "a mapping".to_owned(),
     }

@@ -116,7 +116,7 @@ impl<'a> Loader<'a> {
                 Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd | Event::Nothing => {}
                 Event::StreamEnd => break,
                 _ if root.is_some() => {
-                    return Err(self.error(&span.start, "a second document; allowed: one document a file"));
+                    return Err(self.error(&span.start, "multiple YAML documents; allowed: one per file"));
                 }
                 event => root = Some(self.node(event, &span)?),
             }
@@ -135,7 +135,7 @@ impl<'a> Loader<'a> {
         if self.nodes > MAX_NODES {
             return Err(self.error(
                 &span.start,
-                format!("too many values; allowed: {MAX_NODES} with aliases unfolded"),
+                format!("too many values; allowed: {MAX_NODES} after expanding aliases"),
             ));
         }
         let origin = self.origin(&span.start);
@@ -201,12 +201,12 @@ impl<'a> Loader<'a> {
             let text = match event {
                 Event::MappingEnd => return Ok(Body::Map(pairs)),
                 Event::Scalar(text, ..) => text.into_owned(),
-                _ => return Err(self.error(&span.start, "this key is not a text; allowed: a key name")),
+                _ => return Err(self.error(&span.start, "this key is not a string; allowed: a key name")),
             };
             if let Some(line) = lines.insert(text.clone(), span.start.line()) {
                 return Err(self.error(
                     &span.start,
-                    format!("{text}: given twice; the first stands in line {line}"),
+                    format!("{text}: duplicate key; first defined on line {line}"),
                 ));
             }
             let name = Name {
@@ -228,7 +228,7 @@ impl<'a> Loader<'a> {
     fn alias(&mut self, anchor: usize, at: &Marker) -> Result<Node, Problem> {
         // An anchor that is not complete yet would contain itself.
         let Some(node) = self.anchors.get(&anchor).cloned() else {
-            return Err(self.error(at, "this alias stands inside its own anchor"));
+            return Err(self.error(at, "recursive YAML alias"));
         };
         self.nodes += node.count();
         Ok(node)
@@ -237,10 +237,7 @@ impl<'a> Loader<'a> {
     fn refuse_tag(&self, tag: Option<&Tag>, at: &Marker) -> Result<(), Problem> {
         match tag {
             None => Ok(()),
-            Some(_) => Err(self.error(
-                at,
-                "a YAML tag; allowed: plain values, the key decides their type",
-            )),
+            Some(_) => Err(self.error(at, "YAML tags are not supported")),
         }
     }
 
@@ -250,7 +247,7 @@ impl<'a> Loader<'a> {
             Some(Err(error)) => {
                 let found = lookalike::before(self.text, error.marker().line());
                 let found = found.map(|found| format!("; {found}")).unwrap_or_default();
-                Err(self.error(error.marker(), format!("not YAML: {}{found}", error.info())))
+                Err(self.error(error.marker(), format!("invalid YAML: {}{found}", error.info())))
             }
             None => Ok((Event::StreamEnd, Span::empty(Marker::new(0, 1, 0)))),
         }

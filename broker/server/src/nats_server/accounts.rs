@@ -114,7 +114,7 @@ fn shared(node: &Node, expected: &str, report: &mut Report) -> Read<()> {
 /// Subjects that stand for others, of an account or of the global one.
 pub(super) fn mappings(node: &Node, report: &mut Report) -> Read<()> {
     if !map(node)?.is_empty() {
-        report.refuse(node, "mapping subjects");
+        report.refuse(node, "subject mapping");
     }
     Ok(())
 }

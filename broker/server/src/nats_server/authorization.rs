@@ -56,7 +56,7 @@ pub(super) fn block(node: &Node, report: &mut Report) -> Read<Authorization> {
             "default_permission" | "default_permissions" | "permissions" => {
                 auth.default_permissions = Some(permissions(node, report)?);
             }
-            "auth_callout" | "auth_hook" => report.refuse(node, "authentication by callout"),
+            "auth_callout" | "auth_hook" => report.refuse(node, "auth callout"),
             "proxy_required" if switch(node)? => report.refuse(node, "a connection through a trusted proxy"),
             "proxy_required" => {}
             _ => report.unknown_field(written, node),
@@ -113,7 +113,7 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
     let users = auth.users.unwrap_or_default();
     if users.is_empty() && draft.users.is_empty() {
         report.unbuilt.push(format!(
-            "{}: authorization names no user: everyone may connect",
+            "{}: authorization defines no users: authentication is disabled",
             node.at
         ));
     }

@@ -1,5 +1,6 @@
 //! `cluster` and the flags beside it: where the other servers are.
 
+use mainstem_client::url::redact;
 use mainstem_net::config::TlsConfig;
 use mainstem_transport::Login;
 use nats_conf::Node;
@@ -117,8 +118,8 @@ pub(super) fn directive(draft: &mut Draft, node: &Node, report: &mut Report) -> 
                 }
             }
             "authorization" => cluster.login = login(node, report)?,
-            "permissions" => report.refuse(node, "permissions between servers"),
-            "accounts" => report.not_built(node, "routes of single accounts"),
+            "permissions" => report.refuse(node, "route authorization"),
+            "accounts" => report.not_built(node, "per-account routing"),
             _ => {}
         }
     }
@@ -130,10 +131,10 @@ fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
     let auth = authorization::block(node, &mut Report::default())?;
     auth.check_secret()?;
     if auth.default_permissions.is_some() {
-        report.refuse(node, "permissions between servers");
+        report.refuse(node, "route authorization");
     }
     if auth.password.starts_with(BCRYPT) {
-        report.refuse(node, "a bcrypt hash as the password between servers");
+        report.refuse(node, "a bcrypt hash as the route password");
     }
     let login = Login {
         user: auth.user,
@@ -145,7 +146,7 @@ fn login(node: &Node, report: &mut Report) -> Read<Option<Login>> {
 /// Each side shows a certificate and checks the other's, whatever `verify` says, as in nats-server.
 fn files(tls: TlsConfig, node: &Node, report: &mut Report) -> Read<ClusterTls> {
     if !tls.pinned_certs.is_empty() {
-        report.refuse(node, "pinned certificates between servers");
+        report.refuse(node, "certificate pinning for routes");
     }
     let is_set = !tls.cert_file.as_os_str().is_empty() && !tls.key_file.as_os_str().is_empty();
     match tls.ca_file {
@@ -218,11 +219,11 @@ impl Cluster {
             return Err("expected cluster password to be set".into());
         }
         let (host, port) = split_host_port(without_scheme(flag))
-            .ok_or_else(|| format!("could not parse cluster url {flag:?}"))?;
+            .ok_or_else(|| format!("could not parse cluster url {:?}", redact(flag)))?;
         host.clone_into(&mut self.host);
         self.port = port
             .parse()
-            .map_err(|_| format!("could not parse cluster url {flag:?}"))?;
+            .map_err(|_| format!("could not parse cluster url {:?}", redact(flag)))?;
         Ok(())
     }
 }
@@ -232,7 +233,7 @@ fn address(route: &str) -> Result<String, String> {
     let address = without_scheme(route);
     match split_host_port(address) {
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_owned()),
-        _ => Err(format!("error parsing route url [{route:?}]")),
+        _ => Err(format!("error parsing route url [{:?}]", redact(route))),
     }
 }
 

@@ -196,7 +196,7 @@ fn identities(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
         | "trusted"
         | "trusted_keys"
         | "default_sentinel" => {
-            report.refuse(node, "authentication by JWT");
+            report.refuse(node, "JWT authentication");
         }
         _ => return Ok(false),
     }

@@ -194,7 +194,7 @@ impl Flags {
         let empty = |name| self.text(name).is_some_and(|text| secret::read(text).is_none());
         match SECRETS.iter().find(|(name, _)| empty(name)) {
             Some((name, what)) => Err(format!(
-                "the {what} of --{name} is empty: set it, or leave the flag out"
+                "the {what} of --{name} is empty: set a value or omit the flag"
             )),
             None => Ok(()),
         }
@@ -280,7 +280,7 @@ impl Flags {
         settings
             .iter()
             .filter(|(name, _)| is_given(name))
-            .map(|(name, what)| format!("--{name}: {what} is not built yet: the flag has no effect"))
+            .map(|(name, what)| format!("--{name}: {what} is not supported: the flag has no effect"))
             .collect()
     }
 }

@@ -9,57 +9,57 @@ pub(super) const VERSION: &str = "nats-server: v2.14.5\n";
 pub(super) const USAGE: &str = "
 Usage: nats-server [options]
 
-This is Mainstem in the manner of nats-server. Flags take one dash or two; they override the file.
+This is Mainstem in nats-server mode. Flags take one or two dashes and override the configuration file.
 
 Server:
     -a, --addr, --net <host>          Host to bind to (default 0.0.0.0)
-    -p, --port <port>                 Port for clients (default 4222; -1: any free one)
+    -p, --port <port>                 Port for clients (default 4222; -1: any free port)
     -n, --name, --server_name <name>  Name of this server (default: its id)
-        --client_advertise <address>  Address that clients are told instead of the one bound
+        --client_advertise <address>  Address to advertise to clients
     -m, --http_port <port>            Port for monitoring
     -ms, --https_port <port>          Port for monitoring over TLS
     -c, --config <file>               Configuration file
-    -t                                Check the configuration file and leave
+    -t                                Check the configuration file and exit
     -P, --pid <file>                  File to write the process id to
-        --ports_file_dir <folder>     Folder to write a file with the ports in use to
-    -sl, --signal <signal>[=<pid>]    Send ldm, stop, quit, term, reopen or reload to a process, named by its id
-                                      or by the file that holds it, and leave
+        --ports_file_dir <dir>        Directory for the ports file
+    -sl, --signal <signal>[=<pid>]    Send ldm, stop, quit, term, reopen or reload to a process, given by its PID
+                                      or PID file, and exit
 
 Log:
     -l, --log <file>                  File to log to
-    -T, --logtime                     Time stamps (default true)
-        --logtime_utc                 Time stamps in UTC
-    -D, --debug                       Debug lines
-    -V, --trace                       Each line of the protocol
-    -DV, -VV, -DVV                    Both, and more
+    -T, --logtime                     Timestamps (default true)
+        --logtime_utc                 Timestamps in UTC
+    -D, --debug                       Enable debug logging
+    -V, --trace                       Trace the raw protocol
+    -DV, -VV, -DVV                    Debug and trace; verbose trace; debug and verbose trace
 
 Streams:
     -js, --jetstream                  Enable JetStream
-    -sd, --store_dir <folder>         Folder of what is stored
+    -sd, --store_dir <dir>            Storage directory
 
-Login:
-        --user <name> --pass <word>   User that every client has to be
-        --auth <token>                Token that every client has to show
+Authentication:
+        --user <name> --pass <word>   User and password required for connections
+        --auth <token>                Token required for connections
 
 TLS:
         --tls                         Use TLS
         --tlscert <file>              Certificate
-        --tlskey <file>               Its key
-        --tlsverify                   Clients have to show a certificate
-        --tlscacert <file>            Authorities that vouch for clients
+        --tlskey <file>               Private key
+        --tlsverify                   Require client certificates
+        --tlscacert <file>            CA certificates for verifying clients
 
 Cluster:
         --cluster, --cluster_listen <url> Address that other servers connect to
-        --cluster_name <name>         Name of the cluster: servers of another one are refused
-        --routes <url,url>            Where other servers are; this one's own may be among them
-        --cluster_advertise <address> Address by which other servers reach this one
-        --no_advertise                Clients are not told of this server, nor its clients of others
-        --connect_retries <number>    Without effect: other servers are tried for ever
+        --cluster_name <name>         Cluster name; must match on all servers
+        --routes <url,url>            Routes to other servers; may include this one
+        --cluster_advertise <address> Address to advertise to other servers
+        --no_advertise                Do not advertise cluster addresses to clients
+        --connect_retries <number>    Ignored: routes are retried indefinitely
 
 Other:
-    -h, --help                        This text
-    -v, --version                     The version
-        --help_tls                    What a tls block holds
+    -h, --help                        Show this help
+    -v, --version                     Show the version
+        --help_tls                    Show TLS help
 
 ";
 

@@ -187,7 +187,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
             jetstream.max_memory = Some(schema::size(key, node)?);
         }
         "max_file_store" | "max_file" => jetstream.max_store = Some(schema::size(key, node)?),
-        "key" | "ek" | "encryption_key" | "tpm" => report.refuse(node, "encrypting the store"),
+        "key" | "ek" | "encryption_key" | "tpm" => report.refuse(node, "encryption at rest"),
         // What is acknowledged is synced, always.
         "sync" | "sync_interval" | "cipher" => {}
         "prev_key" | "prev_ek" | "prev_encryption_key" => {}
@@ -197,7 +197,7 @@ fn server_key(draft: &mut Draft, key: &str, node: &Node, report: &mut Report) ->
                 limit(&mut jetstream.limits, &key.to_lowercase(), node, report);
             }
         }
-        _ => report.not_built(node, "this part of JetStream"),
+        _ => report.not_built(node, "this JetStream option"),
     }
     Ok(())
 }
@@ -217,7 +217,7 @@ fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report)
             let window_ns = window_ns.and_then(positive);
             limits.max_duplicate_window_ms = window_ns.map(|window_ns| (window_ns / 1_000_000).max(1));
         }
-        _ => report.not_built(node, "this bound on streams"),
+        _ => report.not_built(node, "this stream limit"),
     }
 }
 

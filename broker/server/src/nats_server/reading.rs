@@ -24,7 +24,7 @@ pub(super) fn complaint(node: &Node, reason: impl Display) -> Complaint {
 pub(super) fn empty_secret(what: &str, node: &Node) -> Complaint {
     complaint(
         node,
-        format_args!("the {what} is empty: set it, or leave the key out"),
+        format_args!("the {what} is empty: set a value or omit the key"),
     )
 }
 
@@ -57,7 +57,7 @@ impl Report {
     /// A directive without an effect.
     pub fn not_built(&mut self, node: &Node, what: &str) {
         self.unbuilt.push(format!(
-            "{}: {what} is not built yet: the setting has no effect",
+            "{}: {what} is not supported: the setting has no effect",
             node.at
         ));
     }
@@ -66,7 +66,7 @@ impl Report {
     pub fn refuse(&mut self, node: &Node, what: &str) {
         self.error(complaint(
             node,
-            format_args!("{what} is not built yet, and running without it would be unsafe"),
+            format_args!("{what} is not supported, and running without it would be unsafe"),
         ));
     }
 

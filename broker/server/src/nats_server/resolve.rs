@@ -144,7 +144,7 @@ fn core_limits(draft: &Draft, warnings: &mut Vec<String>) -> Result<CoreLimits, 
         ));
     }
     if max_pending < MIN_PENDING_BYTES {
-        warnings.push(format!("max_pending is at least {MIN_PENDING_BYTES} bytes here"));
+        warnings.push(format!("max_pending has a minimum of {MIN_PENDING_BYTES} bytes"));
     }
     Ok(CoreLimits {
         max_pending_bytes: max_pending.max(MIN_PENDING_BYTES),
@@ -306,7 +306,7 @@ fn auth(
         if !draft.user.is_empty() {
             users.push(global_user(&draft.user, &draft.password));
         } else if !draft.password.is_empty() && draft.token.is_empty() {
-            return Err("a password without a user would let everyone in".into());
+            return Err("a password without a user would disable authentication".into());
         }
         token = set(&draft.token);
     }

@@ -155,7 +155,7 @@ impl Tls {
             "curve_preferences" => curve_preferences(node, report)?,
             "timeout" => self.timeout_seconds = seconds("tls", node)?,
             "connection_rate_limit" => match node.value {
-                Value::Integer(_) => report.not_built(node, "a rate limit of TLS connections"),
+                Value::Integer(_) => report.not_built(node, "TLS connection rate limiting"),
                 _ => {
                     return Err(complaint(
                         node,
@@ -194,7 +194,7 @@ impl Tls {
                 return Err(complaint(node, format_args!("unrecognized cipher {name}")));
             }
         }
-        report.not_built(node, "a choice of cipher suites (all offered ones are strong)");
+        report.not_built(node, "cipher suite selection (all offered suites are strong)");
         Ok(())
     }
 
@@ -203,7 +203,7 @@ impl Tls {
         let pairs = array_or(node, "error parsing certificates config: unsupported type %T")?;
         for (index, node) in pairs.iter().enumerate() {
             if index > 0 {
-                return Err(complaint(node, "more than one certificate is not built yet"));
+                return Err(complaint(node, "more than one certificate is not supported"));
             }
             let Value::Map(pair) = &node.value else {
                 let found = go_type(&node.value);
@@ -272,7 +272,7 @@ fn curve_preferences(node: &Node, report: &mut Report) -> Read<()> {
             ));
         }
     }
-    report.not_built(node, "a choice of curves");
+    report.not_built(node, "curve selection");
     Ok(())
 }
 

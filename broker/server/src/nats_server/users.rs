@@ -92,7 +92,7 @@ fn password(node: &Node, report: &mut Report) -> Read<String> {
         "" if node.is_from_variable => Err(empty_secret("password", node)),
         "" => {
             report.unbuilt.push(format!(
-                "{}: the password is empty: everyone who knows this user's name may connect",
+                "{}: the password is empty: anyone who knows the user name can connect",
                 node.at
             ));
             Ok(String::new())

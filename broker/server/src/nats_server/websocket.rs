@@ -71,9 +71,7 @@ impl Websocket {
             }
             "handshake_timeout" => self.handshake_timeout_ns = handshake_timeout(node)?,
             "compress" | "compression" => self.compression = switch(node)?,
-            "authorization" | "authentication" => {
-                report.refuse(node, "authentication for WebSocket clients alone")
-            }
+            "authorization" | "authentication" => report.refuse(node, "WebSocket-specific authentication"),
             "jwt_cookie" => self.jwt_cookie = text(node)?.to_owned(),
             "user_cookie" => self.username_cookie = text(node)?.to_owned(),
             "pass_cookie" => self.password_cookie = text(node)?.to_owned(),
@@ -82,7 +80,7 @@ impl Websocket {
             "headers" => self.headers = headers(node, report)?,
             "ping_interval" => {
                 duration_ns("ping_interval", node, report)?;
-                report.not_built(node, "a ping interval for WebSocket clients alone");
+                report.not_built(node, "a WebSocket-specific ping interval");
             }
             _ => report.unknown_field(written, node),
         }
@@ -168,7 +166,7 @@ fn headers(node: &Node, report: &mut Report) -> Read<Vec<String>> {
             }
         }
     }
-    report.not_built(node, "sending headers of one's own");
+    report.not_built(node, "sending custom headers");
     Ok(names)
 }
 

@@ -17,7 +17,7 @@ const SALT_BYTES: usize = 16;
 /// `mainstem user`.
 #[derive(Clone, Debug, Args)]
 pub struct User {
-    /// File with a user a line, which auth.users_file names
+    /// Users file (auth.users_file), with one user per line
     #[arg(
         long,
         short,
@@ -32,17 +32,17 @@ pub struct User {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Verb {
-    /// Add a user, or give one another password, account or role. The password is asked for, or read from standard input
+    /// Add a user, or change its password, account or role. Prompts for the password, or reads it from standard input
     Set {
         #[arg(value_parser = word)]
         name: String,
-        /// Account that the user lives in; as before, or the global one
+        /// Account of the user [default: unchanged; the global account for a new user]
         #[arg(long, value_name = "name", value_parser = word)]
         account: Option<String>,
-        /// Name in auth.roles; as before, or none: the user may do everything
+        /// Role from auth.roles [default: unchanged; a new user is unrestricted]
         #[arg(long, value_name = "name", value_parser = word)]
         role: Option<String>,
-        /// Rounds of the hash: more make a stolen file worth less, and each login dearer
+        /// Hash iterations: more make password cracking harder and authentication slower
         #[arg(
             long,
             value_name = "count",
@@ -58,7 +58,7 @@ enum Verb {
 fn word(text: &str) -> Result<String, &'static str> {
     match is_field(text) && !text.starts_with('#') {
         true => Ok(text.to_owned()),
-        false => Err("allowed: a name without blanks that does not begin with #"),
+        false => Err("allowed: a name without whitespace that does not begin with #"),
     }
 }
 
@@ -68,7 +68,7 @@ fn word(text: &str) -> Result<String, &'static str> {
 /// The file can not be written, or there is no such user.
 pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
     let Some(file) = file else {
-        let why = "--file or MAINSTEM_AUTH_USERS_FILE has to name the users file";
+        let why = "specify the users file with --file or MAINSTEM_AUTH_USERS_FILE";
         return Err(Failure::new(Exit::Usage, why));
     };
     let done = match verb {
@@ -95,7 +95,7 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
         }),
     };
     done.map_err(|refused| refused.failure(file))?;
-    eprintln!("done; a broker that runs reads the file again when it gets SIGHUP");
+    eprintln!("users file updated; send SIGHUP to a running broker to reload it");
     Ok(Exit::Ok)
 }
 
@@ -130,22 +130,22 @@ fn password(name: &str) -> Result<String, Failure> {
     let wrong = |why: &str| Err(Failure::new(Exit::Usage, why));
     let text = if io::stdin().is_terminal() {
         let ask = |prompt: String| rpassword::prompt_password(prompt).map_err(failure);
-        let text = ask(format!("Password of {name}: "))?;
-        if ask("Again: ".to_owned())? != text {
-            return wrong("these are two passwords: nothing was changed");
+        let text = ask(format!("Password for {name}: "))?;
+        if ask("Repeat password: ".to_owned())? != text {
+            return wrong("the passwords do not match: nothing was changed");
         }
         text
     } else {
-        let mut text = String::new();
-        // A line end may follow it.
-        let mut input = io::stdin().lock().take(MAX_PASSWORD_BYTES as u64 + 3);
-        input.read_to_string(&mut text).map_err(failure)?;
-        text
+        let mut bytes = Vec::new();
+        // Room for UTF-16, a byte order mark and a line ending.
+        let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
+        input.read_to_end(&mut bytes).map_err(failure)?;
+        mainstem_client::text::decode(&bytes).map_err(failure)?
     };
     match secret::read(&text) {
         None => wrong("the password is empty: nothing was changed"),
         Some(password) if password.len() > MAX_PASSWORD_BYTES => wrong(&format!(
-            "a password has {MAX_PASSWORD_BYTES} bytes at most: nothing was changed"
+            "the password exceeds {MAX_PASSWORD_BYTES} bytes: nothing was changed"
         )),
         Some(password) => Ok(password.to_owned()),
     }

@@ -27,19 +27,15 @@ pub fn load(auth: &mut AuthConfig, report: &mut Report) {
 }
 
 pub(super) fn read(path: &Path) -> io::Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let file = File::open(path)?;
-    if file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_FILE_BYTES {
+    if file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
         return Err(io::Error::other(format!(
-            "it has more than {} MiB",
+            "the file exceeds {} MiB",
             MAX_FILE_BYTES >> 20
         )));
     }
-    // What some editors begin a file with.
-    match text.strip_prefix('\u{feff}') {
-        Some(rest) => Ok(rest.to_owned()),
-        None => Ok(text),
-    }
+    mainstem_client::text::decode_lines(&bytes)
 }
 
 fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec<Arc<UserConfig>> {
@@ -61,18 +57,22 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
         let account = line.account.unwrap_or(GLOBAL_ACCOUNT);
         if !accounts.contains(account) {
             return Err(wrong(format!(
-                "no account {account:?}; allowed: a name of auth.accounts"
+                "unknown account {account:?}; allowed: a name from auth.accounts"
             )));
         }
         let permissions = match line.role.map(|role| roles.get(role).ok_or(role)) {
             None => None,
             Some(Ok(permissions)) => (*permissions).clone(),
             Some(Err(role)) => {
-                return Err(wrong(format!("no role {role:?}; allowed: a name of auth.roles")));
+                return Err(wrong(format!(
+                    "unknown role {role:?}; allowed: a name from auth.roles"
+                )));
             }
         };
         if !names.insert(name) {
-            return Err(wrong(format!("{name:?} is taken; allowed: a user of its own")));
+            return Err(wrong(format!(
+                "{name:?} is already defined; users must be unique"
+            )));
         }
         Ok(Some(Arc::new(UserConfig {
             name: name.to_owned(),
@@ -144,11 +144,11 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_no_part_of_a_name() {
+    fn byte_order_mark_and_line_endings_are_normalized() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("users");
-        std::fs::write(&file, "\u{feff}a x").unwrap();
-        assert_eq!(read(&file).unwrap(), "a x");
+        std::fs::write(&file, "\u{feff}# users\ra x\rb y\r\n").unwrap();
+        assert_eq!(read(&file).unwrap(), "# users\na x\nb y\n");
     }
 
     #[test]
@@ -158,10 +158,10 @@ mod tests {
             problems,
             [
                 "users.txt:1:1: user \"a\" has no password",
-                "users.txt:2:1: \"boss\" is taken; allowed: a user of its own",
-                "users.txt:4:1: \"b\" is taken; allowed: a user of its own",
-                "users.txt:5:1: no account \"B\"; allowed: a name of auth.accounts",
-                "users.txt:6:1: no role \"r\"; allowed: a name of auth.roles",
+                "users.txt:2:1: \"boss\" is already defined; users must be unique",
+                "users.txt:4:1: \"b\" is already defined; users must be unique",
+                "users.txt:5:1: unknown account \"B\"; allowed: a name from auth.accounts",
+                "users.txt:6:1: unknown role \"r\"; allowed: a name from auth.roles",
             ]
         );
     }

@@ -49,7 +49,10 @@ impl<'a> Line<'a> {
         };
         let mut fields = text.split(BLANKS).filter(|field| !field.is_empty()).skip(1);
         if !is_field(name) {
-            return Err(wrong(name, format!("{name:?} is not a name without blanks")));
+            return Err(wrong(
+                name,
+                format!("user name {name:?} contains whitespace or control characters"),
+            ));
         }
         let Some(secret) = fields.next() else {
             return Err(wrong(name, format!("user {name:?} has no password")));
@@ -57,7 +60,7 @@ impl<'a> Line<'a> {
         if !is_field(secret) {
             return Err(wrong(
                 secret,
-                "a password with white space in it; allowed: a hash of it".into(),
+                "the password contains whitespace; use a password hash instead".into(),
             ));
         }
         check_stored(secret).map_err(|why| wrong(secret, why.to_string()))?;
@@ -73,13 +76,12 @@ impl<'a> Line<'a> {
                 Some(("role", value)) => (&mut line.role, value),
                 _ => {
                     // It may be a part of the password.
-                    let why =
-                        "more behind the password, which has no blanks; allowed: account=NAME, role=NAME";
+                    let why = "unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME";
                     return Err(wrong(field, why.into()));
                 }
             };
             if !is_field(value) || place.replace(value).is_some() {
-                let why = format!("{field:?} names nothing, or is there twice; allowed: one name");
+                let why = format!("{field:?} is empty or repeated; allowed: one name");
                 return Err(wrong(field, why));
             }
         }
@@ -120,10 +122,10 @@ mod tests {
     fn what_is_wrong_is_shown_without_the_secret() {
         for (text, column, part) in [
             ("  alice", 3, "user \"alice\" has no password"),
-            ("a s3cret sacred", 10, "more behind the password"),
-            ("a s3cret role=", 10, "names nothing"),
-            ("a s3cret role=a role=b", 17, "is there twice"),
-            ("a s3\u{a0}cret", 3, "white space"),
+            ("a s3cret sacred", 10, "after the password"),
+            ("a s3cret role=", 10, "empty or repeated"),
+            ("a s3cret role=a role=b", 17, "empty or repeated"),
+            ("a s3\u{a0}cret", 3, "whitespace"),
             ("a SCRAM-SHA-256$4096:s3cret", 3, "SCRAM"),
             ("a $2b$10$s3cret", 3, "bcrypt"),
         ] {

@@ -36,6 +36,6 @@ pub enum Error {
     #[error("{reason}")]
     Read { reason: String },
     /// One of [`crate::limits`] is passed.
-    #[error("configuration has too much of it: {what}, at most {limit}")]
+    #[error("configuration limit exceeded: {what}, at most {limit}")]
     Limit { what: &'static str, limit: usize },
 }

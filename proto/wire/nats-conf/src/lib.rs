@@ -18,6 +18,7 @@
 //! - The `)` that ends a raw block is not part of it, also when the file ends right there.
 //! - An array that the file's end cuts off is an error, keys and values must be UTF-8, and only ASCII digits are
 //!   digits.
+//! - A leading byte order mark is ignored, and a file with only CR line endings is read as if they were LF.
 //! - What passes [`limits`] is an error; nats-server crashes on an include that includes itself.
 
 mod error;

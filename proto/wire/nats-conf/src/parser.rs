@@ -39,17 +39,24 @@ impl<'s> Session<'s> {
     pub fn parse_file(&mut self, path: &str, depth: usize) -> Result<Map, Error> {
         self.files += 1;
         within("files", self.files, MAX_FILES)?;
-        let text = self
+        let mut text = self
             .source
             .read(Path::new(path))
             .map_err(|reason| Error::Read { reason })?;
+        // In a file with LF line endings, a CR may be part of a string.
+        if !text.contains(&b'\n') {
+            for byte in text.iter_mut().filter(|byte| **byte == b'\r') {
+                *byte = b'\n';
+            }
+        }
         self.parse_bytes(&text, path, depth)
     }
 
     pub fn parse_bytes(&mut self, text: &[u8], path: &str, depth: usize) -> Result<Map, Error> {
         self.input_bytes += text.len();
         within("bytes of text", self.input_bytes, MAX_INPUT_BYTES)?;
-        within("includes in includes", depth, MAX_INCLUDE_DEPTH)?;
+        within("nested includes", depth, MAX_INCLUDE_DEPTH)?;
+        let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         Parser::new(self, path, depth).run(text)
     }
 }
@@ -108,7 +115,7 @@ impl<'a, 's> Parser<'a, 's> {
                 },
                 reason: error.reason,
             })?;
-            within("maps and arrays in each other", lexer.nesting(), MAX_NESTING)?;
+            within("nested maps and arrays", lexer.nesting(), MAX_NESTING)?;
             if item.kind == ItemKind::End {
                 return self.finish(&item, ends_in_key);
             }

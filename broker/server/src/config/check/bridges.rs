@@ -20,7 +20,7 @@ pub(super) fn check(options: &Options, report: &mut Report) {
         if !is_known {
             report.problem_of(
                 &key("account"),
-                format!("no account {account:?}; allowed: a name of auth.accounts, or $G"),
+                format!("unknown account {account:?}; allowed: a name from auth.accounts, or $G"),
             );
         }
         password(bridge, key, report);
@@ -51,7 +51,7 @@ fn certificates(tls: &TlsConfig, key: impl Fn(&str) -> String, report: &mut Repo
             return;
         }
     };
-    report.problem_of(&key(given), format!("it needs {missing} as well"));
+    report.problem_of(&key(given), format!("also requires {missing}"));
 }
 
 /// The key at fault.

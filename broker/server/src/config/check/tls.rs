@@ -42,16 +42,10 @@ pub(super) fn check(options: &Options, report: &mut Report) {
         section(&tls.settings(), "cluster.tls", report);
     }
     if options.admin.tls && options.nats.tls.is_none() {
-        report.problem_of(
-            "admin.tls",
-            "true needs the certificate of nats.tls; allowed: false, or a section nats.tls",
-        );
+        report.problem_of("admin.tls", "requires a certificate in nats.tls");
     }
     if options.nats.allow_non_tls && options.nats.tls.is_none() {
-        report.problem_of(
-            "nats.allow_non_tls",
-            "true without TLS; allowed: false, or a section nats.tls",
-        );
+        report.problem_of("nats.allow_non_tls", "requires nats.tls");
     }
 }
 
@@ -64,8 +58,7 @@ fn section(tls: &TlsConfig, section: &str, report: &mut Report) {
     }
     if (tls.verify || tls.verify_and_map) && tls.ca_file.is_none() {
         let key = if tls.verify { "verify" } else { "verify_and_map" };
-        let text =
-            format!("true needs the authorities to check against; allowed: false, or {section}.ca_file");
+        let text = format!("requires CA certificates in {section}.ca_file");
         report.problem_of(&format!("{section}.{key}"), text);
     }
     if report.problem_count() == problems

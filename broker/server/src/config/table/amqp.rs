@@ -21,16 +21,16 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(AmqpConfig, host),
-        "all addresses; without users and tokens those of this machine only",
-        "Address that AMQP clients connect to.",
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for AMQP clients.",
     )
     .flag("amqp-host"),
     Key::optional(
         "port",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::ProtocolPort,
         at!(AmqpConfig, port),
-        "5672, with TLS 5671, if it is free",
-        "Port that AMQP clients connect to.",
+        "5672 (5671 with TLS), if it is free",
+        "Port for AMQP clients. `off` disables AMQP.",
     )
     .flag("amqp-port"),
     Key::value(
@@ -40,13 +40,13 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: MAX_COUNT,
         },
         at!(AmqpConfig, max_connections),
-        "Connections at once. 0: no limit.",
+        "Maximum concurrent connections. 0: no limit.",
     ),
     Key::value(
         "max_channels",
         Kind::Count { min: 1, max: 65_535 },
         at!(AmqpConfig, max_channels),
-        "Channels of a connection: `channel_max`.",
+        "Maximum channels per connection (`channel_max`).",
     ),
     Key::value(
         "max_frame",
@@ -55,7 +55,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: 64 * MIB,
         },
         at!(AmqpConfig, max_frame_bytes),
-        "Longest frame: `frame_max`. Messages may take several.",
+        "Maximum frame size (`frame_max`). A message may span several frames.",
     ),
     Key::value(
         "max_message",
@@ -64,7 +64,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: 64 * MIB,
         },
         at!(AmqpConfig, max_message_bytes),
-        "Longest body of a message.",
+        "Maximum message body size.",
     ),
     Key::value(
         "max_consumers",
@@ -73,7 +73,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: 1_000_000,
         },
         at!(AmqpConfig, max_consumers),
-        "Consumers of a connection.",
+        "Maximum consumers per connection.",
     ),
     Key::value(
         "max_prefetch",
@@ -82,19 +82,19 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: 1_000_000,
         },
         at!(AmqpConfig, max_prefetch),
-        "Messages that a consumer may have without acknowledging them; basic.qos asks for fewer.",
+        "Maximum unacknowledged messages per consumer; basic.qos can lower it.",
     ),
     Key::value(
         "max_transaction",
         Kind::Size { min: 1024, max: GIB },
         at!(AmqpConfig, max_transaction_bytes),
-        "What the transaction of a channel holds.",
+        "Maximum size of a channel's open transaction.",
     ),
     Key::value(
         "heartbeat",
         Kind::Count { min: 0, max: 65_535 },
         at!(AmqpConfig, heartbeat_s),
-        "Seconds after which both sides take each other for gone; clients may choose others. 0: never.",
+        "Heartbeat timeout in seconds; clients may negotiate another value. 0: disabled.",
     ),
     Key::value(
         "connect_timeout",
@@ -103,7 +103,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: HOUR_MS,
         },
         at!(AmqpConfig, connect_timeout_ms),
-        "How long a client may take to open its connection.",
+        "Timeout for the connection handshake.",
     ),
     Key::value(
         "write_deadline",
@@ -112,7 +112,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: HOUR_MS,
         },
         at!(AmqpConfig, write_deadline_ms),
-        "How long a write may take before its connection is cut as a slow consumer.",
+        "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
     Key::tree(
         "tls",
@@ -122,6 +122,6 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             put: |amqp, tls| amqp.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the AMQP port.",
+        "TLS for the AMQP port.",
     ),
 ];

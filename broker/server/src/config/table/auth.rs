@@ -22,21 +22,21 @@ pub static AUTH: &[Key<AuthConfig>] = &[
         Kind::Secret,
         at!(AuthConfig, token),
         "no token",
-        "One token for everyone, plain or hashed as a password may be. Not together with users.",
+        "Authentication token shared by all clients, in plaintext or hashed like a password. Cannot be combined with users.",
     ),
     Key::optional(
         "no_auth_user",
         Kind::Text(WORD),
         at!(AuthConfig, no_auth_user),
-        "credentials are needed once there are users",
-        "Name or nkey of the user that a connection without credentials becomes.",
+        "credentials are required if users are configured",
+        "Name or nkey of the user assigned to connections without credentials.",
     ),
     Key::optional(
         "system_account",
         Kind::Text(WORD),
         at!(AuthConfig, system_account),
         "$SYS",
-        "Account that system requests and events live in.",
+        "Account for system requests and events.",
     ),
     Key::tree(
         "accounts",
@@ -46,7 +46,7 @@ pub static AUTH: &[Key<AuthConfig>] = &[
             push: push_account,
             fresh: Default::default,
         },
-        "Accounts beside the global one ($G) and the system one: subject spaces of their own.",
+        "Accounts in addition to the global ($G) and system accounts. Each has an isolated subject namespace.",
     ),
     Key::tree(
         "users",
@@ -56,14 +56,15 @@ pub static AUTH: &[Key<AuthConfig>] = &[
             push: |auth: &mut AuthConfig, draft| draft.finish(auth),
             fresh: Default::default,
         },
-        "Users of all accounts. Each has one of password, nkey and certificate.",
+        "Users of all accounts. Each authenticates with a password, an nkey or a certificate.",
     ),
     Key::optional(
         "users_file",
         Kind::Text(FILE),
         at!(AuthConfig, users_file),
-        "no such file",
-        "File with more users, a line each: NAME PASSWORD [account=NAME] [role=NAME]. `mainstem user` writes it, SIGHUP has it read again.",
+        "none",
+        "File of additional users, one per line: NAME PASSWORD [account=NAME] [role=NAME]. Edit it with `mainstem user`; \
+         SIGHUP reloads it.",
     )
     .guards(),
     Key::tree(
@@ -74,7 +75,7 @@ pub static AUTH: &[Key<AuthConfig>] = &[
             push: push_role,
             fresh: Default::default,
         },
-        "Permissions that users of users_file share.",
+        "Named permission sets for the users in users_file.",
     ),
 ];
 
@@ -93,7 +94,7 @@ static ROLE: &[Key<RoleConfig>] = &[
             put: |role, permissions| role.permissions = Some(Arc::new(permissions)),
             fresh: Default::default,
         },
-        "What its users may publish and subscribe to; everything without this section.",
+        "Publish and subscribe permissions of the role. Unrestricted if omitted.",
     ),
 ];
 
@@ -112,7 +113,7 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
         },
         at!(AccountConfig, max_connections),
         "no limit",
-        "Connections of all its users.",
+        "Maximum connections in the account.",
     ),
     Key::optional(
         "max_subscriptions",
@@ -122,7 +123,7 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
         },
         at!(AccountConfig, max_subscriptions),
         "no limit",
-        "Subscriptions of all its users.",
+        "Maximum subscriptions in the account.",
     ),
     Key::optional(
         "max_subscriptions_per_connection",
@@ -131,8 +132,8 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
             max: MAX_COUNT,
         },
         at!(AccountConfig, max_subscriptions_per_connection),
-        "the front's own limit",
-        "Subscriptions of each of its NATS connections: max_subs of an account in nats-server's file.",
+        "the protocol's limit",
+        "Maximum subscriptions per NATS connection (an account's max_subs in nats-server).",
     ),
     Key::optional(
         "max_payload",
@@ -141,8 +142,8 @@ static ACCOUNT: &[Key<AccountConfig>] = &[
             max: 64 * MIB,
         },
         at!(AccountConfig, max_payload_bytes),
-        "the front's own limit",
-        "Largest message that its users may publish.",
+        "the protocol's limit",
+        "Maximum size of a message published in the account.",
     ),
 ];
 
@@ -165,21 +166,21 @@ static USER: &[Key<Draft>] = &[
         Kind::Text(WORD),
         at!(Draft, name),
         "the nkey is the name",
-        "Name of the user, or the name that its certificate shows.",
+        "User name, or the identity in the client certificate.",
     ),
     Key::optional(
         "password",
         Kind::Secret,
         at!(Draft, password),
         "no password",
-        "Password: plain, a bcrypt hash ($2a$, $2b$, $2y$), or a SCRAM credential (SCRAM-SHA-256$...).",
+        "Password: plaintext, a bcrypt hash ($2a$, $2b$, $2y$), or a SCRAM credential (SCRAM-SHA-256$...).",
     ),
     Key::optional(
         "password_file",
         Kind::Text(FILE),
         at!(Draft, password_file),
-        "no such file",
-        "File that holds the password, as a secret that is mounted; read at the start and at each reload.",
+        "none",
+        "File containing the password, such as a mounted secret. Read at startup and on each reload.",
     ),
     Key::optional(
         "nkey",
@@ -192,21 +193,21 @@ static USER: &[Key<Draft>] = &[
         "certificate",
         Kind::Switch,
         at!(Draft, certificate),
-        "The client's TLS certificate proves the name (verify_and_map).",
+        "Authenticate the user by TLS client certificate (verify_and_map).",
     ),
     Key::optional(
         "account",
         Kind::Text(WORD),
         at!(Draft, account),
         "the global account $G",
-        "Account that the user lives in.",
+        "Account that the user belongs to.",
     ),
     Key::optional(
         "allowed_connection_types",
         Kind::Texts(CONNECTION_TYPE),
         at!(Draft, connection_types),
         "all",
-        "Kinds of connection that the user may use.",
+        "Connection types that the user may use.",
     )
     .guards(),
     Key::tree(
@@ -217,7 +218,7 @@ static USER: &[Key<Draft>] = &[
             put: |draft, permissions| draft.permissions = Some(permissions),
             fresh: Default::default,
         },
-        "What the user may publish and subscribe to; everything without this section.",
+        "Publish and subscribe permissions of the user. Unrestricted if omitted.",
     ),
 ];
 
@@ -226,18 +227,12 @@ fn push_account(auth: &mut AuthConfig, account: AccountConfig) -> Result<(), Wro
         return Err(("name", "missing; every account needs a name".to_owned()));
     }
     if account.name == GLOBAL_ACCOUNT {
-        return Err((
-            "name",
-            format!(
-                "{:?} is there without being named; allowed: another name",
-                account.name
-            ),
-        ));
+        return Err(("name", format!("{:?} is a reserved account name", account.name)));
     }
     if auth.accounts.iter().any(|other| other.name == account.name) {
         return Err((
             "name",
-            format!("{:?} is taken; allowed: a name of its own", account.name),
+            format!("{:?} is already defined; names must be unique", account.name),
         ));
     }
     auth.accounts.push(account);
@@ -249,7 +244,7 @@ fn push_role(auth: &mut AuthConfig, role: RoleConfig) -> Result<(), WrongKey> {
         return Err(("name", "missing; every role needs a name".to_owned()));
     }
     if auth.roles.iter().any(|other| other.name == role.name) {
-        let why = format!("{:?} is taken; allowed: a name of its own", role.name);
+        let why = format!("{:?} is already defined; names must be unique", role.name);
         return Err(("name", why));
     }
     auth.roles.push(role);
@@ -260,10 +255,7 @@ impl Draft {
     fn finish(mut self, auth: &mut AuthConfig) -> Result<(), WrongKey> {
         if let Some(file) = self.password_file.take() {
             if self.password.is_some() {
-                return Err((
-                    "password_file",
-                    "a password is given as well; allowed: one of both".to_owned(),
-                ));
+                return Err(("password_file", "cannot be combined with password".to_owned()));
             }
             let password = secret::of_file(Path::new(&file));
             self.password = Some(password.map_err(|why| ("password_file", format!("{file}: {why}")))?);
@@ -271,7 +263,7 @@ impl Draft {
         let (name, credential) = self.identity()?;
         if auth.users.iter().any(|other| other.name == name) {
             let key = if self.nkey.is_some() { "nkey" } else { "name" };
-            return Err((key, format!("{name:?} is taken; allowed: a user of its own")));
+            return Err((key, format!("{name:?} is already defined; users must be unique")));
         }
         auth.users.push(UserConfig {
             name,
@@ -286,10 +278,7 @@ impl Draft {
     fn identity(&self) -> Result<(String, Credential), WrongKey> {
         match (&self.name, &self.password, &self.nkey, self.certificate) {
             (None, None, Some(nkey), false) => Ok((nkey.clone(), Credential::Nkey)),
-            (Some(_), None, Some(_), false) => Err((
-                "name",
-                "a user with an nkey has no other name; allowed: leave it out".to_owned(),
-            )),
+            (Some(_), None, Some(_), false) => Err(("name", "cannot be combined with nkey".to_owned())),
             (Some(name), Some(password), None, false) => match check_stored(password) {
                 Err(why @ BadHash::Scram(_)) => Err(("password", why.to_string())),
                 _ => Ok((name.clone(), Credential::Password(password.clone()))),
@@ -302,7 +291,7 @@ impl Draft {
             )),
             _ => Err((
                 "password",
-                "more than one of password, nkey and certificate; allowed: one of them".to_owned(),
+                "password, nkey and certificate are mutually exclusive".to_owned(),
             )),
         }
     }

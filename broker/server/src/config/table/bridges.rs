@@ -12,7 +12,7 @@ use crate::config::schema::{Field, Key, Records, Section, WrongKey};
 const MAX_COUNT: u64 = u32::MAX as u64;
 
 const TEXT: Rule = Rule {
-    allowed: "a text that is not empty",
+    allowed: "a non-empty string",
     accepts: |text| !text.is_empty() && !text.contains('\0'),
 };
 
@@ -27,7 +27,7 @@ const TOPIC: Rule = Rule {
 };
 
 const PREFIX: Rule = Rule {
-    allowed: "the beginning of a topic, such as plant-7/, without wildcards",
+    allowed: "a topic prefix without wildcards, such as plant-7/",
     accepts: |text| !text.is_empty() && !text.contains(['+', '#', '\0']),
 };
 
@@ -37,13 +37,13 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
         "name",
         Kind::Text(WORD),
         at!(BridgeConfig, name),
-        "Name of the bridge in the log, in monitoring and in its client id. Required.",
+        "Bridge name, used in logs, monitoring and the default client ID. Required.",
     ),
     Key::value(
         "address",
         Kind::Text(HOST_AND_PORT),
         at!(BridgeConfig, address),
-        "The peer. Its port is 1883 if none is named, with TLS 8883. Required.",
+        "Address of the remote broker. The port defaults to 1883, or 8883 with TLS. Required.",
     ),
     Key::value(
         "version",
@@ -63,54 +63,54 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
                 }
             },
         },
-        "MQTT as the peer speaks it.",
+        "MQTT protocol version to use with the remote broker.",
     ),
     Key::value(
         "account",
         Kind::Text(WORD),
         at!(BridgeConfig, account),
-        "Account whose topics the bridge has on this side.",
+        "Local account whose topics are bridged.",
     ),
     Key::optional(
         "client_id",
         Kind::Text(TEXT),
         at!(BridgeConfig, client_id),
-        "server_name, else the host's name, in a cluster cluster.name; a dot; and the name of the bridge",
-        "Client id at the peer. No other client there may have it.",
+        "PREFIX.NAME, where PREFIX is cluster.name in a cluster, otherwise server_name or the host name",
+        "Client ID on the remote broker. It must be unique there.",
     ),
     Key::optional(
         "user",
         Kind::Text(TEXT),
         at!(BridgeConfig, user),
         "no user",
-        "User name at the peer.",
+        "User name on the remote broker.",
     ),
     Key::optional(
         "password",
         Kind::Secret,
         at!(BridgeConfig, password),
         "no password",
-        "Password at the peer.",
+        "Password on the remote broker.",
     ),
     Key::optional(
         "password_file",
         Kind::Text(FILE),
         at!(BridgeConfig, password_file),
         "no file",
-        "File that the password stands in; it is read with each connection.",
+        "File containing the password. Read on each connection attempt.",
     ),
     Key::optional(
         "password_variable",
         Kind::Text(WORD),
         at!(BridgeConfig, password_variable),
         "no variable",
-        "Environment variable that the password stands in.",
+        "Environment variable containing the password.",
     ),
     Key::value(
         "clean_start",
         Kind::Switch,
         at!(BridgeConfig, clean_start),
-        "Have the peer forget with each connection what it has for the bridge.",
+        "Discard the remote session on each connection.",
     ),
     Key::value(
         "session_expiry",
@@ -119,7 +119,7 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             max: 10_000 * HOUR_MS,
         },
         at!(BridgeConfig, session_expiry_ms),
-        "How long the peer keeps messages while the bridge is away. With 3.1.1 the peer decides.",
+        "How long the remote broker keeps the session while the bridge is offline. With MQTT 3.1.1 the remote broker decides.",
     ),
     Key::value(
         "keep_alive",
@@ -128,14 +128,14 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             max: 18 * HOUR_MS,
         },
         at!(BridgeConfig, keep_alive_ms),
-        "A peer that says nothing for one and a half times as long is taken for gone.",
+        "Keep-alive interval. The connection times out after 1.5 intervals without traffic.",
     ),
     Key::optional(
         "state_topic",
         Kind::Text(TOPIC),
         at!(BridgeConfig, state_topic),
         "none",
-        "Topic at the peer that has a retained 1 while the bridge is connected, and else 0.",
+        "Remote topic with a retained connection state: 1 while the bridge is connected, otherwise 0.",
     ),
     Key::optional(
         "max_attempts",
@@ -144,8 +144,8 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             max: MAX_COUNT,
         },
         at!(BridgeConfig, max_attempts),
-        "any number",
-        "Attempts in a row that may fail before the bridge is given up, until the next reload.",
+        "no limit",
+        "Maximum consecutive failed connection attempts, after which the bridge stops until the next reload.",
     ),
     Key::tree(
         "tls",
@@ -155,7 +155,7 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             put: |bridge, tls| bridge.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS towards the peer. Empty ({}) for the system's authorities and no certificate.",
+        "TLS to the remote broker. An empty section ({}) uses the system CAs and no client certificate.",
     ),
     Key::tree(
         "topics",
@@ -165,7 +165,7 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             push: push_topic,
             fresh: Default::default,
         },
-        "What goes over the bridge. Of several that match a topic, the first counts.",
+        "Topics to bridge. The first matching entry applies.",
     ),
 ];
 
@@ -174,29 +174,29 @@ static TLS: &[Key<TlsConfig>] = &[
         "ca_file",
         Kind::Text(FILE),
         at!(TlsConfig, ca_file),
-        "the system's",
-        "Authorities that the peer's certificate is checked against, PEM.",
+        "the system CAs",
+        "CA certificates for verifying the remote broker, PEM.",
     ),
     Key::optional(
         "cert_file",
         Kind::Text(FILE),
         at!(TlsConfig, cert_file),
         "no certificate",
-        "Certificate chain that the peer is shown, PEM.",
+        "Client certificate chain, PEM.",
     ),
     Key::optional(
         "key_file",
         Kind::Text(FILE),
         at!(TlsConfig, key_file),
         "no key",
-        "Its private key, PEM.",
+        "Private key of the client certificate, PEM.",
     ),
     Key::optional(
         "server_name",
         Kind::Text(HOST),
         at!(TlsConfig, server_name),
         "the host of the address",
-        "Name that the peer's certificate has to have.",
+        "Host name expected in the remote broker's certificate.",
     ),
 ];
 
@@ -205,7 +205,7 @@ static TOPICS: &[Key<TopicConfig>] = &[
         "filter",
         Kind::Text(FILTER),
         at!(TopicConfig, filter),
-        "Topics, without the prefixes. Required.",
+        "Topic filter, without the prefixes. Required.",
     ),
     Key::value(
         "direction",
@@ -227,7 +227,7 @@ static TOPICS: &[Key<TopicConfig>] = &[
                 }
             },
         },
-        "in: from the peer to here; out: from here to the peer.",
+        "in: remote to local; out: local to remote.",
     ),
     Key::value(
         "qos",
@@ -240,27 +240,27 @@ static TOPICS: &[Key<TopicConfig>] = &[
                 }
             },
         },
-        "Highest QoS that messages go with. Those of QoS 0 do not wait for a peer that is away.",
+        "Maximum QoS of forwarded messages. QoS 0 messages are not queued while the remote broker is offline.",
     ),
     Key::optional(
         "local_prefix",
         Kind::Text(PREFIX),
         empty_is_unset!(TopicConfig, local_prefix),
-        "nothing",
-        "What stands before the filter on this side.",
+        "no prefix",
+        "Topic prefix on the local broker.",
     ),
     Key::optional(
         "remote_prefix",
         Kind::Text(PREFIX),
         empty_is_unset!(TopicConfig, remote_prefix),
-        "nothing",
-        "What stands before the filter at the peer.",
+        "no prefix",
+        "Topic prefix on the remote broker.",
     ),
     Key::value(
         "retain",
         Kind::Switch,
         at!(TopicConfig, retain),
-        "Retained messages are retained on the other side as well.",
+        "Preserve the retain flag on forwarded messages.",
     ),
 ];
 
@@ -278,14 +278,17 @@ pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(),
         return Err(("name", "missing; every bridge needs a name".to_owned()));
     }
     if bridges.iter().any(|other| other.name == bridge.name) {
-        let text = format!("{:?} is taken; allowed: a name of its own", bridge.name);
+        let text = format!("{:?} is already defined; names must be unique", bridge.name);
         return Err(("name", text));
     }
     if bridge.address.is_empty() {
         return Err(("address", "missing; allowed: HOST or HOST:PORT".to_owned()));
     }
     if bridge.topics.is_empty() {
-        return Err(("topics", "missing; nothing would go over the bridge".to_owned()));
+        return Err((
+            "topics",
+            "missing; every bridge needs at least one topic".to_owned(),
+        ));
     }
     let passwords = [
         bridge.password.is_some(),
@@ -293,7 +296,7 @@ pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(),
         bridge.password_variable.is_some(),
     ];
     if passwords.into_iter().filter(|is_given| *is_given).count() > 1 {
-        let text = "more than one of password, password_file and password_variable; allowed: one of them";
+        let text = "password, password_file and password_variable are mutually exclusive";
         return Err(("password", text.to_owned()));
     }
     bridges.push(bridge);

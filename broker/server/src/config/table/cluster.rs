@@ -12,63 +12,64 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         "name",
         Kind::Text(WORD),
         at!(ClusterOptions, name),
-        "Name of the cluster: nodes of another one are refused.",
+        "Cluster name. Nodes with a different cluster name are rejected.",
     )
     .flag("cluster-name"),
     Key::optional(
         "listen",
         Kind::Text(ADDRESS),
         at!(ClusterOptions, listen),
-        "the node is alone",
-        "Address that other nodes connect to. Without cluster.tls, who reaches it may read and write everything: keep it private.",
+        "clustering is disabled",
+        "Listen address for other nodes. Without cluster.tls, anyone who can reach it has full access to all data: keep it private.",
     )
     .flag("cluster-listen"),
     Key::optional(
         "advertise",
         Kind::Text(ADDRESS),
         at!(ClusterOptions, advertise),
-        "the address bound; where that is all addresses, each node takes the one by which it reached this one",
-        "Address by which other nodes reach this one.",
+        "the listen address; if that is a wildcard, the address at which each peer reached this node",
+        "Address advertised to other nodes.",
     )
     .flag("cluster-advertise"),
     Key::value(
         "peers",
         Kind::Texts(ADDRESS),
         at!(ClusterOptions, peers),
-        "Addresses of nodes of the cluster, this one's own may be among them. A new cluster begins when most of them are there.",
+        "Addresses of cluster nodes, optionally including this one. A new cluster bootstraps once a majority of them is reachable.",
     )
     .flag("cluster-peers"),
     Key::optional(
         "founder",
         Kind::Text(ADDRESS),
         at!(ClusterOptions, founder),
-        "any of them will do",
-        "The address of cluster.peers without whose node no new cluster begins: where the list grows, new nodes join the cluster that \
-         there is, and never begin one of their own.",
+        "any majority can bootstrap",
+        "Address in cluster.peers of the node that is required to bootstrap a new cluster. Prevents nodes added to the \
+         list later from forming a separate cluster.",
     ),
     Key::value(
         "tags",
         Kind::Texts(WORD),
         at!(ClusterOptions, tags),
-        "What streams may ask for when they are placed.",
+        "Node tags for stream placement.",
     ),
     Key::value(
         "groups_per_node",
         Kind::Count { min: 0, max: 64 },
         at!(ClusterOptions, groups_per_node),
-        "Groups of replicas that each node leads. 0: one for each core, 8 at most. Taken from the node that begins the cluster.",
+        "Raft groups led by each node. 0: one per core, up to 8. The value of the node that bootstraps the cluster applies.",
     ),
     Key::value(
         "snapshot_rate",
         Kind::Size { min: 0, max: TIB },
         at!(ClusterOptions, snapshot_bytes_per_s),
-        "Bytes a second that this node sends at most to replicas that get the state of a group as a whole, to all of them together. 0: no bound.",
+        "Maximum total bytes per second of snapshots sent by this node. 0: no limit.",
     ),
     Key::value(
         "max_lag",
         Kind::Size { min: 0, max: MAX_BYTES },
         at!(ClusterOptions, max_lag_bytes),
-        "Bytes of the log, of all groups, that are kept for nothing but replicas that lag or are down; beyond it the largest get the state as a whole when they are back. The same on all nodes. 0: no bound.",
+        "Maximum log size, across all Raft groups, retained only for lagging or offline replicas. Above it, those \
+         furthest behind catch up from a snapshot. Must be the same on all nodes. 0: no limit.",
     ),
     Key::tree(
         "tls",
@@ -78,7 +79,7 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
             put: |cluster, tls| cluster.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS between nodes: each shows a certificate of ca_file, and asks for one.",
+        "Mutual TLS between nodes, with certificates signed by ca_file.",
     ),
 ];
 
@@ -87,7 +88,7 @@ static TLS: &[Key<ClusterTls>] = &[
         "cert_file",
         Kind::Text(FILE),
         at!(ClusterTls, cert_file),
-        "Certificate chain, PEM, good for both sides of a connection and for the host by which other nodes reach this one. Required.",
+        "Certificate chain, PEM. Must be valid for client and server authentication and for this node's advertised host. Required.",
     ),
     Key::value(
         "key_file",
@@ -99,6 +100,6 @@ static TLS: &[Key<ClusterTls>] = &[
         "ca_file",
         Kind::Text(FILE),
         at!(ClusterTls, ca_file),
-        "Authority of the certificates of all nodes, PEM. Required.",
+        "CA certificate for verifying all nodes, PEM. Required.",
     ),
 ];

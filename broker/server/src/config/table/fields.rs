@@ -77,7 +77,7 @@ impl<S: Slot + Default> Slot for Option<S> {
     }
     fn store(&mut self, value: Value) {
         *self = match value {
-            Value::Unset => None,
+            Value::Unset | Value::Off => None,
             value => {
                 let mut inner = S::default();
                 inner.store(value);

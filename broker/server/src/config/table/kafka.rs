@@ -14,31 +14,31 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         "enabled",
         Kind::Switch,
         at!(KafkaConfig, enabled),
-        "Listen for Kafka clients, where there are streams.",
+        "Listen for Kafka clients. Requires streams.enabled.",
     )
     .flag("kafka"),
     Key::optional(
         "host",
         Kind::Text(HOST),
         at!(KafkaConfig, host),
-        "all addresses; without users and tokens those of this machine only",
-        "Address that Kafka clients connect to.",
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for Kafka clients.",
     )
     .flag("kafka-host"),
     Key::optional(
         "port",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::ProtocolPort,
         at!(KafkaConfig, port),
         "9092, if it is free",
-        "Port that Kafka clients connect to.",
+        "Port for Kafka clients. `off` disables Kafka.",
     )
     .flag("kafka-port"),
     Key::optional(
         "advertise",
         Kind::Text(HOST_AND_PORT),
         at!(KafkaConfig, advertise),
-        "the address that is bound, or that a client came by",
-        "Address that clients are told to connect to, when they reach the node by another one.",
+        "the bind address, or the address that the client connected to",
+        "Address advertised to Kafka clients, if it differs from the bind address.",
     )
     .flag("kafka-advertise"),
     Key::value(
@@ -48,13 +48,13 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: MAX_COUNT,
         },
         at!(KafkaConfig, max_connections),
-        "Connections at once. 0: no limit.",
+        "Maximum concurrent connections. 0: no limit.",
     ),
     Key::value(
         "max_request",
         Kind::Size { min: MIB, max: GIB },
         at!(KafkaConfig, max_request_bytes),
-        "Longest request of a client that produces.",
+        "Maximum size of a produce request.",
     ),
     Key::value(
         "max_batch",
@@ -63,25 +63,25 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: 64 * MIB,
         },
         at!(KafkaConfig, max_batch_bytes),
-        "Longest batch of records, as it is compressed.",
+        "Maximum size of a record batch, after compression.",
     ),
     Key::value(
         "max_fetch",
         Kind::Size { min: MIB, max: GIB },
         at!(KafkaConfig, max_fetch_bytes),
-        "Records of one answer, whatever a client asks for; one batch goes out in any case.",
+        "Maximum size of the records in a fetch response. At least one batch is always returned.",
     ),
     Key::value(
         "auto_create",
         Kind::Switch,
         at!(KafkaConfig, auto_create),
-        "Make a topic when a client that may publish to it asks for it.",
+        "Create a topic automatically when a client with permission to publish to it requests it.",
     ),
     Key::value(
         "partitions",
         Kind::Count { min: 1, max: 10_000 },
         at!(KafkaConfig, partitions),
-        "Partitions of a topic for which nobody said how many.",
+        "Default number of partitions for new topics.",
     ),
     Key::value(
         "max_transaction_timeout",
@@ -90,7 +90,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: 24 * HOUR_MS,
         },
         at!(KafkaConfig, max_transaction_ms),
-        "The longest timeout that a producer may give its transactions: readers may wait that long for one that is gone.",
+        "Maximum transaction timeout that a producer may request. A failed producer can block read_committed consumers for this long.",
     ),
     Key::value(
         "session_timeout",
@@ -99,7 +99,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: HOUR_MS,
         },
         at!(KafkaConfig, session_timeout_ms),
-        "How long a consumer with `group.protocol=consumer` may be silent before others get its partitions.",
+        "Session timeout for consumers with `group.protocol=consumer`, after which their partitions are reassigned.",
     ),
     Key::value(
         "connect_timeout",
@@ -108,7 +108,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: HOUR_MS,
         },
         at!(KafkaConfig, connect_timeout_ms),
-        "How long a client may take to log in.",
+        "Authentication timeout.",
     ),
     Key::value(
         "idle_timeout",
@@ -117,7 +117,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: 24 * HOUR_MS,
         },
         at!(KafkaConfig, idle_timeout_ms),
-        "How long a client may ask for nothing; it connects again when it does.",
+        "Idle time after which a connection is closed. Clients reconnect on demand.",
     ),
     Key::value(
         "write_deadline",
@@ -126,7 +126,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: HOUR_MS,
         },
         at!(KafkaConfig, write_deadline_ms),
-        "How long a client may take nothing of an answer before its connection is cut.",
+        "Write timeout, after which a client that is not reading its response is disconnected.",
     ),
     Key::tree(
         "tls",
@@ -136,6 +136,6 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             put: |kafka, tls| kafka.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the Kafka port.",
+        "TLS for the Kafka port.",
     ),
 ];

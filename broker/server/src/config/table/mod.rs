@@ -41,7 +41,7 @@ pub static ROOT: &[Key<Options>] = &[
         "server_name",
         Kind::Text(WORD),
         empty_is_unset!(Options, nats.server_name),
-        "its id, made at start",
+        "the server ID, generated at startup",
         "Name of this server, shown to clients and in monitoring.",
     )
     .flag("server-name"),
@@ -49,29 +49,29 @@ pub static ROOT: &[Key<Options>] = &[
         "data_dir",
         Kind::Text(FOLDER),
         at!(Options, data_dir),
-        "Folder of all that is kept on disk; made when it is missing. Relative paths start where the process does.",
+        "Data directory; created if missing. A relative path is resolved against the working directory.",
     )
     .flag("data-dir"),
     Key::optional(
         "pid_file",
         Kind::Text(FILE),
         at!(Options, pid_file),
-        "none is written",
-        "File that gets the process id, digits only.",
+        "none",
+        "File to write the process ID to.",
     )
     .flag("pid-file"),
     Key::optional(
         "ports_file_dir",
         Kind::Text(FOLDER),
         at!(Options, ports_file_dir),
-        "none is written",
-        "Folder that gets a JSON file with the addresses for clients, WebSocket and monitoring.",
+        "none",
+        "Directory in which to write a JSON file with the client, WebSocket and monitoring addresses.",
     ),
     Key::value(
         "drain_timeout",
         Kind::Duration { min: 0, max: HOUR_MS },
         at!(Options, drain_timeout_ms),
-        "How long SIGTERM may take to drain connections; a second SIGTERM stops at once.",
+        "Timeout for draining connections after SIGTERM. A second SIGTERM stops the broker immediately.",
     )
     .flag("drain-timeout"),
     Key::optional(
@@ -81,8 +81,8 @@ pub static ROOT: &[Key<Options>] = &[
             max: 24 * HOUR_MS,
         },
         at!(Options, reload_interval_ms),
-        "only SIGHUP does",
-        "How often this file, passwords and certificates are looked at: what is new is taken over as by SIGHUP.",
+        "reload only on SIGHUP",
+        "How often to check the configuration, password and certificate files. A change triggers a reload, like SIGHUP.",
     ),
     Key::tree(
         "nats",
@@ -92,7 +92,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, nats| options.nats = nats,
             fresh: Default::default,
         },
-        "The NATS front.",
+        "NATS protocol settings.",
     ),
     Key::tree(
         "mqtt",
@@ -102,7 +102,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, mqtt| options.mqtt = mqtt,
             fresh: Default::default,
         },
-        "The MQTT front.",
+        "MQTT protocol settings.",
     ),
     Key::tree(
         "stomp",
@@ -112,7 +112,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, stomp| options.stomp = stomp,
             fresh: Default::default,
         },
-        "The STOMP front.",
+        "STOMP protocol settings.",
     ),
     Key::tree(
         "amqp",
@@ -122,7 +122,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, amqp| options.amqp = amqp,
             fresh: Default::default,
         },
-        "The AMQP front.",
+        "AMQP 0-9-1 protocol settings.",
     ),
     Key::tree(
         "kafka",
@@ -132,7 +132,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, kafka| options.kafka = kafka,
             fresh: Default::default,
         },
-        "The Kafka front.",
+        "Kafka protocol settings.",
     ),
     Key::tree(
         "bridges",
@@ -152,7 +152,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, streams| options.streams = streams,
             fresh: Default::default,
         },
-        "What is stored below data_dir, and how much of it may be.",
+        "Stream storage under data_dir, and its limits.",
     ),
     Key::tree(
         "cluster",
@@ -162,7 +162,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, cluster| options.cluster = cluster,
             fresh: Default::default,
         },
-        "The nodes that this one works with.",
+        "Clustering and replication.",
     ),
     Key::tree(
         "admin",
@@ -182,7 +182,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, limits| options.limits = limits,
             fresh: Default::default,
         },
-        "Threads and memory, whatever the protocol.",
+        "Thread and memory limits shared by all protocols.",
     ),
     Key::tree(
         "auth",
@@ -192,7 +192,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, auth| options.auth = auth,
             fresh: Default::default,
         },
-        "Who may connect, as what. Everyone may while no token and no user is given.",
+        "Authentication and authorization. Disabled unless a token or users are configured.",
     ),
     Key::tree(
         "log",
@@ -202,7 +202,7 @@ pub static ROOT: &[Key<Options>] = &[
             put: |options, log| options.log = log,
             fresh: Default::default,
         },
-        "Where the log goes and how much of it.",
+        "Log destination, format and level.",
     ),
 ];
 
@@ -211,7 +211,7 @@ static ADMIN: &[Key<AdminConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(AdminConfig, host),
-        "Address that monitoring and metrics bind to. Neither asks for a password: keep it private.",
+        "Bind address for monitoring and metrics. Neither requires authentication: keep it private.",
     )
     .flag("admin-host"),
     Key::optional(
@@ -219,15 +219,16 @@ static ADMIN: &[Key<AdminConfig>] = &[
         Kind::Port,
         at!(AdminConfig, port),
         "no monitoring",
-        "Port of monitoring and health.",
+        "HTTP port for monitoring, health checks and metrics.",
     )
     .flag("admin-port"),
     Key::optional(
         "metrics_port",
         Kind::Port,
         at!(AdminConfig, metrics_port),
-        "/metrics is served on the monitoring port",
-        "Port of Prometheus metrics.",
+        "/metrics is served only on the monitoring port",
+        "Additional port that serves only Prometheus metrics. `--metrics` without a port keeps the configured ports, or \
+         serves metrics on 8222 if both are off.",
     )
     .flag("metrics"),
     Key::value(
@@ -240,8 +241,8 @@ static ADMIN: &[Key<AdminConfig>] = &[
         "base_path",
         Kind::Text(PATH_PREFIX),
         empty_is_unset!(AdminConfig, base_path),
-        "endpoints stand at the root",
-        "Path put before every endpoint.",
+        "no prefix",
+        "Path prefix for the monitoring endpoints.",
     ),
 ];
 
@@ -250,7 +251,7 @@ static LIMITS: &[Key<CoreLimits>] = &[
         "workers",
         Kind::Count { min: 0, max: 1024 },
         at!(CoreLimits, workers),
-        "Threads that own client connections. 0: one for each core.",
+        "Worker threads for client connections. 0: one per core.",
     )
     .flag("workers"),
     Key::value(
@@ -260,7 +261,7 @@ static LIMITS: &[Key<CoreLimits>] = &[
             max: 4 * GIB,
         },
         at!(CoreLimits, max_pending_bytes),
-        "Bytes that may wait to be written to one connection before it is cut as a slow consumer.",
+        "Maximum outbound bytes buffered per connection before the client is disconnected as a slow consumer.",
     ),
     Key::value(
         "worker_queue",
@@ -269,7 +270,7 @@ static LIMITS: &[Key<CoreLimits>] = &[
             max: 4 * GIB,
         },
         at!(CoreLimits, worker_queue_bytes),
-        "Bytes that may wait between two workers before publishers are held back.",
+        "Maximum bytes queued between two workers before backpressure is applied to publishers.",
     ),
     Key::value(
         "route_cache_entries",
@@ -278,7 +279,7 @@ static LIMITS: &[Key<CoreLimits>] = &[
             max: 16 << 20,
         },
         at!(CoreLimits, route_cache_entries),
-        "Distinct subjects whose recipients a worker remembers.",
+        "Maximum subjects in each worker's routing cache.",
     ),
 ];
 
@@ -303,7 +304,7 @@ static LOG: &[Key<LogOptions>] = &[
                 }
             },
         },
-        "Shape of a line: text for people, JSON for collectors, or nats-server's own.",
+        "Log format: plain text, JSON, or nats-server's format.",
     )
     .flag("log-format"),
     Key::value(
@@ -331,7 +332,7 @@ static LOG: &[Key<LogOptions>] = &[
                 };
             },
         },
-        "Least severe lines that are written; trace shows every protocol line.",
+        "Minimum log level; trace logs every protocol line.",
     )
     .flag("log-level"),
     Key::optional(
@@ -341,27 +342,27 @@ static LOG: &[Key<LogOptions>] = &[
             accepts: |text| !text.is_empty() && logging::is_filter(text),
         }),
         at!(LogOptions, filter),
-        "level decides",
-        "Levels for parts of the program; wins over level.",
+        "log.level applies",
+        "Per-module log levels. Overrides log.level.",
     ),
     Key::optional(
         "file",
         Kind::Text(FILE),
         at!(LogOptions, file),
         "standard error",
-        "File that lines are appended to; SIGUSR1 opens it anew after it was moved away.",
+        "Log file to append to. SIGUSR1 reopens it after rotation.",
     )
     .flag("log-file"),
     Key::value(
         "time",
         Kind::Switch,
         at!(LogOptions, time),
-        "Put a time stamp before each line.",
+        "Prefix each line with a timestamp.",
     ),
     Key::value(
         "utc",
         Kind::Switch,
         at!(LogOptions, utc),
-        "Time stamps in UTC instead of local time.",
+        "Use UTC timestamps instead of local time.",
     ),
 ];

@@ -24,16 +24,16 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(MqttConfig, host),
-        "all addresses; without users and tokens those of this machine only",
-        "Address that MQTT clients connect to.",
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for MQTT clients.",
     )
     .flag("mqtt-host"),
     Key::optional(
         "port",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::ProtocolPort,
         at!(MqttConfig, port),
         "1883, if it is free",
-        "Port that MQTT clients connect to; 8883 is usual with TLS.",
+        "Port for MQTT clients; 8883 is conventional with TLS. `off` disables MQTT, including over WebSocket.",
     )
     .flag("mqtt-port"),
     Key::value(
@@ -43,7 +43,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: MAX_COUNT,
         },
         at!(MqttConfig, max_connections),
-        "Connections at once. 0: no limit.",
+        "Maximum concurrent connections. 0: no limit.",
     ),
     Key::value(
         "max_packet",
@@ -52,19 +52,19 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: 256 * MIB,
         },
         at!(MqttConfig, max_packet_bytes),
-        "Largest packet that a client may send.",
+        "Maximum size of an incoming packet.",
     ),
     Key::value(
         "receive_maximum",
         Kind::Count { min: 1, max: 65_535 },
         at!(MqttConfig, receive_maximum),
-        "Messages of QoS 1 and 2 that a client may have under way.",
+        "Maximum in-flight QoS 1 and 2 messages from a client.",
     ),
     Key::value(
         "max_inflight",
         Kind::Count { min: 1, max: 65_535 },
         at!(MqttConfig, max_inflight),
-        "Messages of QoS 1 and 2 that are under way to a client; it may want fewer.",
+        "Maximum in-flight QoS 1 and 2 messages to a client; the client may request fewer.",
     ),
     Key::value(
         "max_queued",
@@ -73,7 +73,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: 1_000_000,
         },
         at!(MqttConfig, max_queued),
-        "Messages that wait in memory for a client that has as many under way as it takes. More of them wait in the log.",
+        "Maximum messages queued in memory for a client whose in-flight window is full. Further messages wait in the log.",
     ),
     Key::value(
         "max_session_messages",
@@ -82,19 +82,21 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: i64::MAX as u64,
         },
         at!(MqttConfig, max_session_messages),
-        "Messages of QoS 1 and 2 that wait for a client that is away; of more, the oldest go. The same on all nodes. 0: no limit.",
+        "Maximum QoS 1 and 2 messages queued for an offline client; the oldest are dropped first. Must be the same on all \
+         nodes. 0: no limit.",
     ),
     Key::value(
         "max_session_bytes",
         Kind::Size { min: 0, max: 1 << 40 },
         at!(MqttConfig, max_session_bytes),
-        "What these messages may take, with their topics and properties; of more, the oldest go. The same on all nodes. 0: no limit.",
+        "Maximum bytes queued for an offline client, including topics and properties; the oldest messages are dropped \
+         first. Must be the same on all nodes. 0: no limit.",
     ),
     Key::value(
         "max_topic_aliases",
         Kind::Count { min: 0, max: 65_535 },
         at!(MqttConfig, max_topic_aliases),
-        "Topic aliases that a client may use.",
+        "Maximum topic aliases per client.",
     ),
     Key::value(
         "max_subscriptions",
@@ -103,25 +105,25 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: 1_000_000,
         },
         at!(MqttConfig, max_subscriptions),
-        "Subscriptions of one session.",
+        "Maximum subscriptions per session.",
     ),
     Key::value(
         "max_topic_levels",
         Kind::Count { min: 1, max: 2_048 },
         at!(MqttConfig, max_topic_levels),
-        "Levels of a topic or filter.",
+        "Maximum levels in a topic or filter.",
     ),
     Key::value(
         "max_topic",
         Kind::Size { min: 16, max: 65_535 },
         at!(MqttConfig, max_topic_bytes),
-        "Longest topic or filter.",
+        "Maximum length of a topic or filter.",
     ),
     Key::value(
         "max_keep_alive",
         Kind::Count { min: 0, max: 65_535 },
         at!(MqttConfig, max_keep_alive_s),
-        "Longest keep-alive in seconds; clients of MQTT 5 are told of it. 0: no limit.",
+        "Maximum keep-alive in seconds, announced to MQTT 5 clients. 0: no limit.",
     ),
     Key::value(
         "max_session_expiry",
@@ -130,7 +132,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: u32::MAX as u64,
         },
         at!(MqttConfig, max_session_expiry_s),
-        "Seconds that a session outlives its connection, at most; clients of 3.1.1 without a clean session get this.",
+        "Maximum session expiry interval in seconds. Also the expiry of persistent MQTT 3.1.1 sessions.",
     ),
     Key::value(
         "return_grace",
@@ -139,13 +141,14 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: HOUR_MS,
         },
         at!(MqttConfig, return_grace_ms),
-        "How long the clients of a node that died or stopped may take to come back, to any node, before their wills go out. The same on all nodes.",
+        "Grace period for clients of a failed or stopped node to reconnect to any node before their will messages are \
+         published. Must be the same on all nodes.",
     ),
     Key::value(
         "sys_interval",
         Kind::Duration { min: 0, max: HOUR_MS },
         at!(MqttConfig, sys_interval_ms),
-        "How often subscribers of $SYS topics get their values. 0s: there are none.",
+        "Publish interval of $SYS topics. 0s: disabled.",
     ),
     Key::value(
         "connect_timeout",
@@ -154,7 +157,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: HOUR_MS,
         },
         at!(MqttConfig, connect_timeout_ms),
-        "How long a client may take to send CONNECT.",
+        "Timeout for receiving CONNECT.",
     ),
     Key::value(
         "write_deadline",
@@ -163,7 +166,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             max: HOUR_MS,
         },
         at!(MqttConfig, write_deadline_ms),
-        "How long a write may take before its connection is cut as a slow consumer.",
+        "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
     Key::tree(
         "tls",
@@ -173,7 +176,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             put: |mqtt, tls| mqtt.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the MQTT port.",
+        "TLS for the MQTT port.",
     ),
     Key::tree(
         "websocket",
@@ -183,7 +186,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
             put: |mqtt, websocket| mqtt.websocket = Some(websocket),
             fresh: Default::default,
         },
-        "A second port where MQTT clients use WebSocket.",
+        "Listener for MQTT over WebSocket.",
     ),
 ];
 
@@ -192,13 +195,13 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(WebsocketConfig, listen.host),
-        "Address that MQTT clients connect to by WebSocket.",
+        "Bind address for MQTT over WebSocket.",
     ),
     Key::value(
         "port",
         Kind::Port,
         at!(WebsocketConfig, listen.port),
-        "Its port. Nothing listens while no key of `mqtt.websocket` is set.",
+        "Port for MQTT over WebSocket. Setting any other `mqtt.websocket` key changes the default to 8080.",
     ),
     Key::value(
         "compression",
@@ -210,7 +213,7 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "allowed_origins",
         Kind::Texts(ORIGIN),
         at!(WebsocketConfig, allowed_origins),
-        "Origins that browsers may come from. Empty: all.",
+        "Allowed values of the Origin header. Empty: all.",
     ),
     Key::tree(
         "tls",
@@ -220,6 +223,6 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
             put: |websocket, tls| websocket.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of this port.",
+        "TLS for the WebSocket port.",
     ),
 ];

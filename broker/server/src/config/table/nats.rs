@@ -17,29 +17,29 @@ pub static NATS: &[Key<NatsConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(NatsConfig, listen.host),
-        "Address that clients connect to.",
+        "Bind address for NATS clients.",
     )
     .flag("nats-host"),
     Key::value(
         "port",
         Kind::Port,
         at!(NatsConfig, listen.port),
-        "Port that clients connect to.",
+        "Port for NATS clients.",
     )
     .flag("nats-port"),
     Key::optional(
         "client_advertise",
         Kind::Text(HOST_AND_PORT),
         at!(NatsConfig, client_advertise),
-        "the address that is bound",
-        "Address that INFO shows to clients, when they reach the server by another one.",
+        "the bind address",
+        "Address advertised to NATS clients in INFO, if it differs from the bind address.",
     )
     .flag("client-advertise"),
     Key::value(
         "no_advertise",
         Kind::Switch,
         at!(NatsConfig, no_advertise),
-        "Do not tell clients of the other servers (connect_urls), nor their clients of this one.",
+        "Do not advertise other nodes to clients (connect_urls), or this node to their clients.",
     ),
     Key::value(
         "max_payload",
@@ -48,7 +48,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: 64 * MIB,
         },
         at!(NatsConfig, max_payload_bytes),
-        "Largest message, its headers included.",
+        "Maximum message size, including headers.",
     ),
     Key::value(
         "max_control_line",
@@ -57,7 +57,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: 16 * MIB,
         },
         at!(NatsConfig, max_control_line_bytes),
-        "Longest protocol line.",
+        "Maximum length of a protocol line.",
     ),
     Key::value(
         "max_connections",
@@ -66,7 +66,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: MAX_COUNT,
         },
         at!(NatsConfig, max_connections),
-        "Connections at once. 0: no limit.",
+        "Maximum concurrent connections. 0: no limit.",
     ),
     Key::value(
         "max_subscriptions",
@@ -75,13 +75,13 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: MAX_COUNT,
         },
         at!(NatsConfig, max_subscriptions),
-        "Subscriptions of one connection. 0: no limit.",
+        "Maximum subscriptions per connection. 0: no limit.",
     ),
     Key::value(
         "max_subject_tokens",
         Kind::Count { min: 0, max: 255 },
         at!(NatsConfig, max_subject_tokens),
-        "Tokens in the subject of a subscription. 0: no limit.",
+        "Maximum tokens in a subscription subject. 0: no limit.",
     ),
     Key::value(
         "max_connections_per_second",
@@ -90,7 +90,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: 1_000_000,
         },
         at!(NatsConfig, max_connections_per_second),
-        "TLS handshakes begun in a second, beyond which connections are turned away. 0: no limit.",
+        "Maximum TLS handshakes per second; further connections are rejected. 0: no limit.",
     ),
     Key::value(
         "ping_interval",
@@ -105,7 +105,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
         "max_pings_out",
         Kind::Count { min: 1, max: 1000 },
         at!(NatsConfig, max_pings_out),
-        "PINGs without an answer after which a connection is stale.",
+        "Maximum unanswered PINGs before a connection is closed as stale.",
     ),
     Key::value(
         "write_deadline",
@@ -114,7 +114,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: HOUR_MS,
         },
         at!(NatsConfig, write_deadline_ms),
-        "How long a write may take before its connection is cut as a slow consumer.",
+        "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
     Key::value(
         "auth_timeout",
@@ -123,13 +123,13 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: 10 * MINUTE_MS,
         },
         at!(NatsConfig, auth_timeout_ms),
-        "How long a client may take to authenticate.",
+        "Authentication timeout.",
     ),
     Key::value(
         "no_header_support",
         Kind::Switch,
         at!(NatsConfig, no_header_support),
-        "Refuse message headers.",
+        "Disable support for message headers.",
     ),
     Key::value(
         "lame_duck_duration",
@@ -138,19 +138,19 @@ pub static NATS: &[Key<NatsConfig>] = &[
             max: 24 * HOUR_MS,
         },
         at!(NatsConfig, lame_duck_duration_ms),
-        "Time over which lame-duck mode closes the clients' connections.",
+        "Period over which lame duck mode closes client connections.",
     ),
     Key::value(
         "lame_duck_grace",
         Kind::Duration { min: 0, max: HOUR_MS },
         at!(NatsConfig, lame_duck_grace_ms),
-        "Time between the notice of lame-duck mode and the first close.",
+        "Delay between announcing lame duck mode and closing the first connection.",
     ),
     Key::value(
         "allow_non_tls",
         Kind::Switch,
         at!(NatsConfig, allow_non_tls),
-        "With tls, still accept clients that do not use it.",
+        "Accept plaintext clients even when nats.tls is configured.",
     ),
     Key::tree(
         "tls",
@@ -160,7 +160,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             put: |nats, tls| nats.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the client port.",
+        "TLS for the NATS port.",
     ),
     Key::tree(
         "websocket",
@@ -170,7 +170,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
             put: |nats, websocket| nats.websocket = Some(websocket),
             fresh: Default::default,
         },
-        "A second port where NATS clients use WebSocket.",
+        "Listener for NATS over WebSocket.",
     ),
 ];
 
@@ -191,20 +191,20 @@ pub static TLS: &[Key<TlsConfig>] = &[
         "ca_file",
         Kind::Text(FILE),
         at!(TlsConfig, ca_file),
-        "no client certificate can be checked",
-        "Authorities that client certificates are checked against, PEM.",
+        "client certificates cannot be verified",
+        "CA certificates for verifying clients, PEM.",
     ),
     Key::value(
         "verify",
         Kind::Switch,
         at!(TlsConfig, verify),
-        "A client must show a certificate of ca_file.",
+        "Require a client certificate signed by ca_file.",
     ),
     Key::value(
         "verify_and_map",
         Kind::Switch,
         at!(TlsConfig, verify_and_map),
-        "As verify, and the certificate names the user.",
+        "Like verify, and map the certificate's identity to a user.",
     ),
     Key::value(
         "handshake_first",
@@ -227,8 +227,8 @@ pub static TLS: &[Key<TlsConfig>] = &[
                 }
             },
         },
-        "TLS starts with the first byte instead of after INFO. With a duration, clients that stay silent that long get \
-         INFO in clear text.",
+        "Perform the TLS handshake before sending INFO. With a duration, fall back to a plaintext INFO if the client \
+         sends nothing for that long.",
     ),
     Key::value(
         "timeout",
@@ -237,21 +237,21 @@ pub static TLS: &[Key<TlsConfig>] = &[
             max: 10 * MINUTE_MS,
         },
         at!(TlsConfig, timeout_ms),
-        "How long a handshake may take.",
+        "TLS handshake timeout.",
     ),
     Key::optional(
         "min_version",
         Kind::Choice(&["1.2", "1.3"]),
         at!(TlsConfig, min_version),
         "1.2",
-        "Lowest version of TLS.",
+        "Minimum TLS version.",
     )
     .guards(),
     Key::value(
         "pinned_certs",
         Kind::Texts(FINGERPRINT),
         at!(TlsConfig, pinned_certs),
-        "SHA-256 of the public keys (SPKI) that client certificates may have. Empty: all.",
+        "SHA-256 fingerprints of the allowed client public keys (SPKI). Empty: all.",
     ),
 ];
 
@@ -260,13 +260,13 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(WebsocketConfig, listen.host),
-        "Address that WebSocket clients connect to.",
+        "Bind address for NATS over WebSocket.",
     ),
     Key::value(
         "port",
         Kind::Port,
         at!(WebsocketConfig, listen.port),
-        "Port that WebSocket clients connect to; 443 and 8080 are usual. Nothing listens while no key of `nats.websocket` is set.",
+        "Port for NATS over WebSocket. Setting any other `nats.websocket` key changes the default to 8080.",
     )
     .flag("websocket-port"),
     Key::value(
@@ -285,7 +285,7 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "allowed_origins",
         Kind::Texts(ORIGIN),
         at!(WebsocketConfig, allowed_origins),
-        "Origins that browsers may come from. Empty: all.",
+        "Allowed values of the Origin header. Empty: all.",
     ),
     Key::value(
         "handshake_timeout",
@@ -294,42 +294,42 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
             max: 10 * MINUTE_MS,
         },
         at!(WebsocketConfig, handshake_timeout_ms),
-        "How long the HTTP upgrade may take.",
+        "Timeout for the HTTP upgrade.",
     ),
     Key::optional(
         "advertise",
         Kind::Text(HOST_AND_PORT),
         at!(WebsocketConfig, advertise),
-        "the address that is bound",
-        "Address that INFO shows to WebSocket clients.",
+        "the bind address",
+        "Address advertised to WebSocket clients in INFO.",
     ),
     Key::optional(
         "no_auth_user",
         Kind::Text(WORD),
         at!(WebsocketConfig, no_auth_user),
         "auth.no_auth_user",
-        "User that a connection without credentials becomes.",
+        "User assigned to WebSocket connections without credentials.",
     ),
     Key::optional(
         "username_cookie",
         Kind::Text(WORD),
         at!(WebsocketConfig, username_cookie),
         "no cookie",
-        "Cookie whose value stands in for the user name of CONNECT.",
+        "Cookie that supplies the user name for CONNECT.",
     ),
     Key::optional(
         "password_cookie",
         Kind::Text(WORD),
         at!(WebsocketConfig, password_cookie),
         "no cookie",
-        "Cookie whose value stands in for the password of CONNECT.",
+        "Cookie that supplies the password for CONNECT.",
     ),
     Key::optional(
         "token_cookie",
         Kind::Text(WORD),
         at!(WebsocketConfig, token_cookie),
         "no cookie",
-        "Cookie whose value stands in for the token of CONNECT.",
+        "Cookie that supplies the token for CONNECT.",
     ),
     Key::tree(
         "tls",
@@ -339,6 +339,6 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
             put: |websocket, tls| websocket.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the WebSocket port.",
+        "TLS for the WebSocket port.",
     ),
 ];

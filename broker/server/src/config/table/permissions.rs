@@ -17,7 +17,7 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
             put: |permissions, publish| permissions.publish = publish,
             fresh: Default::default,
         },
-        "Subjects to publish to.",
+        "Publish permissions.",
     ),
     Key::tree(
         "subscribe",
@@ -27,7 +27,7 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
             put: |permissions, subscribe| permissions.subscribe = subscribe,
             fresh: Default::default,
         },
-        "Subjects to subscribe to, each with a queue after a blank if only that queue is meant.",
+        "Subscribe permissions. Follow a subject with a space and a queue group to match only that group.",
     ),
     Key::tree(
         "allow_responses",
@@ -37,7 +37,7 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
             put: |permissions, responses| permissions.allow_responses = Some(responses),
             fresh: Default::default,
         },
-        "The user may answer requests that it was sent, whatever their reply subject. Empty ({}) for the defaults.",
+        "Allow publishing to the reply subject of any received request. An empty section ({}) uses the defaults.",
     ),
 ];
 
@@ -47,14 +47,14 @@ static PUBLISH: &[Key<SubjectPermission>] = &[
         Kind::Texts(SUBJECT),
         at!(SubjectPermission, allow),
         "all subjects",
-        "Subjects that are allowed; an empty list allows none.",
+        "Allowed subjects; an empty list allows none.",
     )
     .guards(),
     Key::value(
         "deny",
         Kind::Texts(SUBJECT),
         at!(SubjectPermission, deny),
-        "Subjects that are refused all the same.",
+        "Denied subjects. Takes precedence over allow.",
     ),
 ];
 
@@ -64,14 +64,14 @@ static SUBSCRIBE: &[Key<SubjectPermission>] = &[
         Kind::Texts(SUBJECT_AND_QUEUE),
         at!(SubjectPermission, allow),
         "all subjects",
-        "Subjects that are allowed; an empty list allows none.",
+        "Allowed subjects; an empty list allows none.",
     )
     .guards(),
     Key::value(
         "deny",
         Kind::Texts(SUBJECT_AND_QUEUE),
         at!(SubjectPermission, deny),
-        "Subjects that are refused all the same.",
+        "Denied subjects. Takes precedence over allow.",
     ),
 ];
 
@@ -89,7 +89,7 @@ static RESPONSES: &[Key<ResponsePermission>] = &[
             },
         },
         "no limit",
-        "Answers to one request.",
+        "Maximum responses per request.",
     ),
     Key::optional(
         "expires",
@@ -103,8 +103,8 @@ static RESPONSES: &[Key<ResponsePermission>] = &[
                 responses.expires_ms = number_or_minus_one(&value)
             },
         },
-        "for ever",
-        "How long a request may be answered.",
+        "no expiry",
+        "How long the permission to respond lasts.",
     ),
 ];
 

@@ -14,7 +14,7 @@ pub const HOST: Rule = Rule {
 };
 
 pub const HOST_AND_PORT: Rule = Rule {
-    allowed: "HOST or HOST:PORT as clients reach it",
+    allowed: "HOST or HOST:PORT",
     accepts: |text| {
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
@@ -33,16 +33,16 @@ pub const ADDRESS: Rule = Rule {
 };
 
 pub const FILE: Rule = Rule {
-    allowed: "the path of a file",
+    allowed: "a file path",
     accepts: is_path,
 };
 pub const FOLDER: Rule = Rule {
-    allowed: "the path of a folder",
+    allowed: "a directory path",
     accepts: is_path,
 };
 
 pub const PATH_PREFIX: Rule = Rule {
-    allowed: "a path such as /nats, without a slash at its end",
+    allowed: "a path such as /nats, without a trailing slash",
     accepts: |text| {
         text.len() > 1
             && text.starts_with('/')
@@ -54,12 +54,12 @@ pub const PATH_PREFIX: Rule = Rule {
 };
 
 pub const WORD: Rule = Rule {
-    allowed: "a name without blanks",
+    allowed: "a name without whitespace",
     accepts: is_word,
 };
 
 pub const DOMAIN: Rule = Rule {
-    allowed: "a name without blanks, dots and wildcards",
+    allowed: "a name without whitespace, dots or wildcards",
     accepts: |text| is_word(text) && !text.contains(['.', '*', '>']),
 };
 
@@ -89,7 +89,7 @@ pub const SUBJECT: Rule = Rule {
 };
 
 pub const SUBJECT_AND_QUEUE: Rule = Rule {
-    allowed: "a subject such as orders.>, with a queue after a blank if only that queue is meant",
+    allowed: "a subject such as orders.>, optionally followed by a space and a queue group",
     accepts: |text| match text.split_once(' ') {
         Some((subject, queue)) => is_subject(subject) && is_subject(queue),
         None => is_subject(text),

@@ -22,16 +22,16 @@ pub static STOMP: &[Key<StompConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(StompConfig, host),
-        "all addresses; without users and tokens those of this machine only",
-        "Address that STOMP clients connect to.",
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for STOMP clients.",
     )
     .flag("stomp-host"),
     Key::optional(
         "port",
-        Kind::Count { min: 0, max: 65_535 },
+        Kind::ProtocolPort,
         at!(StompConfig, port),
         "61613, if it is free",
-        "Port that STOMP clients connect to; 61614 is usual with TLS.",
+        "Port for STOMP clients; 61614 is conventional with TLS. `off` disables STOMP, including over WebSocket.",
     )
     .flag("stomp-port"),
     Key::value(
@@ -41,7 +41,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: MAX_COUNT,
         },
         at!(StompConfig, max_connections),
-        "Connections at once. 0: no limit.",
+        "Maximum concurrent connections. 0: no limit.",
     ),
     Key::value(
         "max_frame",
@@ -50,19 +50,19 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: 64 * MIB,
         },
         at!(StompConfig, max_frame_bytes),
-        "Longest frame that a client may send; 64 KiB before it is let in.",
+        "Maximum size of an incoming frame. The limit is 64 KiB before authentication.",
     ),
     Key::value(
         "max_headers",
         Kind::Count { min: 8, max: 10_000 },
         at!(StompConfig, max_headers),
-        "Headers of a frame.",
+        "Maximum headers per frame.",
     ),
     Key::value(
         "max_header",
         Kind::Size { min: 256, max: MIB },
         at!(StompConfig, max_header_bytes),
-        "Longest header with its name.",
+        "Maximum size of a header, including its name.",
     ),
     Key::value(
         "max_subscriptions",
@@ -71,7 +71,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: 1_000_000,
         },
         at!(StompConfig, max_subscriptions),
-        "Subscriptions of one connection.",
+        "Maximum subscriptions per connection.",
     ),
     Key::value(
         "max_prefetch",
@@ -80,13 +80,13 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: 1_000_000,
         },
         at!(StompConfig, max_prefetch),
-        "Messages of a queue that a subscription may have without acknowledging them; prefetch-count asks for fewer.",
+        "Maximum unacknowledged messages per queue subscription; prefetch-count can lower it.",
     ),
     Key::value(
         "max_transaction",
         Kind::Size { min: 1024, max: GIB },
         at!(StompConfig, max_transaction_bytes),
-        "What the open transactions of a connection hold.",
+        "Maximum total size of a connection's open transactions.",
     ),
     Key::value(
         "connect_timeout",
@@ -95,7 +95,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: HOUR_MS,
         },
         at!(StompConfig, connect_timeout_ms),
-        "How long a client may take to send CONNECT.",
+        "Timeout for receiving CONNECT.",
     ),
     Key::value(
         "write_deadline",
@@ -104,7 +104,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: HOUR_MS,
         },
         at!(StompConfig, write_deadline_ms),
-        "How long a write may take before its connection is cut as a slow consumer.",
+        "Write timeout, after which the client is disconnected as a slow consumer.",
     ),
     Key::tree(
         "tls",
@@ -114,7 +114,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             put: |stomp, tls| stomp.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of the STOMP port.",
+        "TLS for the STOMP port.",
     ),
     Key::tree(
         "websocket",
@@ -124,7 +124,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             put: |stomp, websocket| stomp.websocket = Some(websocket),
             fresh: Default::default,
         },
-        "A second port where STOMP clients use WebSocket.",
+        "Listener for STOMP over WebSocket.",
     ),
 ];
 
@@ -133,13 +133,13 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "host",
         Kind::Text(HOST),
         at!(WebsocketConfig, listen.host),
-        "Address that STOMP clients connect to by WebSocket.",
+        "Bind address for STOMP over WebSocket.",
     ),
     Key::value(
         "port",
         Kind::Port,
         at!(WebsocketConfig, listen.port),
-        "Its port. Nothing listens while no key of `stomp.websocket` is set.",
+        "Port for STOMP over WebSocket. Setting any other `stomp.websocket` key changes the default to 8080.",
     ),
     Key::value(
         "compression",
@@ -151,7 +151,7 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
         "allowed_origins",
         Kind::Texts(ORIGIN),
         at!(WebsocketConfig, allowed_origins),
-        "Origins that browsers may come from. Empty: all.",
+        "Allowed values of the Origin header. Empty: all.",
     ),
     Key::tree(
         "tls",
@@ -161,6 +161,6 @@ static WEBSOCKET: &[Key<WebsocketConfig>] = &[
             put: |websocket, tls| websocket.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS of this port.",
+        "TLS for the WebSocket port.",
     ),
 ];

@@ -14,7 +14,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         "enabled",
         Kind::Switch,
         at!(StreamsOptions, enabled),
-        "Store streams; false makes a broker of messages that are not kept.",
+        "Enable stream storage. If false, the broker persists no messages.",
     )
     .flag("streams"),
     Key::optional(
@@ -24,8 +24,8 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: MAX_BYTES,
         },
         at!(StreamsOptions, max_store_bytes),
-        "three quarters of what is free at start",
-        "What the streams of all accounts may hold on disk.",
+        "75% of the free disk space at startup",
+        "Maximum disk storage for streams across all accounts.",
     )
     .flag("max-store"),
     Key::optional(
@@ -35,8 +35,8 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: MAX_BYTES,
         },
         at!(StreamsOptions, max_memory_bytes),
-        "three quarters of the machine's memory",
-        "What the memory streams of all accounts may hold.",
+        "75% of system memory",
+        "Maximum size of memory streams across all accounts.",
     )
     .flag("max-memory"),
     Key::optional(
@@ -44,13 +44,13 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         Kind::Text(DOMAIN),
         at!(StreamsOptions, domain),
         "no domain",
-        "Name under which the API answers too, as $JS.<domain>.API.",
+        "JetStream domain. The API is also served at $JS.<domain>.API.",
     ),
     Key::value(
         "strict",
         Kind::Switch,
         at!(StreamsOptions, strict),
-        "Refuse requests of the API with fields that are not known.",
+        "Reject JetStream API requests with unknown fields.",
     ),
     Key::value(
         "tail",
@@ -59,7 +59,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: 64 * GIB,
         },
         at!(StreamsOptions, tail_bytes),
-        "Memory for what was stored last: it is read without the disk.",
+        "Size of the cache for recently written messages.",
     ),
     Key::value(
         "log_cache",
@@ -68,7 +68,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: 64 * GIB,
         },
         at!(StreamsOptions, log_cache_bytes),
-        "Memory for older messages that were read.",
+        "Size of the read cache for older messages.",
     ),
     Key::value(
         "index_cache",
@@ -77,34 +77,34 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             max: 64 * GIB,
         },
         at!(StreamsOptions, index_cache_bytes),
-        "Memory for blocks of the index.",
+        "Size of the index block cache.",
     ),
     Key::optional(
         "min_free",
         Kind::Size { min: MIB, max: TIB },
         at!(StreamsOptions, min_free_bytes),
-        "a 128th part of the disk, 64 MiB at most",
-        "Free space below which nothing is stored until there is more; other messages go on.",
+        "1/128 of the disk, up to 64 MiB",
+        "Minimum free disk space. Below it nothing is stored; non-persistent messaging continues.",
     ),
     Key::value(
         "max_garbage_percent",
         Kind::Count { min: 5, max: 95 },
         at!(StreamsOptions, max_garbage_percent),
-        "Deleted part of a file of the log beyond which what is left is copied and the file freed.",
+        "Percentage of deleted data in a log segment above which the segment is compacted.",
     ),
     Key::optional(
         "max_ack_pending",
         COUNT,
         at!(StreamsOptions, limits.max_ack_pending),
         "no limit",
-        "Messages that any consumer may have out without an acknowledgement.",
+        "Maximum unacknowledged messages per consumer, in any account.",
     ),
     Key::optional(
         "max_request_batch",
         COUNT,
         at!(StreamsOptions, limits.max_request_batch),
         "no limit",
-        "Messages that one pull request may ask for.",
+        "Maximum batch size of a pull request.",
     ),
     Key::optional(
         "max_duplicate_window",
@@ -114,13 +114,13 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
         },
         at!(StreamsOptions, limits.max_duplicate_window_ms),
         "no limit",
-        "Longest time for which a stream may remember the ids of its messages.",
+        "Maximum deduplication window of a stream.",
     ),
     Key::value(
         "others_enabled",
         Kind::Switch,
         at!(StreamsOptions, others_enabled),
-        "Accounts that are not listed below have streams, without limits of their own.",
+        "Enable streams, without per-account limits, for accounts not listed in streams.accounts.",
     ),
     Key::tree(
         "accounts",
@@ -130,7 +130,7 @@ pub static STREAMS: &[Key<StreamsOptions>] = &[
             push: push_account,
             fresh: Default::default,
         },
-        "What single accounts may store.",
+        "Per-account storage limits.",
     ),
 ];
 
@@ -145,42 +145,42 @@ static ACCOUNT: &[Key<AccountStreams>] = &[
         "enabled",
         Kind::Switch,
         at!(AccountStreams, enabled),
-        "The account has streams at all.",
+        "Enable streams for the account.",
     ),
     Key::optional(
         "max_memory",
         BYTES,
         at!(AccountStreams, max_memory_bytes),
         "no limit",
-        "What its memory streams may hold.",
+        "Maximum total size of the account's memory streams.",
     ),
     Key::optional(
         "max_store",
         BYTES,
         at!(AccountStreams, max_store_bytes),
         "no limit",
-        "What its streams may hold on disk.",
+        "Maximum disk storage for the account's streams.",
     ),
     Key::optional(
         "max_streams",
         COUNT,
         at!(AccountStreams, max_streams),
         "no limit",
-        "How many streams it may have.",
+        "Maximum number of streams.",
     ),
     Key::optional(
         "max_consumers",
         COUNT,
         at!(AccountStreams, max_consumers),
         "no limit",
-        "How many consumers each of its streams may have.",
+        "Maximum consumers per stream.",
     ),
     Key::optional(
         "max_ack_pending",
         COUNT,
         at!(AccountStreams, max_ack_pending),
         "no limit",
-        "Messages that a consumer may have out without an acknowledgement.",
+        "Maximum unacknowledged messages per consumer.",
     ),
     Key::optional(
         "max_memory_stream",
@@ -200,7 +200,7 @@ static ACCOUNT: &[Key<AccountStreams>] = &[
         "max_bytes_required",
         Kind::Switch,
         at!(AccountStreams, max_bytes_required),
-        "Every stream has to say its max_bytes.",
+        "Require every stream to set max_bytes.",
     ),
 ];
 
@@ -218,13 +218,13 @@ fn push_account(streams: &mut StreamsOptions, account: AccountStreams) -> Result
     if name.is_empty() {
         return Err((
             "name",
-            "missing; allowed: a name of auth.accounts, or $G".to_owned(),
+            "missing; allowed: a name from auth.accounts, or $G".to_owned(),
         ));
     }
     if streams.accounts.iter().any(|other| other.name == *name) {
         return Err((
             "name",
-            format!("{name:?} is there already; allowed: one entry an account"),
+            format!("{name:?} is already listed; allowed: one entry per account"),
         ));
     }
     streams.accounts.push(account);

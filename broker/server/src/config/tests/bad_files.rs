@@ -25,8 +25,7 @@ fn characters_that_can_not_be_seen_are_named() {
         (
             "nats:\n  port:\u{a0}4222\n  host: a\n",
             &[
-                "3:7: not YAML: mapping values are not allowed in this context; line 2 has a no-break space (U+00A0) in \
-               column 8",
+                "3:7: invalid YAML: mapping values are not allowed in this context; line 2 has a no-break space (U+00A0) in column 8",
             ],
         ),
         (
@@ -39,8 +38,8 @@ fn characters_that_can_not_be_seen_are_named() {
         (
             "auth: {token: \u{201c}s3cret\u{201d}}\n",
             &[
-                "1:15: auth.token: a typographic quote (U+201C) around \"\u{201c}s3cret\u{201d}\"; allowed: a text that is not \
-               empty; line ends around it are taken off, or null",
+                "1:15: auth.token: a typographic quote (U+201C) around \"\u{201c}s3cret\u{201d}\"; allowed: a non-empty string \
+                 (surrounding line endings are removed), or null",
             ],
         ),
         (
@@ -64,7 +63,8 @@ fn characters_that_can_not_be_seen_are_named() {
 
 #[test]
 fn a_secret_that_is_given_is_not_empty() {
-    const EMPTY: &str = "it is given, and empty; allowed: a text that is not empty; line ends around it are taken off, or null";
+    const EMPTY: &str =
+        "the value is empty; allowed: a non-empty string (surrounding line endings are removed), or null";
     for (yaml, place) in [
         ("auth: {token: }\n", "1:13: auth.token"),
         ("auth: {token: \"\"}\n", "1:15: auth.token"),
@@ -83,43 +83,37 @@ fn text_that_is_no_yaml() {
     refused(&[
         (
             "nats: {port: 1",
-            &["2:1: not YAML: while parsing a flow mapping, did not find expected ',' or '}'"],
+            &["2:1: invalid YAML: while parsing a flow mapping, did not find expected ',' or '}'"],
         ),
         (
             "nats:\n\tport: 1\n",
-            &["2:2: not YAML: tabs disallowed within this context (block indentation)"],
+            &["2:2: invalid YAML: tabs disallowed within this context (block indentation)"],
         ),
         (
             "nats:\n  port: 1\n host: a\n",
-            &["3:2: not YAML: while parsing a block mapping, did not find expected key"],
+            &["3:2: invalid YAML: while parsing a block mapping, did not find expected key"],
         ),
         (
             "\"open\n",
-            &["1:1: not YAML: while scanning a quoted scalar, found unexpected end of stream"],
+            &["1:1: invalid YAML: while scanning a quoted scalar, found unexpected end of stream"],
         ),
         (
             "a: *nobody\n",
-            &["1:4: not YAML: while parsing node, found unknown anchor"],
+            &["1:4: invalid YAML: while parsing node, found unknown anchor"],
         ),
-        (
-            "nats: &n\n  tls: *n\n",
-            &["2:8: this alias stands inside its own anchor"],
-        ),
+        ("nats: &n\n  tls: *n\n", &["2:8: recursive YAML alias"]),
         (
             "nats: {}\n---\nnats: {}\n",
-            &["3:1: a second document; allowed: one document a file"],
+            &["3:1: multiple YAML documents; allowed: one per file"],
         ),
-        (
-            "nats: !!map {}\n",
-            &["1:7: a YAML tag; allowed: plain values, the key decides their type"],
-        ),
+        ("nats: !!map {}\n", &["1:7: YAML tags are not supported"]),
         (
             "{[1, 2]: 3}\n",
-            &["1:2: this key is not a text; allowed: a key name"],
+            &["1:2: this key is not a string; allowed: a key name"],
         ),
         (
             "log:\n  time: true\n  time: true\n",
-            &["3:3: time: given twice; the first stands in line 2"],
+            &["3:3: time: duplicate key; first defined on line 2"],
         ),
         (
             "[[[[[[[[[[[[[[[[[1]]]]]]]]]]]]]]]]]\n",
@@ -191,51 +185,51 @@ fn values_of_the_wrong_type() {
         ),
         (
             "nats:\n  port: abc\n",
-            &["2:9: nats.port: \"abc\" is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: \"abc\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port: 65536\n",
-            &["2:9: nats.port: \"65536\" is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: \"65536\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port: -1\n",
-            &["2:9: nats.port: \"-1\" is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: \"-1\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port: +1\n",
-            &["2:9: nats.port: \"+1\" is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: \"+1\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port:\n",
-            &["2:7: nats.port: no value; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:7: nats.port: no value; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
-            "nats:\n  port: off\n",
-            &["2:9: nats.port: \"off\" is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            "nats:\n  port: on\n",
+            &["2:9: nats.port: \"on\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port: [4222]\n",
-            &["2:9: nats.port: a list is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: a list is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "nats:\n  port: {a: 1}\n",
-            &["2:9: nats.port: a mapping is not a port; allowed: 1 to 65535, or 0 for any free port"],
+            &["2:9: nats.port: a mapping is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "admin:\n  port: none\n",
-            &["2:9: admin.port: \"none\" is not a port; allowed: 1 to 65535, or 0 for any free port, or off"],
+            &["2:9: admin.port: \"none\" is not a port; allowed: 1 to 65535, 0 for any free port, or off"],
         ),
         (
             "admin:\n  tls: yes\n",
-            &["2:8: admin.tls: \"yes\" is not a switch; allowed: true, false"],
+            &["2:8: admin.tls: \"yes\" is not a boolean; allowed: true, false"],
         ),
         (
             "limits:\n  workers: many\n",
-            &["2:12: limits.workers: \"many\" is not a count; allowed: a whole number from 0 to 1024"],
+            &["2:12: limits.workers: \"many\" is not a count; allowed: an integer from 0 to 1024"],
         ),
         (
             "limits:\n  workers: 1.5\n",
-            &["2:12: limits.workers: \"1.5\" is not a count; allowed: a whole number from 0 to 1024"],
+            &["2:12: limits.workers: \"1.5\" is not a count; allowed: an integer from 0 to 1024"],
         ),
         (
             "auth:\n  users: alice\n",
@@ -321,18 +315,18 @@ fn values_out_of_bounds() {
         (
             "limits: {route_cache_entries: 63}\n",
             &[
-                "1:31: limits.route_cache_entries: 63 is below the minimum; allowed: a whole number from 64 to 16777216",
+                "1:31: limits.route_cache_entries: 63 is below the minimum; allowed: an integer from 64 to 16777216",
             ],
         ),
         (
             "limits: {workers: 99999999999999999999}\n",
             &[
-                "1:19: limits.workers: 99999999999999999999 is above the maximum; allowed: a whole number from 0 to 1024",
+                "1:19: limits.workers: 99999999999999999999 is above the maximum; allowed: an integer from 0 to 1024",
             ],
         ),
         (
             "nats: {max_pings_out: 0}\n",
-            &["1:23: nats.max_pings_out: 0 is below the minimum; allowed: a whole number from 1 to 1000"],
+            &["1:23: nats.max_pings_out: 0 is below the minimum; allowed: an integer from 1 to 1000"],
         ),
         (
             "nats: {ping_interval: 1ms}\n",
@@ -346,11 +340,11 @@ fn texts_of_the_wrong_shape() {
     refused(&[
         (
             "log: {level: loud}\n",
-            &["1:14: log.level: \"loud\" is not a choice; allowed: error, warn, info, debug, trace"],
+            &["1:14: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace"],
         ),
         (
             "log: {format: xml}\n",
-            &["1:15: log.format: \"xml\" is not a choice; allowed: text, json, nats-server"],
+            &["1:15: log.format: \"xml\" is not a valid choice; allowed: text, json, nats-server"],
         ),
         (
             "log: {filter: \"a=b=c\"}\n",
@@ -362,12 +356,12 @@ fn texts_of_the_wrong_shape() {
         (
             "server_name: two words\n",
             &[
-                "1:14: server_name: \"two words\" is not a name without blanks; allowed: a name without blanks, or null",
+                "1:14: server_name: \"two words\" is not a name without whitespace; allowed: a name without whitespace, or null",
             ],
         ),
         (
             "data_dir: \"\"\n",
-            &["1:11: data_dir: \"\" is not the path of a folder; allowed: the path of a folder"],
+            &["1:11: data_dir: \"\" is not a directory path; allowed: a directory path"],
         ),
         (
             "nats: {host: \"a b\"}\n",
@@ -379,27 +373,26 @@ fn texts_of_the_wrong_shape() {
         (
             "nats: {client_advertise: \"a:0\"}\n",
             &[
-                "1:26: nats.client_advertise: \"a:0\" is not HOST or HOST:PORT as clients reach it; allowed: HOST or \
-             HOST:PORT as clients reach it, or null",
+                "1:26: nats.client_advertise: \"a:0\" is not HOST or HOST:PORT; allowed: HOST or HOST:PORT, or null",
             ],
         ),
         (
             "admin: {base_path: nats/}\n",
             &[
-                "1:20: admin.base_path: \"nats/\" is not a path such as /nats, without a slash at its end; allowed: a path \
-             such as /nats, without a slash at its end, or null",
+                "1:20: admin.base_path: \"nats/\" is not a path such as /nats, without a trailing slash; allowed: a path such as \
+                 /nats, without a trailing slash, or null",
             ],
         ),
         (
             "nats: {tls: {handshake_first: sometimes}}\n",
             &[
                 "1:31: nats.tls.handshake_first: \"sometimes\" is not a choice or duration; allowed: never, always, or 1ms \
-             to 1m, in ms, s, m or h",
+                 to 1m, in ms, s, m or h",
             ],
         ),
         (
             "nats: {tls: {min_version: 1.1}}\n",
-            &["1:27: nats.tls.min_version: \"1.1\" is not a choice; allowed: 1.2, 1.3, or null"],
+            &["1:27: nats.tls.min_version: \"1.1\" is not a valid choice; allowed: 1.2, 1.3, or null"],
         ),
         (
             "nats: {tls: {pinned_certs: [abc]}}\n",
@@ -417,49 +410,47 @@ fn ports_that_clash() {
         (
             "nats:\n  port: 8222\n",
             &[
-                "2:9: nats.port: 8222 is also the port of admin.port (default); allowed: a port of its own, or 0",
+                "2:9: nats.port: 8222 is already used by admin.port (default); allowed: a different port, or 0",
             ],
         ),
         (
             "admin:\n  port: 4222\n",
             &[
-                "2:9: admin.port: 4222 is also the port of nats.port (default); allowed: a port of its own, or 0",
+                "2:9: admin.port: 4222 is already used by nats.port (default); allowed: a different port, or 0",
             ],
         ),
         (
             "nats:\n  port: 1\nadmin:\n  metrics_port: 1\n",
             &[
-                "4:17: admin.metrics_port: 1 is also the port of nats.port (m.yaml:2:9); allowed: a port of its own, or 0",
+                "4:17: admin.metrics_port: 1 is already used by nats.port (m.yaml:2:9); allowed: a different port, or 0",
             ],
         ),
         (
             "nats:\n  websocket:\n    port: 4222\n",
             &[
-                "3:11: nats.websocket.port: 4222 is also the port of nats.port (default); allowed: a port of its own, or 0",
+                "3:11: nats.websocket.port: 4222 is already used by nats.port (default); allowed: a different port, or 0",
             ],
         ),
         (
             "mqtt:\n  port: 4222\n",
-            &[
-                "2:9: mqtt.port: 4222 is also the port of nats.port (default); allowed: a port of its own, or 0",
-            ],
+            &["2:9: mqtt.port: 4222 is already used by nats.port (default); allowed: a different port, or 0"],
         ),
         (
             "nats: {websocket: {compression: true}}\nmqtt:\n  websocket:\n    port: 8080\n",
             &[
-                "4:11: mqtt.websocket.port: 8080 is also the port of nats.websocket.port (default); allowed: a port of its own, or 0",
+                "4:11: mqtt.websocket.port: 8080 is already used by nats.websocket.port (default); allowed: a different port, or 0",
             ],
         ),
         (
             "cluster:\n  listen: 127.0.0.1:8222\n",
             &[
-                "2:11: cluster.listen: 8222 is also the port of admin.port (default); allowed: a port of its own, or 0",
+                "2:11: cluster.listen: 8222 is already used by admin.port (default); allowed: a different port, or 0",
             ],
         ),
         (
             "nats: {host: localhost, port: 1}\nadmin: {host: 127.0.0.1, port: 1}\n",
             &[
-                "2:32: admin.port: 1 is also the port of nats.port (m.yaml:1:31); allowed: a port of its own, or 0",
+                "2:32: admin.port: 1 is already used by nats.port (m.yaml:1:31); allowed: a different port, or 0",
             ],
         ),
     ]);
@@ -513,7 +504,7 @@ fn files_that_are_not_there() {
         ),
         (
             "data_dir: $DIR/m.yaml\n",
-            &["1:11: data_dir: m.yaml is a file; allowed: a folder"],
+            &["1:11: data_dir: m.yaml is a file; allowed: a directory"],
         ),
     ]);
 }
@@ -524,36 +515,27 @@ fn keys_that_need_others() {
     refused(&[
         (
             "admin:\n  tls: true\n",
-            &[
-                "2:8: admin.tls: true needs the certificate of nats.tls; allowed: false, or a section nats.tls",
-            ],
+            &["2:8: admin.tls: requires a certificate in nats.tls"],
         ),
         (
             "nats:\n  allow_non_tls: true\n",
-            &["2:18: nats.allow_non_tls: true without TLS; allowed: false, or a section nats.tls"],
+            &["2:18: nats.allow_non_tls: requires nats.tls"],
         ),
         (
             &format!("nats:\n  tls:\n    {tls}\n    verify: true\n"),
-            &[
-                "5:13: nats.tls.verify: true needs the authorities to check against; allowed: false, or nats.tls.ca_file",
-            ],
+            &["5:13: nats.tls.verify: requires CA certificates in nats.tls.ca_file"],
         ),
         (
             &format!("nats:\n  tls:\n    {tls}\n    verify_and_map: true\n"),
-            &[
-                "5:21: nats.tls.verify_and_map: true needs the authorities to check against; allowed: false, or \
-             nats.tls.ca_file",
-            ],
+            &["5:21: nats.tls.verify_and_map: requires CA certificates in nats.tls.ca_file"],
         ),
         (
             "nats: {max_payload: 8MiB}\nlimits: {max_pending: 4MiB}\n",
-            &["1:21: nats.max_payload: 8MiB is more than limits.max_pending (4MiB); allowed: at most that"],
+            &["1:21: nats.max_payload: 8MiB must not exceed limits.max_pending (4MiB)"],
         ),
         (
             "nats: {lame_duck_duration: 5s}\n",
-            &[
-                "1:28: nats.lame_duck_duration: 5s is shorter than nats.lame_duck_grace (10s); allowed: at least that",
-            ],
+            &["1:28: nats.lame_duck_duration: 5s must be at least nats.lame_duck_grace (10s)"],
         ),
     ]);
 }
@@ -571,9 +553,7 @@ fn users_and_accounts() {
         ),
         (
             "auth:\n  users:\n    - {name: a, password: b, certificate: true}\n",
-            &[
-                "3:27: auth.users[0].password: more than one of password, nkey and certificate; allowed: one of them",
-            ],
+            &["3:27: auth.users[0].password: password, nkey and certificate are mutually exclusive"],
         ),
         (
             "auth:\n  users:\n    - nkey: UBFHG6FUD2UU4SDFVAFUL5LDFO2XM4WYM76UNXTPJYJK7EEMYRBHT2VE\n",
@@ -592,15 +572,15 @@ fn users_and_accounts() {
         ),
         (
             &format!("auth:\n  users:\n    - name: a\n      nkey: {USER_NKEY}\n"),
-            &["3:13: auth.users[0].name: a user with an nkey has no other name; allowed: leave it out"],
+            &["3:13: auth.users[0].name: cannot be combined with nkey"],
         ),
         (
             "auth:\n  users:\n    - {name: a, password: x}\n    - {name: a, password: y}\n",
-            &["4:14: auth.users[1].name: \"a\" is taken; allowed: a user of its own"],
+            &["4:14: auth.users[1].name: \"a\" is already defined; users must be unique"],
         ),
         (
             "auth:\n  users:\n    - {name: a, password: x, account: B}\n",
-            &["3:39: auth.users[0].account: no account \"B\"; allowed: a name of auth.accounts"],
+            &["3:39: auth.users[0].account: unknown account \"B\"; allowed: a name from auth.accounts"],
         ),
         (
             "auth:\n  accounts:\n    - max_connections: 1\n",
@@ -608,19 +588,19 @@ fn users_and_accounts() {
         ),
         (
             "auth:\n  accounts: [{name: A}, {name: A}]\n",
-            &["2:32: auth.accounts[1].name: \"A\" is taken; allowed: a name of its own"],
+            &["2:32: auth.accounts[1].name: \"A\" is already defined; names must be unique"],
         ),
         (
             "auth:\n  accounts: [{name: $G}]\n",
-            &["2:21: auth.accounts[0].name: \"$G\" is there without being named; allowed: another name"],
+            &["2:21: auth.accounts[0].name: \"$G\" is a reserved account name"],
         ),
         (
             "auth: {token: t, users: [{name: a, password: b}]}\n",
-            &["1:15: auth.token: a token together with users; allowed: one of both"],
+            &["1:15: auth.token: cannot be combined with auth.users or auth.users_file"],
         ),
         (
             "auth: {token: t, users_file: /dev/null}\n",
-            &["1:15: auth.token: a token together with users; allowed: one of both"],
+            &["1:15: auth.token: cannot be combined with auth.users or auth.users_file"],
         ),
         (
             "auth: {users_file: $DIR/none.txt}\n",
@@ -632,7 +612,7 @@ fn users_and_accounts() {
         ),
         (
             "auth: {roles: [{name: r}, {name: r}]}\n",
-            &["1:34: auth.roles[1].name: \"r\" is taken; allowed: a name of its own"],
+            &["1:34: auth.roles[1].name: \"r\" is already defined; names must be unique"],
         ),
         (
             "auth: {users: [{name: a, password: 'SCRAM-SHA-256$4096:s3cret'}]}\n",
@@ -643,15 +623,17 @@ fn users_and_accounts() {
         ),
         (
             "auth: {no_auth_user: ghost}\n",
-            &["1:22: auth.no_auth_user: no user \"ghost\"; allowed: a name or nkey of auth.users"],
+            &["1:22: auth.no_auth_user: unknown user \"ghost\"; allowed: a name or nkey from auth.users"],
         ),
         (
             "nats: {websocket: {no_auth_user: ghost}}\n",
-            &["1:34: nats.websocket.no_auth_user: no user \"ghost\"; allowed: a name or nkey of auth.users"],
+            &[
+                "1:34: nats.websocket.no_auth_user: unknown user \"ghost\"; allowed: a name or nkey from auth.users",
+            ],
         ),
         (
             "auth: {system_account: SYS}\n",
-            &["1:24: auth.system_account: no account \"SYS\"; allowed: a name of auth.accounts"],
+            &["1:24: auth.system_account: unknown account \"SYS\"; allowed: a name from auth.accounts"],
         ),
         (
             "auth: {users: [{name: a, password: b, allowed_connection_types: [TELNET]}]}\n",
@@ -693,7 +675,7 @@ fn bridges() {
         ),
         (
             "bridges: [{name: b, address: h}]\n",
-            &["1:11: bridges[0].topics: missing; nothing would go over the bridge"],
+            &["1:11: bridges[0].topics: missing; every bridge needs at least one topic"],
         ),
         (
             "bridges: [{name: b, address: h, topics: [{qos: 1}]}]\n",
@@ -704,18 +686,17 @@ fn bridges() {
             &[
                 "1:51: bridges[0].topics[0].filter: \"a#\" is not a topic filter such as sensors/+/temperature or sensors/#; \
                  allowed: a topic filter such as sensors/+/temperature or sensors/#",
-                "1:66: bridges[0].topics[0].direction: \"up\" is not a choice; allowed: in, out, both",
+                "1:66: bridges[0].topics[0].direction: \"up\" is not a valid choice; allowed: in, out, both",
             ],
         ),
         (
             &bridge("account: A"),
-            &["1:65: bridges[0].account: no account \"A\"; allowed: a name of auth.accounts, or $G"],
+            &["1:65: bridges[0].account: unknown account \"A\"; allowed: a name from auth.accounts, or $G"],
         ),
         (
             &bridge("password: a, password_file: b"),
             &[
-                "1:66: bridges[0].password: more than one of password, password_file and password_variable; allowed: one of \
-                 them",
+                "1:66: bridges[0].password: password, password_file and password_variable are mutually exclusive",
             ],
         ),
         (
@@ -732,7 +713,7 @@ fn bridges() {
         ),
         (
             &bridge("tls: {cert_file: $DIR/cert.pem}"),
-            &["1:73: bridges[0].tls.cert_file: it needs key_file as well"],
+            &["1:73: bridges[0].tls.cert_file: also requires key_file"],
         ),
     ]);
 }
@@ -742,7 +723,7 @@ fn every_problem_has_its_line_in_the_order_of_the_file() {
     refused(&[(
         "nats:\n  port: x\n  max_payload: 1\nlog:\n  leve: info\n",
         &[
-            "2:9: nats.port: \"x\" is not a port; allowed: 1 to 65535, or 0 for any free port",
+            "2:9: nats.port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
             "3:16: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB, in B, KiB, MiB, GiB, KB, MB or GB",
             "5:3: log.leve: unknown key; did you mean \"level\"?",
         ],

@@ -51,15 +51,18 @@ fn leaf(kind: &Kind, is_optional: bool) -> Value {
         Kind::Text(_) | Kind::Secret => json!({"type": "string", "minLength": 1}),
         Kind::Texts(_) => json!({"type": "array", "items": {"type": "string", "minLength": 1}}),
         Kind::Choice(choices) => words(choices),
-        Kind::Port => number(0, u16::MAX.into()),
+        Kind::Port | Kind::ProtocolPort => number(0, u16::MAX.into()),
         Kind::Count { min, max } => number(*min, *max),
         Kind::Size { .. } => text(SIZE),
         Kind::Duration { .. } => text(DURATION),
         Kind::ChoiceOrDuration { words: choices, .. } => json!({"anyOf": [words(choices), text(DURATION)]}),
     };
     match (is_optional, kind.unset_word()) {
+        (false, _) if matches!(kind, Kind::Port) => json!({"anyOf": [allowed, {"enum": ["off"]}]}),
         (false, _) => allowed,
-        (true, "off") => json!({"anyOf": [allowed, {"enum": ["off", null]}]}),
+        (true, word) if word == "off" || matches!(kind, Kind::ProtocolPort) => {
+            json!({"anyOf": [allowed, {"enum": ["off", null]}]})
+        }
         (true, _) => json!({"anyOf": [allowed, {"type": "null"}]}),
     }
 }

@@ -189,7 +189,7 @@ fn a_secret_comes_without_the_line_end_of_its_source() {
     );
     let padded = load_with("", variable("s3cret ")).unwrap();
     assert_eq!(padded.auth.token.as_deref(), Some("s3cret "));
-    assert!(padded.warnings[0].starts_with("the token begins or ends with white space"));
+    assert!(padded.warnings[0].starts_with("the token begins or ends with whitespace"));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn an_empty_variable_takes_no_token_away() {
         .unwrap_err();
         assert_eq!(failure.exit, Exit::Config);
         assert!(
-            failure.lines[0].starts_with("MAINSTEM_AUTH_TOKEN: auth.token: it is given, and empty; "),
+            failure.lines[0].starts_with("MAINSTEM_AUTH_TOKEN: auth.token: the value is empty; "),
             "{failure}"
         );
     }
@@ -215,7 +215,7 @@ fn an_empty_variable_takes_no_token_away() {
     assert_eq!(options.auth.token, None);
     assert_eq!(
         options.warnings,
-        ["MAINSTEM_AUTH_TOKEN takes away the token that was set before it"]
+        ["MAINSTEM_AUTH_TOKEN unsets the token that was configured earlier"]
     );
 }
 
@@ -226,7 +226,7 @@ fn what_is_empty_opens_no_door() {
         .unwrap_err()
         .lines;
     assert!(
-        lines[0].starts_with("MAINSTEM_AUTH_USERS_FILE: auth.users_file: it is given, and empty; "),
+        lines[0].starts_with("MAINSTEM_AUTH_USERS_FILE: auth.users_file: the value is empty; "),
         "{lines:?}"
     );
     for (variable, text, wrong) in [
@@ -238,7 +238,7 @@ fn what_is_empty_opens_no_door() {
         (
             "MAINSTEM_NATS_TLS_MIN_VERSION",
             "",
-            "nats.tls.min_version: it is given, and empty; ",
+            "nats.tls.min_version: the value is empty; ",
         ),
     ] {
         let lines = environment(&[(variable, text)]).load().unwrap_err().lines;
@@ -247,13 +247,13 @@ fn what_is_empty_opens_no_door() {
     for keys in ["allowed_connection_types:", "permissions: {publish: {allow: }}"] {
         let text = format!("auth:\n  users:\n    - name: a\n      password: b\n      {keys}\n");
         let lines = load(&text).unwrap_err();
-        assert!(lines[0].contains(": it is given, and empty; "), "{lines:?}");
+        assert!(lines[0].contains(": the value is empty; "), "{lines:?}");
     }
     // As a template writes a list without users.
     for text in ["auth:\n  users:\n", "auth: {users: []}\n"] {
         let warnings = load(text).unwrap().warnings;
         assert!(
-            warnings.len() == 1 && warnings[0].ends_with("auth.users names nobody: everyone may connect"),
+            warnings.len() == 1 && warnings[0].ends_with("auth.users is empty: authentication is disabled"),
             "{warnings:?}"
         );
     }
@@ -297,11 +297,11 @@ fn problems_name_the_variable_or_flag() {
     assert_eq!(
         failure.lines,
         [
-            "m.yaml:1:14: nats.port: \"y\" is not a port; allowed: 1 to 65535, or 0 for any free port",
+            "m.yaml:1:14: nats.port: \"y\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
             "MAINSTEM_NATS_MAX_PAYLOAD: nats.max_payload: \"1\" has no unit; allowed: 1B to 64MiB, in B, KiB, MiB, GiB, \
          KB, MB or GB",
-            "--metrics: admin.metrics_port: \"x\" is not a port; allowed: 1 to 65535, or 0 for any free port, or off",
-            "--set: log.level: \"loud\" is not a choice; allowed: error, warn, info, debug, trace",
+            "--metrics: admin.metrics_port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off",
+            "--set: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace",
         ]
     );
     let clash = Sources {
@@ -313,7 +313,7 @@ fn problems_name_the_variable_or_flag() {
     assert_eq!(
         failure.lines,
         [
-            "--admin-port: admin.port: 4222 is also the port of nats.port (default); allowed: a port of its own, or 0"
+            "--admin-port: admin.port: 4222 is already used by nats.port (default); allowed: a different port, or 0"
         ]
     );
 }
@@ -331,8 +331,8 @@ fn variables_that_mean_nothing_are_warned_about() {
     assert_eq!(
         options.warnings,
         [
-            "MAINSTEM_NATS_PROT is no known variable and is ignored; did you mean MAINSTEM_NATS_PORT?",
-            "MAINSTEM_ZEBRA is no known variable and is ignored",
+            "MAINSTEM_NATS_PROT is not a known variable and is ignored; did you mean MAINSTEM_NATS_PORT?",
+            "MAINSTEM_ZEBRA is not a known variable and is ignored",
             "MAINSTEM_NATS_PORT looks like a Kubernetes service link and is ignored",
         ]
     );
@@ -384,7 +384,7 @@ fn aliases_cannot_unfold_without_bound() {
     }
     let lines = load(&yaml).unwrap_err();
     assert!(
-        lines[0].ends_with("too many values; allowed: 100000 with aliases unfolded"),
+        lines[0].ends_with("too many values; allowed: 100000 after expanding aliases"),
         "{lines:?}"
     );
 }
@@ -405,20 +405,17 @@ fn a_password_may_stand_in_a_file() {
     };
     let missing = load(&yaml("")).unwrap_err().remove(0);
     assert!(
-        missing.contains("auth.users[0].password_file") && missing.contains("cannot read it"),
+        missing.contains("auth.users[0].password_file") && missing.contains("cannot read the file"),
         "{missing}"
     );
-    assert!(refused("\n").ends_with("there is nothing in it"));
+    assert!(refused("\n").ends_with("the file is empty"));
     assert!(refused(&"x".repeat(5000)).ends_with("too long for a secret; allowed: 4096 bytes"));
 
     std::fs::write(&file, "s3cret\n").unwrap();
     let users = load(&yaml("")).unwrap().auth.users;
     assert_eq!(users[0].credential, Credential::Password("s3cret".to_owned()));
     let twice = load(&yaml(", password: x")).unwrap_err().remove(0);
-    assert!(
-        twice.ends_with("a password is given as well; allowed: one of both"),
-        "{twice}"
-    );
+    assert!(twice.ends_with("cannot be combined with password"), "{twice}");
 }
 
 #[test]
@@ -435,7 +432,63 @@ fn the_founder_is_a_peer() {
     );
     let line = load(&yaml("\"c:1\"")).unwrap_err().remove(0);
     assert!(
-        line.ends_with("cluster.founder: \"c:1\" is not in cluster.peers; allowed: one of these"),
+        line.ends_with(
+            "cluster.founder: \"c:1\" is not in cluster.peers; allowed: an address from that list"
+        ),
         "{line}"
     );
+}
+
+#[test]
+fn ports_can_be_turned_off_and_reopened() {
+    let is_open = |options: &Options, key: &str| match key {
+        "mqtt.port" => options.mqtt.enabled,
+        "amqp.port" => options.amqp.enabled,
+        "stomp.port" => options.stomp.enabled,
+        "kafka.port" => options.kafka.enabled,
+        "nats.websocket.port" => options.nats.websocket.is_some(),
+        "mqtt.websocket.port" => options.mqtt.websocket.is_some(),
+        "stomp.websocket.port" => options.stomp.websocket.is_some(),
+        "admin.port" => options.admin.port.is_some(),
+        "admin.metrics_port" => options.admin.metrics_port.is_some(),
+        other => panic!("untested port {other}"),
+    };
+    let settables = crate::config::settables();
+    for port in settables
+        .iter()
+        .filter(|key| key.noun == "port" && key.key != "nats.port")
+    {
+        let key = port.key.as_str();
+        let variable = crate::config::leaves::env_name(key);
+        for (first, last, expected) in [("7", "off", false), ("OFF", "7", true)] {
+            let mut sources = environment(&[(variable.as_str(), first)]);
+            sources.flags.push(flag("--set", key, last));
+            let options = sources.load().unwrap();
+            assert_eq!(is_open(&options, key), expected, "{key}");
+            let printed = load(&crate::config::effective_yaml(&options)).unwrap();
+            assert_eq!(is_open(&printed, key), expected, "{key}, printed");
+        }
+    }
+    let options = load("mqtt: {port: off, enabled: true, websocket: {port: 7}}\n").unwrap();
+    assert!(!options.mqtt.enabled && options.warnings[0].contains("WebSocket"));
+}
+
+#[test]
+fn capitalized_booleans_and_all_line_endings_are_accepted() {
+    for end in ["\n", "\r", "\r\n"] {
+        let yaml = "\u{feff}# comment\nlog:\n  utc: True\n  time: FALSE\n".replace('\n', end);
+        let log = load(&yaml).unwrap().log;
+        assert!(log.utc && !log.time, "{end:?}");
+    }
+}
+
+#[test]
+fn problems_do_not_print_url_credentials() {
+    for yaml in [
+        "bridges: [{address: 'mqtt://ann:tulip@h'}]",
+        "cluster: {peers: 'nats://tulip@h:1'}",
+    ] {
+        let lines = load(yaml).unwrap_err();
+        assert!(!lines.concat().contains("tulip"), "{lines:?}");
+    }
 }

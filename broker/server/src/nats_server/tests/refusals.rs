@@ -7,14 +7,14 @@ use crate::samples;
 #[test]
 fn directives_that_guard_something_are_refused_at_their_place() {
     for (config, place, what) in [
-        ("operator: eyJ0", "1:0", "authentication by JWT"),
-        ("port: 1\nresolver: MEMORY", "2:1", "authentication by JWT"),
-        ("resolver_preload { A: b }", "1:0", "authentication by JWT"),
-        ("trusted_keys: [O]", "1:0", "authentication by JWT"),
+        ("operator: eyJ0", "1:0", "JWT authentication"),
+        ("port: 1\nresolver: MEMORY", "2:1", "JWT authentication"),
+        ("resolver_preload { A: b }", "1:0", "JWT authentication"),
+        ("trusted_keys: [O]", "1:0", "JWT authentication"),
         (
             "authorization { auth_callout { issuer: A } }",
             "1:16",
-            "authentication by callout",
+            "auth callout",
         ),
         (
             "authorization { proxy_required: true }",
@@ -36,12 +36,8 @@ fn directives_that_guard_something_are_refused_at_their_place() {
             "1:15",
             "sharing subjects between accounts",
         ),
-        (
-            "accounts { A { mappings: { a: b } } }",
-            "1:15",
-            "mapping subjects",
-        ),
-        ("mappings: { a: b }", "1:0", "mapping subjects"),
+        ("accounts { A { mappings: { a: b } } }", "1:15", "subject mapping"),
+        ("mappings: { a: b }", "1:0", "subject mapping"),
         ("ocsp: true", "1:0", "OCSP stapling"),
         ("ocsp { mode: always }", "1:0", "OCSP stapling"),
         (
@@ -53,26 +49,26 @@ fn directives_that_guard_something_are_refused_at_their_place() {
         (
             "websocket { authorization { user: a } }",
             "1:12",
-            "authentication for WebSocket clients alone",
+            "WebSocket-specific authentication",
         ),
         (
             "cluster { port: 1, authorization { user: a, password: \"$2a$11$x\" } }",
             "1:19",
-            "a bcrypt hash as the password between servers",
+            "a bcrypt hash as the route password",
         ),
         (
             "cluster { port: 1, tls { pinned_certs: [\"0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\"] } }",
             "1:19",
-            "pinned certificates between servers",
+            "certificate pinning for routes",
         ),
         (
             "cluster { port: 1, permissions { import: a } }",
             "1:19",
-            "permissions between servers",
+            "route authorization",
         ),
     ] {
         let expected =
-            format!("c.conf:{place}: {what} is not built yet, and running without it would be unsafe");
+            format!("c.conf:{place}: {what} is not supported, and running without it would be unsafe");
         let refusal = refusal(config);
         assert!(
             refusal.lines().any(|line| line == expected),
@@ -93,27 +89,27 @@ fn parts_that_are_not_built_are_warned_about() {
     for (config, warning) in [
         (
             "cluster { port: -1, accounts: [A] }",
-            "routes of single accounts is not built yet: the setting has no effect",
+            "per-account routing is not supported: the setting has no effect",
         ),
         (
             "leafnodes { port: -1 }",
-            "a leaf node connection is not built yet: the setting has no effect",
+            "a leaf node connection is not supported: the setting has no effect",
         ),
         (
             "gateway { name: A }",
-            "a gateway is not built yet: the setting has no effect",
+            "a gateway is not supported: the setting has no effect",
         ),
         (
             "mqtt { port: -1, ack_wait: 1m }",
-            "ack_wait of MQTT is not built yet: the setting has no effect",
+            "ack_wait of MQTT is not supported: the setting has no effect",
         ),
         (
             "logfile_size_limit: 5",
-            "rotating the log file is not built yet: the setting has no effect",
+            "rotating the log file is not supported: the setting has no effect",
         ),
         (
             "jetstream { meta_compact: 5 }",
-            "this part of JetStream is not built yet: the setting has no effect",
+            "this JetStream option is not supported: the setting has no effect",
         ),
     ] {
         let warnings = options(config, &[]).warnings;
@@ -129,7 +125,7 @@ fn jetstream_is_not_left_open_or_given_to_the_system_account() {
     for (config, reason) in [
         (
             "jetstream { key: secret }",
-            "encrypting the store is not built yet, and running without it would be unsafe",
+            "encryption at rest is not supported, and running without it would be unsafe",
         ),
         (
             "jetstream: true, accounts { S { users: [{ user: a, password: b }], jetstream: true } }, system_account: S",
@@ -168,7 +164,7 @@ fn an_empty_secret_ends_the_start() {
     ] {
         assert_eq!(
             refusal(config),
-            format!("c.conf:{place}: the {what} is empty: set it, or leave the key out"),
+            format!("c.conf:{place}: the {what} is empty: set a value or omit the key"),
             "{config}"
         );
     }
@@ -186,7 +182,7 @@ fn an_empty_secret_is_taken_beside_another_and_for_a_guest() {
         &[],
     );
     assert!(
-        guest.warnings[0].ends_with("everyone who knows this user's name may connect"),
+        guest.warnings[0].ends_with("anyone who knows the user name can connect"),
         "{guest:?}"
     );
 }
@@ -196,7 +192,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
     let password_only = run("authorization { password: x }", &[]).unwrap_err();
     assert_eq!(
         password_only.message,
-        "nats-server: a password without a user would let everyone in"
+        "nats-server: a password without a user would disable authentication"
     );
     assert!(run("port: 1", &["--pass", "x"]).is_err());
     for (flag, text) in [("--auth", ""), ("--auth", "\n"), ("--pass", "")] {
@@ -204,7 +200,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
         assert!(
             failure
                 .message
-                .ends_with("is empty: set it, or leave the flag out"),
+                .ends_with("is empty: set a value or omit the flag"),
             "{failure:?}"
         );
     }
@@ -216,7 +212,7 @@ fn no_setting_lets_everyone_in_by_mistake() {
     );
     let nobody = options("authorization { users: [] }", &[]);
     assert!(
-        nobody.warnings[0].contains("authorization names no user: everyone may connect"),
+        nobody.warnings[0].contains("authorization defines no users: authentication is disabled"),
         "{nobody:?}"
     );
     // A variable that is called like a key.

@@ -40,8 +40,8 @@ fn text_that_is_cut_off_or_no_utf8_is_refused() {
 fn nesting_is_bounded() {
     let nested = |depth: usize| format!("a = {}1{}", "{b = ".repeat(depth), "}".repeat(depth));
     assert!(parse_with(&nested(60), &Given::default()).is_ok());
-    assert!(error(&nested(100_000)).contains("maps and arrays in each other"));
-    assert!(error(&format!("a = {}", "[".repeat(100_000))).contains("maps and arrays in each other"));
+    assert!(error(&nested(100_000)).contains("nested maps and arrays"));
+    assert!(error(&format!("a = {}", "[".repeat(100_000))).contains("nested maps and arrays"));
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn includes_are_bounded() {
         parse_file("a.conf", &cycle)
             .unwrap_err()
             .to_string()
-            .contains("includes in includes")
+            .contains("nested includes")
     );
     struct Fan;
     impl Source for Fan {
@@ -82,4 +82,12 @@ fn variables_copy_no_more_than_the_limit() {
         .collect();
     let text = format!("v0 = [1, 2, 3, 4]\n{doubling}");
     assert!(error(&text).contains(&limits::MAX_COPIED_BYTES.to_string()));
+}
+
+#[test]
+fn byte_order_mark_and_cr_line_endings_are_accepted() {
+    assert_eq!(json("\u{feff}a = True\r# c\rb = 2\r\n"), r#"{"a":true,"b":2}"#);
+    let files = Given::files(&[("a.conf", "a = 1\rb = $missing\r")]);
+    let error = parse_file("a.conf", &files).unwrap_err().to_string();
+    assert!(error.contains("on line 2"), "{error}");
 }

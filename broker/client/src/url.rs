@@ -1,0 +1,99 @@
+//! Credentials in URLs: used to authenticate, and never printed.
+
+/// A server URL, split into its printable part and its credentials.
+pub(crate) struct ServerUrl {
+    pub address: String,
+    pub user: Option<String>,
+    /// A token if there is no user.
+    pub password: Option<String>,
+}
+
+impl ServerUrl {
+    /// Parses `[scheme://][user:password@|token@]host[:port]`.
+    pub fn parse(url: &str) -> Self {
+        let (scheme, credentials, host) = split(url);
+        let (user, password) = match credentials.split_once(':') {
+            Some((user, password)) => (user, password),
+            None => ("", credentials),
+        };
+        let decode = |text: &str| (!text.is_empty()).then(|| percent_decode(text));
+        Self {
+            address: format!("{scheme}{host}"),
+            user: decode(user),
+            password: decode(password),
+        }
+    }
+}
+
+/// Masks the credentials in a value that may be a URL or a list of URLs, even a malformed one.
+pub fn redact(value: &str) -> String {
+    match split(value) {
+        (scheme, credentials, host) if !credentials.is_empty() && value.contains(':') => {
+            format!("{scheme}***@{host}")
+        }
+        _ => value.to_owned(),
+    }
+}
+
+/// Decodes `%40` and the like. A `%` without two hexadecimal digits is kept.
+fn percent_decode(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        let digits = part.get(..2).filter(|digits| !digits.starts_with('+'));
+        let (byte, rest) = match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+            Some(byte) => (byte, &part[2..]),
+            None => (b'%', part),
+        };
+        bytes.push(byte);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// The scheme with its `://`, the credentials, and the rest. The last `@` counts, so a password may contain one.
+fn split(url: &str) -> (&str, &str, &str) {
+    let end = url.find("://").filter(|&end| !url[..end].contains([':', '@']));
+    let (scheme, rest) = url.split_at(end.map_or(0, |end| end + 3));
+    let (credentials, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+    (scheme, credentials, host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_separated_from_the_address() {
+        for (text, expected) in [
+            ("nats://h:1", ("nats://h:1", None, None)),
+            (
+                "tls://ann:tulip@[::1]:1",
+                ("tls://[::1]:1", Some("ann"), Some("tulip")),
+            ),
+            ("tulip@h", ("h", None, Some("tulip"))),
+            ("ann:@h", ("h", Some("ann"), None)),
+            ("a%40b:%C3%BC%2c%@h", ("h", Some("a@b"), Some("ü,%"))),
+            ("ann:p@://#%+1@h", ("h", Some("ann"), Some("p@://#%+1"))),
+        ] {
+            let url = ServerUrl::parse(text);
+            assert_eq!(
+                (url.address.as_str(), url.user.as_deref(), url.password.as_deref()),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn credentials_are_masked() {
+        for (text, expected) in [
+            ("nats://h:1", "nats://h:1"),
+            ("ann@example.com", "ann@example.com"),
+            ("nats://tulip@h", "nats://***@h"),
+            ("ann:tu l@ip@h:x", "***@h:x"),
+            ("nats://a:b@g,nats://c:d@h", "nats://***@h"),
+        ] {
+            assert_eq!(redact(text), expected);
+        }
+    }
+}
