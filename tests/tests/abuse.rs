@@ -143,7 +143,7 @@ async fn open_files_are_kept_back_for_the_store() -> Result<()> {
         .arg(store)
         .start()?;
     ensure!(
-        server.log().contains("are kept for the store"),
+        server.log().contains("are reserved for storage"),
         "{}",
         server.log()
     );

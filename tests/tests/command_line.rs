@@ -47,7 +47,7 @@ fn a_bad_file_ends_with_78_and_its_lines() {
     assert_eq!(
         err,
         "m.yaml:2:3: nats.prot: unknown key; did you mean \"port\"?\n\
-         m.yaml:3:9: nats.port: \"70000\" is not a port; allowed: 1 to 65535, or 0 for any free port\n"
+         m.yaml:3:9: nats.port: \"70000\" is not a port; allowed: 1 to 65535, 0 for any free port, or off\n"
     );
 }
 
@@ -61,7 +61,7 @@ fn the_configuration_is_checked_before_any_port_is_bound() {
     assert_eq!(code, 78);
     assert_eq!(
         err,
-        "m.yaml:2:14: log.level: \"loud\" is not a choice; allowed: error, warn, info, debug, trace\n"
+        "m.yaml:2:14: log.level: \"loud\" is not a valid choice; allowed: error, warn, info, debug, trace\n"
     );
     assert!(!folder.path().join("mainstem-data").exists());
 }
@@ -72,7 +72,7 @@ fn bad_flags_end_with_64() {
     assert_eq!(code, 64);
     assert_eq!(
         err,
-        "--nats-port: nats.port: \"x\" is not a port; allowed: 1 to 65535, or 0 for any free port\n"
+        "--nats-port: nats.port: \"x\" is not a port; allowed: 1 to 65535, 0 for any free port, or off\n"
     );
     let (code, _, err) = run(mainstem(&["serve", "--nats-prot", "1"]));
     assert_eq!(code, 64);
@@ -115,7 +115,7 @@ fn a_right_configuration_is_said_to_be() {
     let (code, out, err) = in_folder(folder.path(), "nats: {port: 1}\n", &["--check-config"]);
     assert_eq!(
         (code, out.as_str(), err.as_str()),
-        (0, "", "the configuration is right\n")
+        (0, "", "the configuration is valid\n")
     );
 }
 
@@ -176,10 +176,7 @@ fn an_empty_password_of_a_client_is_named() {
     command.env("NATS_PASSWORD", "");
     let (code, _, err) = run(command);
     assert_eq!(code, 64);
-    assert!(
-        err.contains("--password") && err.contains("is given, and empty"),
-        "{err}"
-    );
+    assert!(err.contains("--password") && err.contains("is empty"), "{err}");
 }
 
 #[test]
@@ -187,8 +184,7 @@ fn a_bad_line_of_a_users_file_ends_with_78() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("users"), "a x\n\nb y rule=z\n").unwrap();
     let (code, _, err) = in_folder(folder.path(), "auth: {users_file: users}\n", &["--check-config"]);
-    let expected =
-        "users:3:5: more behind the password, which has no blanks; allowed: account=NAME, role=NAME\n";
+    let expected = "users:3:5: unexpected field after the password (which cannot contain spaces); allowed: account=NAME, role=NAME\n";
     assert_eq!((code, err.as_str()), (78, expected));
 }
 
@@ -212,8 +208,8 @@ fn a_users_file_is_made_and_changed() {
     );
     for (args, password, code, said) in [
         (&["set", "b"][..], "\n", 64, "the password is empty"),
-        (&["set", "b"], &"x".repeat(2_000), 64, "1024 bytes at most"),
-        (&["set", "b c"], "x", 64, "a name without blanks"),
+        (&["set", "b"], &"x".repeat(2_000), 64, "exceeds 1024 bytes"),
+        (&["set", "b c"], "x", 64, "a name without whitespace"),
         (&["set", "b", "--iterations", "1"], "x", 64, "4096"),
         (&["rm", "b"], "", 1, "has no user \"b\""),
         (

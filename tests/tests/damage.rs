@@ -212,7 +212,7 @@ async fn judge(launch: Launch, messages: &BTreeMap<u64, String>) -> Result<(Outc
     until("the reason is logged", async || {
         let log = server.log();
         ensure!(
-            log.contains("reading only") || log.contains("read-only"),
+            log.contains("read-only"),
             "it refuses to store, and does not say why: {log}"
         );
         Ok(Some(()))

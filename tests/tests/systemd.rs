@@ -54,7 +54,7 @@ fn a_manager_that_does_not_listen_holds_nothing_up() -> Result<()> {
     let launch = Launch::serve(&binaries::broker()?, "")?;
     let nobody = launch.folder().join("nobody");
     let mut server = launch.env("NOTIFY_SOCKET", nobody).start()?;
-    server.await_log("systemd is not told of the process")?;
+    server.await_log("cannot notify systemd")?;
     server.signal(Signal::TERM)?;
     ensure!(server.await_exit()?.success(), "{}", server.log());
     Ok(())

@@ -34,7 +34,7 @@ fn mistakes_are_named() -> Result<()> {
     let too_long = b"AMQP\0\0\x09\x01\x01\0\0\xff\0\0\0";
     assert!(contains(
         &answer(too_long)?,
-        "FRAME_ERROR - the frame is longer than frame-max"
+        "FRAME_ERROR - frame size exceeds frame-max"
     ));
     let too_early = b"AMQP\0\0\x09\x01\x01\0\x01\0\0\0\x05\0\x14\0\x0a\0\xce";
     assert!(contains(&answer(too_early)?, "CHANNEL_ERROR"));
@@ -78,7 +78,7 @@ fn a_connection_holds_so_much_and_no_more() -> Result<()> {
         said.extend(frame(1, channel, PUBLISH));
         said.extend(header(channel, 16 << 20));
     }
-    let text = "RESOURCE_ERROR - the channels of the connection hold more than";
+    let text = "RESOURCE_ERROR - connection buffer limit of";
     assert!(contains(&answer(&said)?, text));
     Ok(())
 }

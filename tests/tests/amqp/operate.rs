@@ -76,7 +76,7 @@ async fn queues_are_seen_and_steered() -> Result<()> {
     );
     printed(&server, "queue delete jobs --force", &[])?;
     let gone = complaint(&server, "queue info jobs")?;
-    ensure!(gone.contains("no queue is called jobs"), "{gone}");
+    ensure!(gone.contains("queue jobs not found"), "{gone}");
     Ok(())
 }
 
@@ -86,18 +86,18 @@ async fn mistakes_are_named() -> Result<()> {
     for (line, what) in [
         ("queue delete nowhere --force", "no queue 'nowhere'"),
         ("queue purge nowhere --force", "no queue 'nowhere'"),
-        ("queue publish nowhere x", "queue nowhere did not take it"),
-        ("queue get nowhere", "no queue is called nowhere"),
+        ("queue publish nowhere x", "cannot publish to queue nowhere"),
+        ("queue get nowhere", "queue nowhere not found"),
         ("queue declare q --arg x-new=1", "unknown arg 'x-new'"),
         ("queue purge nowhere", "needs --force"),
         (
             "exchange delete nowhere --force",
-            "there is no exchange \"nowhere\"",
+            "exchange \"nowhere\" not found",
         ),
         ("exchange bind amq.direct nowhere", "no queue 'nowhere'"),
         ("exchange declare e --type none", "unknown exchange type"),
-        ("policy set p ( max-length=1", "pattern \"(\" can not be used"),
-        ("policy rm p", "there is no policy \"p\""),
+        ("policy set p ( max-length=1", "invalid pattern \"(\""),
+        ("policy rm p", "policy \"p\" not found"),
         ("definitions import nothing.json", "cannot read nothing.json"),
     ] {
         let said = complaint(&server, line)?;
@@ -304,7 +304,7 @@ fn who_reads_a_queue_by_stomp_is_told_through_any_node_that_it_is_deleted() -> R
                 }
             };
             assert_eq!(told.command, "ERROR");
-            assert!(told.header("message").contains("is deleted"), "{told:?}");
+            assert!(told.header("message").contains("was deleted"), "{told:?}");
         }
     }
     Ok(())

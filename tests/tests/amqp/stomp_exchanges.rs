@@ -99,12 +99,12 @@ fn what_is_not_there_or_not_allowed_is_refused() -> Result<()> {
     client.put("/exchange/amq.fanout", "allowed")?;
     assert_eq!(client.message()?.body, "allowed");
     for (command, exchange, durable, why) in [
-        ("SEND", "none", "false", "there is no exchange"),
-        ("SUBSCRIBE", "none", "false", "there is no exchange"),
-        ("SEND", "amq.direct", "false", "no permission"),
-        ("SUBSCRIBE", "amq.direct", "false", "no permission"),
+        ("SEND", "none", "false", "exchange \"none\" not found"),
+        ("SUBSCRIBE", "none", "false", "exchange \"none\" not found"),
+        ("SEND", "amq.direct", "false", "permission denied"),
+        ("SUBSCRIBE", "amq.direct", "false", "permission denied"),
         // It has no right to the queue.
-        ("SUBSCRIBE", "amq.fanout", "true", "no permission"),
+        ("SUBSCRIBE", "amq.fanout", "true", "permission denied"),
     ] {
         let (mut client, to) = (connect(&server)?, format!("/exchange/{exchange}"));
         client.send(
@@ -157,7 +157,7 @@ async fn copies_of_one_message_have_a_bound() -> Result<()> {
         client.ask("BEGIN", &[("transaction", "t")], "")?;
         client.send("SEND", &[("destination", to), more], &body)?;
         let error = client.error()?;
-        assert!(error.header("message").contains("more than"), "{error:?}");
+        assert!(error.header("message").contains("exceed the"), "{error:?}");
     }
     for (is_transaction, second) in [(false, body.repeat(2)), (true, body.clone())] {
         let mut client = amqp::Client::connect(amqp::address(&server)?).await?;
@@ -168,7 +168,10 @@ async fn copies_of_one_message_have_a_bound() -> Result<()> {
         client.declare("after-the-first").await?;
         client.publish_by("amq.fanout", "", &second).await?;
         let error = client.declare("after-the-second").await.unwrap_err().to_string();
-        assert!(error.starts_with("PRECONDITION_FAILED - the copies"), "{error}");
+        assert!(
+            error.starts_with("PRECONDITION_FAILED - per-queue message copies"),
+            "{error}"
+        );
     }
     Ok(())
 }

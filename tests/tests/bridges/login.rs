@@ -28,7 +28,7 @@ async fn a_wrong_password_is_said_once_and_tried_again() -> Result<()> {
     })
     .await?;
     let error = bridges(&seen)[0]["error"].to_string();
-    ensure!(error.contains("the peer refuses"), "{error}");
+    ensure!(error.contains("the peer refused"), "{error}");
     let log = broker.server.await_log("has no connection")?;
     ensure!(log.matches("has no connection").count() == 1, "{log}");
     std::fs::write(&used, "right\n")?;

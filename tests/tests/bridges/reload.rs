@@ -69,7 +69,7 @@ async fn a_reload_tries_again_what_was_given_up() -> Result<()> {
     mosquitto.stop()?;
     let yaml = bridge(mosquitto.address(), "max_attempts: 2,", "{filter: a}");
     let broker = Broker::start_with(&yaml)?;
-    broker.server.await_log("bridge b is given up")?;
+    broker.server.await_log("bridge b stopped retrying")?;
     mosquitto.start_again()?;
     // There are few attempts, and its log has said already that it runs.
     while TcpStream::connect(mosquitto.address()).await.is_err() {

@@ -60,8 +60,8 @@ fn cut(bytes: &mut Vec<u8>) {
 /// Returns when a node has set its folder aside, and is taken in under another number. Until then others count the one that it
 /// was.
 async fn until_anew(cluster: &Cluster, number: usize) -> Result<()> {
-    for said in ["is set aside as", "is part of its cluster again"] {
-        until(&format!("n{number} says that it {said}"), async || {
+    for said in ["quarantined as", "rejoined its cluster"] {
+        until(&format!("n{number} logs {said:?}"), async || {
             Ok(cluster.node(number).log().contains(said).then_some(()))
         })
         .await?;
@@ -159,7 +159,7 @@ async fn a_folder_that_is_rolled_back_within_a_run_is_no_loss() -> Result<()> {
             std::fs::rename(&old, &folder)?;
             cluster.start_again(away)?;
             let log = cluster.node(away).await_log("Server is ready")?;
-            if log.contains("is set aside as") {
+            if log.contains("quarantined as") {
                 until_spread(cluster, leader, &["n0", "n1", "n2"]).await?;
                 cluster.kill(leader)?;
                 return check(cluster, away, &acknowledged).await;
@@ -278,7 +278,7 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
         until(
             "the consumer has had all, and the folder is set aside",
             async || {
-                if !is_whole && cluster.node(leader).log().contains("is set aside as") {
+                if !is_whole && cluster.node(leader).log().contains("quarantined as") {
                     // The next folder is at another place of the disk.
                     errors.end()?;
                     is_whole = true;
@@ -297,7 +297,7 @@ async fn what_a_disk_can_not_read_is_no_loss() -> Result<()> {
             Ok(cluster
                 .node(leader)
                 .log()
-                .contains("is set aside as")
+                .contains("quarantined as")
                 .then_some(()))
         })
         .await?;
@@ -332,7 +332,7 @@ async fn what_is_damaged_while_a_node_runs_is_no_loss() -> Result<()> {
                 drop(stream.direct_get(sequence).await);
             }
             let log = cluster.node(2).log();
-            Ok(log.contains("is set aside as").then_some(()))
+            Ok(log.contains("quarantined as").then_some(()))
         })
         .await?;
         until_anew(cluster, 2).await?;

@@ -47,29 +47,21 @@ async fn a_node_says_why_others_are_not_reached() -> Result<()> {
     let closed = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
     let table = [
         (closed.to_string(), "connection refused"),
-        (routes_of(&other)?, "is of cluster \"other\""),
-        (
-            other.nats_address()?.to_string(),
-            "NATS clients connect to that port",
-        ),
+        (routes_of(&other)?, "belongs to cluster \"other\""),
+        (other.nats_address()?.to_string(), "is a NATS client port"),
         (
             other.address("monitoring")?.to_string(),
-            "that port is not for nodes",
+            "immediately: not a cluster port",
         ),
-        (routes_of(&guarded)?, "user and password"),
-        ("nowhere.invalid:6222".to_owned(), "does not resolve"),
+        (routes_of(&guarded)?, "credentials are wrong or missing"),
+        ("nowhere.invalid:6222".to_owned(), "cannot resolve host name"),
     ];
     let routes: Vec<&str> = table.iter().map(|(address, _)| address.as_str()).collect();
     let node = start(&config("own", &routes, ""))?;
     for (address, why) in &table {
         line_with(&node, address, why).await?;
     }
-    line_with(
-        &guarded,
-        "127.0.0.1",
-        "it shows another user and password, or none",
-    )
-    .await
+    line_with(&guarded, "127.0.0.1", "wrong or missing credentials").await
 }
 
 #[tokio::test]
@@ -123,7 +115,7 @@ async fn a_cluster_with_a_new_name_goes_on_with_its_streams() -> Result<()> {
         // From now on it is called so.
         cluster.restart(1).await?;
         let log = cluster.node(1).await_log("Server is ready")?;
-        ensure!(!log.contains("has a new name"), "{log}");
+        ensure!(!log.contains("cluster renamed to"), "{log}");
         Ok(())
     })
     .await
@@ -147,7 +139,7 @@ async fn a_folder_of_another_cluster_is_not_mixed_in() -> Result<()> {
         let status = stranger.await_exit()?;
         let log = stranger.log();
         ensure!(
-            !status.success() && log.contains("of another cluster than \"test\""),
+            !status.success() && log.contains("does not belong to cluster \"test\""),
             "{log}"
         );
         // With its own name it is as it was.
@@ -180,9 +172,7 @@ async fn equal_names_are_told_apart() -> Result<()> {
         ensure!(names == ["n2", "twin", "twin"], "{status}");
         ensure!(nodes[1]["id"] != nodes[2]["id"], "{status}");
         for number in 0..3 {
-            cluster
-                .node(number)
-                .await_log("several nodes are called \"twin\"")?;
+            cluster.node(number).await_log("duplicate node name \"twin\"")?;
         }
         Ok(())
     };

@@ -213,7 +213,7 @@ impl Load {
 /// How long streams rested, as the nodes say.
 fn print_moves(cluster: &Cluster) {
     let logs = cluster.logs();
-    let moves = logs.lines().filter(|line| line.contains("the stream has moved"));
+    let moves = logs.lines().filter(|line| line.contains("stream move completed"));
     moves.for_each(|line| println!("{line}"));
 }
 
@@ -379,7 +379,7 @@ async fn a_stream_moves_while_it_is_used() -> Result<()> {
 /// The node that says that it moves the stream.
 async fn mover(cluster: &Cluster) -> Result<usize> {
     again("a move", async || {
-        let moves = |number: &usize| cluster.node(*number).log().contains("the stream moves");
+        let moves = |number: &usize| cluster.node(*number).log().contains("moving stream");
         (0..cluster.len()).find(moves).context("no node moves it")
     })
     .await
@@ -402,7 +402,7 @@ async fn a_move_survives_the_node_that_drives_it() -> Result<()> {
         let through = jetstream::new(connect(&cluster.urls()?).await?);
         moved(&through, "S", 1).await?;
         load.go_on().await?;
-        let left_off = cluster.logs().matches("the stream moves").count() > 1;
+        let left_off = cluster.logs().matches("moving stream").count() > 1;
         println!("killed in the middle: {left_off}");
         print_moves(cluster);
         load.check(&through, "S").await
@@ -548,7 +548,7 @@ async fn two_nodes_that_were_alone_do_not_become_one_cluster() -> Result<()> {
         Err(error) => {
             let said = format!("{error:#}");
             ensure!(
-                said.contains("only one of a cluster's nodes may begin with data"),
+                said.contains("only one node may bring existing data into a cluster"),
                 "{said}"
             );
         }

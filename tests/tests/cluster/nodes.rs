@@ -45,12 +45,7 @@ async fn a_node_is_drained_under_load() -> Result<()> {
 async fn of_three_nodes_none_is_drained_before_there_is_a_fourth() -> Result<()> {
     run(3, async |cluster| {
         let acknowledged = publish(cluster, 0, "before", 20).await?;
-        refused(
-            cluster,
-            0,
-            &["drain", "n1"],
-            "start one more node first, or remove \"n1\"",
-        )?;
+        refused(cluster, 0, &["drain", "n1"], "add a node first, or remove \"n1\"")?;
         refused(cluster, 0, &["drain", "n1"], "s of account A")?;
         ensure!(
             node(cluster, "n1")?["state"] == "active",
@@ -118,7 +113,7 @@ async fn a_drain_that_can_not_go_on_says_so() -> Result<()> {
         cluster.pause(spare)?;
         ordered(cluster, at, &["drain", &leaving, "--no-wait"])?;
         let mut waiting = Waiting::start(cluster, at, &["drain", &leaving])?;
-        waiting.says("no other node can take those of")?;
+        waiting.says("no other node can host the replicas of")?;
         cluster.resume(spare)?;
         waiting.done()?;
         let drained = status(cluster, at)?["nodes"].clone();
@@ -141,11 +136,11 @@ fn node(cluster: &Cluster, name: &str) -> Result<Value> {
 async fn a_dead_node_is_replaced() -> Result<()> {
     run(3, async |cluster| {
         let mut acknowledged = publish(cluster, 0, "before", 50).await?;
-        refused(cluster, 0, &["remove", "n2", "--force"], "is there")?;
-        refused(cluster, 0, &["remove", "nx"], "no node is called")?;
+        refused(cluster, 0, &["remove", "n2", "--force"], "is online")?;
+        refused(cluster, 0, &["remove", "nx"], "node \"nx\" not found")?;
         cluster.kill(2)?;
         until("n2 is missed", async || {
-            refused(cluster, 0, &["remove", "n2"], "can not be reached")?;
+            refused(cluster, 0, &["remove", "n2"], "is unreachable")?;
             Ok(Some(()))
         })
         .await?;

@@ -29,9 +29,9 @@ async fn the_last_node_goes_on_alone() -> Result<()> {
         cluster.kill(1)?;
         cluster.end(2, Signal::TERM)?;
         let said = recover(cluster, 2, &[])?;
-        ensure!(said.contains("Nothing was done"), "{said}");
+        ensure!(said.contains("Nothing was changed"), "{said}");
         let said = recover(cluster, 2, &["--force"])?;
-        ensure!(said.contains("is lost"), "{said}");
+        ensure!(said.contains("are lost"), "{said}");
         cluster.start_again(2)?;
         check(cluster, 2, &acknowledged).await?;
         acknowledged.extend(publish(cluster, 2, "alone", 20).await?);

@@ -47,7 +47,7 @@ async fn a_node_goes_when_the_others_can_do_without_it() -> Result<()> {
         cluster.kill(2)?;
         publish(&cluster, 1, "before", 1).await?;
         cluster.node(1).signal(Signal::USR2)?;
-        cluster.node(1).await_log("no quorum without this node")?;
+        cluster.node(1).await_log("would lose quorum without this node")?;
         // It is needed, and takes its part.
         publish(&cluster, 1, "meanwhile", 1).await?;
         cluster.start_again(2)?;

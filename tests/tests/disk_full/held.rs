@@ -28,7 +28,7 @@ async fn without_quota(errors: &Errors) -> Result<Server> {
     errors.order("wm", Errno::DQUOT, &store)?;
     // What is under way when it runs out is not answered, as nobody knows what will become of it.
     api.ask("full.a", &[], b"under way").await?;
-    server.await_log("nothing new is stored")?;
+    server.await_log("rejecting new writes")?;
     ensure!(matches!(put(&mut api, 21).await?, Err(code) if FULL.contains(&code)));
     core_goes_on(&server).await?;
     Ok(server)
@@ -54,7 +54,7 @@ async fn a_quota_that_is_used_up_refuses_and_recovers() -> Result<()> {
     let errors = Errors::new()?;
     let mut server = without_quota(&errors).await?;
     errors.end()?;
-    server.await_log("the broker begins anew")?;
+    server.await_log("restarting the broker")?;
     server.await_ready()?;
     let mut api = Api::open(&server).await?;
     let last = all_are_there(&mut api).await?;
@@ -81,9 +81,9 @@ async fn files_that_a_network_file_system_forgot_are_opened_again() -> Result<()
     let _ = api
         .ask("$JS.API.STREAM.MSG.GET.large", &[], first.to_string().as_bytes())
         .await;
-    server.await_log("has to be opened again")?;
+    server.await_log("must be reopened")?;
     errors.end()?;
-    server.await_log("the broker begins anew")?;
+    server.await_log("restarting the broker")?;
     server.await_ready()?;
     let mut api = Api::open(&server).await?;
     let got = api.done("STREAM.MSG.GET.large", &first).await?;
@@ -119,7 +119,7 @@ async fn a_disk_that_takes_no_more_files_refuses_and_recovers() -> Result<()> {
     }
     mount.fill_with_files()?;
     // What is under way when they run out waits, and is not answered.
-    server.await_log("nothing new is stored")?;
+    server.await_log("rejecting new writes")?;
     let last = until_refused(&mut api, 21).await?;
     super::check(&mut api, last).await?;
     core_goes_on(&server).await?;
@@ -160,7 +160,7 @@ async fn without_files_to_open_it_waits_and_goes_on() -> Result<()> {
     };
     let waiting = async {
         let deadline = Instant::now() + PATIENCE;
-        while !server.log().contains("nothing new is stored") {
+        while !server.log().contains("rejecting new writes") {
             ensure!(Instant::now() < deadline, "it does not say that it waits");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -170,6 +170,10 @@ async fn without_files_to_open_it_waits_and_goes_on() -> Result<()> {
     let done = tokio::try_join!(publishing, waiting);
     done.with_context(|| server.log())?;
     super::check(&mut api, SEGMENT).await?;
-    ensure!(!server.log().contains("begins anew"), "{}", server.log());
+    ensure!(
+        !server.log().contains("restarting the broker"),
+        "{}",
+        server.log()
+    );
     Ok(())
 }

@@ -143,7 +143,7 @@ async fn a_reload_turns_streams_off_and_on() -> Result<()> {
         server.signal(Signal::HUP)
     };
     reload("")?;
-    server.await_log("Streams are turned off")?;
+    server.await_log("Streams are disabled")?;
     for subject in ["$JS.API.INFO", "s.x"] {
         assert_eq!(
             api.request(subject, &[], b"").await?.status(),

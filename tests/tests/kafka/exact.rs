@@ -50,7 +50,7 @@ async fn a_partition_moves_without_what_was_removed_of_its_batches() -> Result<(
     assert_eq!(info["config"]["num_replicas"], 3);
     info["config"]["num_replicas"] = 1.into();
     api.done("STREAM.UPDATE.t", &info["config"]).await?;
-    let has_moved = |node: &Server| node.log().contains("the stream has moved");
+    let has_moved = |node: &Server| node.log().contains("stream move completed");
     until("it has moved", async || {
         Ok(nodes.iter().any(has_moved).then_some(()))
     })
@@ -90,7 +90,7 @@ fn operators_see_how_far_groups_are_behind() -> Result<()> {
                 groups(&["a \"group\""])?,
                 "TOPIC PARTITION OFFSET END LAG t 0 1 3 2"
             );
-            assert!(groups(&["other"])?.contains("there is no group"));
+            assert!(groups(&["other"])?.contains("group \"other\" not found"));
         }
         // Only the coordinator reports the lag, and it can change between the scrapes of two nodes.
         let wanted = r#"mainstem_kafka_group_lag{account="$G",group="a \"group\"",topic="t"} 2"#;

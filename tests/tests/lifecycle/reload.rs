@@ -210,7 +210,7 @@ async fn what_needs_a_restart_is_named_and_the_rest_takes_effect() -> Result<()>
         ),
     )?;
     info_with(&mut wire, |info| info["max_payload"] == 2000).await?;
-    server.await_log("max_pending and other limits of the process changed in the configuration")?;
+    server.await_log("max_pending and other process limits changed in the configuration")?;
     server.await_log("Reloaded")?;
     let files = std::fs::read_dir(folder)?.flatten();
     let ports = files.filter(|file| file.file_name().to_string_lossy().ends_with(".ports"));

@@ -50,7 +50,7 @@ fn a_queue_stays_what_it_was_told_to_be() -> Result<()> {
         ),
         (
             ("x-max-age", "5D"),
-            "invalid arg 'x-max-age': it needs 'x-queue-type: stream'",
+            "invalid arg 'x-max-age': requires 'x-queue-type: stream'",
         ),
     ] {
         let mut client = connect(&server)?;

@@ -42,7 +42,7 @@ fn signs_of_life_go_both_ways() -> Result<()> {
     assert_eq!(client.frame()?.header("heart-beat"), "100,200");
     // Nothing more is said: line ends come, and then the end.
     let frame = client.error()?;
-    assert_eq!(frame.header("message"), "no heart-beat came");
+    assert_eq!(frame.header("message"), "heart-beat timeout");
     Ok(())
 }
 
@@ -84,7 +84,7 @@ fn users_have_their_accounts_and_rights() -> Result<()> {
         let error = client.error()?;
         assert_eq!(
             error.header("message"),
-            format!("no permission for \"{destination}\"")
+            format!("permission denied for \"{destination}\"")
         );
         assert_eq!(error.header("receipt-id"), "no");
     }
@@ -136,25 +136,22 @@ fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
 fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
     let server = start("stomp:\n  max_frame: 4KiB\n  max_headers: 10\n")?;
     for (frame, message) in [
-        ("SEND\n\nx\0", "SEND without the header destination"),
+        ("SEND\n\nx\0", "SEND requires the destination header"),
         ("JUMP\n\n\0", "unknown command \"JUMP\""),
-        (
-            "ACK\nid:7.7\n\n\0",
-            "no such message waits for its acknowledgement",
-        ),
+        ("ACK\nid:7.7\n\n\0", "message is not pending acknowledgement"),
         (
             "SUBSCRIBE\ndestination:/queue/a\n\n\0",
-            "SUBSCRIBE without the header id",
+            "SUBSCRIBE requires the id header",
         ),
-        ("UNSUBSCRIBE\nid:7\n\n\0", "there is no subscription \"7\""),
-        ("COMMIT\ntransaction:t\n\n\0", "there is no transaction \"t\""),
+        ("UNSUBSCRIBE\nid:7\n\n\0", "subscription \"7\" not found"),
+        ("COMMIT\ntransaction:t\n\n\0", "transaction \"t\" not found"),
         (
             "SEND\ndestination:/amq/queue/none\n\n\0",
-            "there is no queue \"none\"",
+            "queue \"none\" not found",
         ),
         (
             "CONNECT\naccept-version:1.2\n\n\0",
-            "CONNECT on a connection that has a session",
+            "unexpected CONNECT: already connected",
         ),
     ] {
         let mut client = Client::connect(address(&server)?)?;
@@ -173,7 +170,7 @@ fn what_is_wrong_is_said_with_the_frame() -> Result<()> {
     client.send("SEND", &[("destination", "/topic/a")], &"x".repeat(5000))?;
     assert_eq!(
         client.error()?.header("message"),
-        "the frame is longer than 4096 bytes"
+        "the frame is longer than 4096 bytes (see stomp.max_frame)"
     );
     Ok(())
 }

@@ -153,7 +153,12 @@ fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
             &[("id", "1"), ("destination", QUEUE), ("selector", &selector(1025))],
             "",
         )?;
-        assert!(client.error()?.header("message").contains("longer than 1024"));
+        assert!(
+            client
+                .error()?
+                .header("message")
+                .contains("exceeds the limit of 1024")
+        );
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ fn a_transaction_has_a_bound() -> Result<()> {
     let error = client.error()?;
     assert_eq!(
         error.header("message"),
-        "the open transactions hold more than 1024 bytes"
+        "open transactions exceed the size limit (stomp.max_transaction is 1024 bytes)"
     );
     Ok(())
 }

@@ -119,7 +119,7 @@ async fn is_noticed(
         nemesis.begin(fault).await?;
     }
     nemesis.nodes.heal()?;
-    nemesis.nodes.await_log(victim, "is set aside as")?;
+    nemesis.nodes.await_log(victim, "quarantined as")?;
     let name = format!("n{victim}");
     until("the node is part of the cluster as another one", async || {
         let now = nemesis.nodes.ids()?;

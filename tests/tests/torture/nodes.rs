@@ -289,7 +289,7 @@ impl Nodes {
     /// How often the process that runs now has found its store damaged, and begun anew.
     pub fn times_set_aside(&self, number: usize) -> usize {
         let log = self.nodes[number].server.log();
-        log.matches("the damaged folder is set aside").count()
+        log.matches("damaged data directory quarantined").count()
     }
 
     /// Writes all logs into a folder.

@@ -26,13 +26,13 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
     let is_said = |nodes: &[Server], what| nodes.iter().any(|node| node.log().contains(what));
     for (node, is_upgrade) in STEPS {
         go_on(&nodes[node], "enable.idempotence=true")?;
-        assert!(!is_said(&nodes, "level 2 are in use"));
+        assert!(!is_said(&nodes, "format version 2 is now in use"));
         nodes[node].set_program(if is_upgrade { &new } else { &previous });
         nodes[node].restart(Signal::TERM)?;
     }
     go_on(&nodes[0], "transactional.id=t")?;
     until("the new format is logged", async || {
-        Ok(is_said(&nodes, "level 2 are in use").then_some(()))
+        Ok(is_said(&nodes, "format version 2 is now in use").then_some(()))
     })
     .await?;
     nodes[2].set_program(&previous);
@@ -45,7 +45,7 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
     std::fs::rename(&folder, &aside)?;
     nodes[2].start_again()?;
     until("it is turned away", async || {
-        Ok(is_said(&nodes, "uses level 2: upgrade it").then_some(()))
+        Ok(is_said(&nodes, "uses format version 2: upgrade it").then_some(()))
     })
     .await?;
     // Its folder has come to no harm.

@@ -156,7 +156,7 @@ async fn a_client_is_cut() -> Result<()> {
     );
     let complaint = complaint(server, &["kick", "no\u{1b}body"])?;
     ensure!(
-        complaint.contains(r"no client is called no\u{1b}body"),
+        complaint.contains(r"client no\u{1b}body not found"),
         "{complaint}"
     );
     Ok(())

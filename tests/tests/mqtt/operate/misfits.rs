@@ -25,7 +25,7 @@ async fn a_right_that_was_taken_away_is_gone_from_sessions() -> Result<()> {
     broker.server.restart(Signal::TERM)?;
     broker
         .server
-        .await_log("1 subscriptions, of 1 sessions, that their users may not have any more")?;
+        .await_log("1 subscriptions in 1 sessions are no longer authorized")?;
     let mut boss = Login::v5("boss")
         .user("boss", "p")
         .connect(broker.address()?)
@@ -57,9 +57,7 @@ async fn streams_with_limits_are_named() -> Result<()> {
     api.request("$JS.API.STREAM.UPDATE.$MQTT_msgs", &[], body.as_bytes())
         .await?;
     broker.server.restart(Signal::TERM)?;
-    let log = broker
-        .server
-        .await_log("1 streams with limits that were set by somebody else")?;
-    assert_eq!(log.matches("stored for MQTT: ").count(), 1, "{log}");
+    let log = broker.server.await_log("1 streams have externally set limits")?;
+    assert_eq!(log.matches("stored MQTT state: ").count(), 1, "{log}");
     Ok(())
 }

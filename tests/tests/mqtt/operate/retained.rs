@@ -42,7 +42,7 @@ async fn retained_messages_are_looked_after() -> Result<()> {
     let refused = complaint(server, &["retained", "a/#", "--delete"])?;
     ensure!(refused.contains("--force"), "{refused}");
     let refused = complaint(server, &["retained", "a/#/b"])?;
-    ensure!(refused.contains("no topic filter"), "{refused}");
+    ensure!(refused.contains("not a valid topic filter"), "{refused}");
     let deleted = listed(server, &["retained", "a/#", "--delete", "--force"])?;
     assert_eq!(deleted["deleted"], 2);
     client.subscribe("a/#", 1).await?;
