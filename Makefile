@@ -13,6 +13,9 @@ KAFKA := $(CACHE)/kafka/4.3.1
 KUBERNETES := $(CACHE)/kubernetes/1.34.3
 # One profile for the product and its tests, and exactly the dependencies of Cargo.lock.
 CARGO_FLAGS := --release --locked
+# Provides RocksDB: prebuilt where possible, or compiled once with ROCKSDB=source.
+WITH_ROCKSDB := $(CURDIR)/.ci/rocksdb
+CARGO := $(WITH_ROCKSDB) cargo
 
 ##@ Use
 .PHONY: help
@@ -24,8 +27,8 @@ help: ## show this
 .PHONY: build
 build: ## build bin/mainstem, and bin/nats-server as a link to it
 	@.ci/need cargo cc c++ libclang
-	.ci/precompiled cargo build $(CARGO_FLAGS) --package mainstem
-	@mkdir -p bin
+	$(CARGO) build $(CARGO_FLAGS) --package mainstem
+	@mkdir -p bin && $(WITH_ROCKSDB) --install bin
 	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem bin/.mainstem && mv bin/.mainstem bin/mainstem
 	@ln -sfn mainstem bin/nats-server
 
@@ -40,13 +43,13 @@ cluster: build ## build, then start three nodes of one cluster in CLUSTER_FOLDER
 	exec deploy/local/cluster.sh bin/mainstem $(CLUSTER_FOLDER)
 
 .PHONY: restart
-restart: build ## build, then have `make cluster` restart its nodes with that, one after the other
+restart: build ## build, then do a rolling restart of `make cluster`
 	@test -f $(CLUSTER_FOLDER)/pid || { echo "no cluster runs in $(CLUSTER_FOLDER): make cluster"; exit 1; }
 	kill -HUP "$$(<$(CLUSTER_FOLDER)/pid)"
 
 ##@ Check
 .PHONY: test
-test: tests loom ## install what the tests need, then run all of them
+test: tests test-manual loom ## install what the tests need, then run all of them
 
 # Without micro benches: what they need of other crates has half of the workspace compiled once more.
 WORKSPACE := --workspace --exclude mainstem-micro
@@ -54,7 +57,7 @@ TESTS ?= $(WORKSPACE) --tests
 # They wait more than they work: for elections, for timers, for what comes again.
 TEST_THREADS ?= $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN))
 
-CARGO_TEST := cargo test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
+CARGO_TEST := $(CARGO) test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
 
 .PHONY: test-programs
 test-programs: build ## compile the tests, and run none
@@ -65,13 +68,17 @@ tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golde
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) RUST_TEST_THREADS=$(TEST_THREADS) \
 	    $(CARGO_TEST) --no-fail-fast $(TESTS)
 
+.PHONY: test-manual
+test-manual: build clients ## run the manual's examples, and all five protocols on `make cluster` and compose
+	MAINSTEM_CLIENTS=$(CLIENTS) PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem
+
 LOOPS ?= 200
 SEED ?= 1
 
 .PHONY: crash
-crash: build ## crash the broker LOOPS (200) times in each way, with what SEED (1) makes of it
+crash: build ## crash the broker LOOPS (200) times in each way, with SEED (1)
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem CRASH_LOOPS=$(LOOPS) CRASH_SEED=$(SEED) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test crash -- --nocapture --test-threads=1
+	    $(CARGO_TEST) $(WORKSPACE) --test crash -- --nocapture --test-threads=1
 
 .PHONY: test-chart
 test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm chart on a Kubernetes of this machine, run its pods there; CASES="..." runs some
@@ -81,16 +88,16 @@ test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm cha
 .PHONY: test-kafka-tools
 test-kafka-tools: build $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem KAFKA_LIBRARIES=$(KAFKA) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test kafka -- --ignored
+	    $(CARGO_TEST) $(WORKSPACE) --test kafka -- --ignored
 
 MINUTES ?= 30
 NODES ?= 3
 
 .PHONY: torture
-torture: build clients-python ## kill, pause and cut off NODES (3) nodes of a cluster for MINUTES (30), with what SEED (1) makes of it
+torture: build clients-python ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), with SEED (1)
 	@.ci/need ip
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test torture -- --nocapture a_cluster_loses_nothing
+	    $(CARGO_TEST) $(WORKSPACE) --test torture -- --nocapture a_cluster_loses_nothing
 
 FROM ?= HEAD~1
 PREVIOUS := $(CACHE)/previous
@@ -107,7 +114,7 @@ upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after th
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
 	@$(MAKE) --no-print-directory build clients-kcat
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) \
-	    cargo test $(CARGO_FLAGS) --package mainstem-tests --test upgrade -- --ignored --nocapture $(NOT_FROM)
+	    $(CARGO_TEST) $(WORKSPACE) --test upgrade -- --ignored --nocapture $(NOT_FROM)
 
 # All commits are built in one place, so that what they have in common is compiled once.
 $(PREVIOUS)/%/mainstem:
@@ -115,8 +122,9 @@ $(PREVIOUS)/%/mainstem:
 	rm -rf $(PREVIOUS)/source
 	git worktree prune
 	git worktree add --detach $(PREVIOUS)/source $*
-	cd $(PREVIOUS)/source && $(CURDIR)/.ci/precompiled cargo build $(CARGO_FLAGS) --package mainstem
-	@mkdir -p $(@D)
+	cd $(PREVIOUS)/source && $(CARGO) rustc $(CARGO_FLAGS) --package mainstem --bin mainstem \
+	    --config 'profile.release.package."*".debug=false' -- -C 'link-arg=-Wl,-rpath,$$ORIGIN/lib'
+	@mkdir -p $(@D) && $(WITH_ROCKSDB) --install $(@D)
 	@install -m 755 $(CARGO_TARGET_DIR)/release/mainstem $@
 	@# Cargo takes packages of two folders for one: what was built there must not count as built here.
 	@git ls-files -z '*.rs' '*Cargo.toml' | xargs -0 touch
@@ -130,12 +138,27 @@ loom: ## model the hand-over between workers: every schedule with up to three pr
 	    cargo test $(CARGO_FLAGS) --package mainstem-core --lib model
 
 .PHONY: lint
-lint: ## check format, lints and the links of the pages
+lint: lint-python ## check formatting, lints, types and the manual's links
 	@.ci/need cargo cc c++ libclang python3
 	.ci/links
 	cargo fmt --all -- --check
 	cargo fmt --manifest-path $(CLIENT_SOURCES)/rust/Cargo.toml -- --check
-	.ci/precompiled cargo clippy $(CARGO_FLAGS) --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(CARGO_FLAGS) --workspace --all-targets -- -D warnings
+
+LINTERS := $(CACHE)/linters/ruff-0.17.8-mypy-2.5.0
+PYTHON_FILES = $(shell git ls-files -co --exclude-standard '*.py' | grep -vxFf .config/unlinted-python.txt)
+
+.PHONY: lint-python
+lint-python: $(LINTERS)/installed
+	$(LINTERS)/bin/ruff check --no-cache --config .config/ruff.toml $(PYTHON_FILES)
+	$(LINTERS)/bin/ruff format --no-cache --config .config/ruff.toml --check $(PYTHON_FILES)
+	$(LINTERS)/bin/mypy --strict --ignore-missing-imports --cache-dir $(LINTERS)/cache $(filter-out tests/% %_test.py,$(PYTHON_FILES))
+
+$(LINTERS)/installed:
+	@.ci/need python3
+	python3 -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
+	@touch $@
 
 .PHONY: deny
 deny: ## check licences, duplicates and sources of dependencies
@@ -166,7 +189,7 @@ NATS_SERVER := $(CACHE)/nats-server/$(NATS_SERVER_VERSION)/nats-server
 .PHONY: bench
 bench: ## run the micro benchmarks
 	@.ci/need cargo cc
-	cargo bench --locked --package mainstem-micro
+	$(CARGO) bench --locked --package mainstem-micro
 
 .PHONY: bench-nats
 bench-nats: build $(NATS_SERVER) ## measure against nats-server v2.14.5, with ARGS
@@ -252,16 +275,17 @@ $(NATS_SERVER):
 
 ##@ Package
 .PHONY: package
-package: build ## make a Debian package and a tarball, in bin/packages
-	@.ci/need dh objcopy
+package: ## build a self-contained Debian package and tarball in bin/packages; compiles RocksDB
+	@.ci/need cargo cc c++ libclang dh objcopy
+	ROCKSDB=source $(CARGO) build $(CARGO_FLAGS) --package mainstem
 	@rm -rf bin/packages
-	deploy/package/build bin/mainstem bin/packages
+	deploy/package/build $(CARGO_TARGET_DIR)/release/mainstem bin/packages
 	@ls -sh bin/packages
 
 PROMTOOL := $(CACHE)/promtool
 
 .PHONY: test-package
-test-package: package $(PROMTOOL) ## install and run the packages, in a machine of their own, and have each alert fire
+test-package: package $(PROMTOOL) ## install and run the packages in a container, and test the alerts; run it when packaging changes
 	@.ci/need man systemd-nspawn
 	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages PROMTOOL=$(PROMTOOL) \
 	    $(CARGO_TEST) $(WORKSPACE) --test package -- --ignored

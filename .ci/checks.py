@@ -1,12 +1,11 @@
 """Runs lints and all tests, and what failed once more; see `run`."""
 
-import json
 import os
 import re
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from io import StringIO
@@ -23,10 +22,6 @@ SLOWEST = 10
 WIDTH = 400
 # For who must not wait until cargo is free, only to hear that there is nothing to build.
 BUILT = ("--assume-old=build", "--assume-old=clients")
-# Their package has no part of the broker: they start it.
-BLACK_BOX = "mainstem-tests"
-# It takes its time however fast the machine is, and leaves a core to the compiler.
-TORTURE = "--test torture"
 
 
 def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout, niceness: int = 0) -> None:
@@ -50,13 +45,13 @@ def make(report: Report, target: str, *variables: str, out: TextIO = sys.stdout,
 
 
 @contextmanager
-def meanwhile(report: Report, *targets: str, variables: Sequence[str] = (), niceness: int = 19) -> Iterator[None]:
+def meanwhile(report: Report, *targets: str) -> Iterator[None]:
     """Tests wait much. These targets get the time that they leave, and are shown behind them."""
     beside, out = Report(), StringIO()
 
     def make_all() -> None:
         for target in targets:
-            make(beside, target, *BUILT, *variables, out=out, niceness=niceness)
+            make(beside, target, *BUILT, out=out, niceness=19)
 
     with ThreadPoolExecutor() as pool:
         made = pool.submit(make_all)
@@ -69,21 +64,6 @@ def meanwhile(report: Report, *targets: str, variables: Sequence[str] = (), nice
 def picked(*programs: str) -> str:
     """`TESTS` for some programs. They are picked by name: by package they would be built anew, with other features."""
     return " ".join(["TESTS=$(WORKSPACE)", *programs])
-
-
-def test_programs() -> tuple[str, str]:
-    """`TESTS` for those that start brokers, without torture, and for all others."""
-    command = ["cargo", "metadata", "--no-deps", "--locked", "--format-version=1"]
-    packages = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)["packages"]
-    tests = [
-        (package["name"], f"--test {target['name']}")
-        for package in packages
-        for target in package["targets"]
-        if target["kind"] == ["test"]
-    ]
-    black_box = {test for package, test in tests if package == BLACK_BOX}
-    others = {"--lib", "--bins", *(test for _, test in tests)} - black_box
-    return picked(*sorted(black_box - {TORTURE})), picked(*sorted(others))
 
 
 def passes_alone(failure: Failure) -> bool:
@@ -111,14 +91,9 @@ def main() -> int:
     report = Report()
     begun = time.monotonic()
     make(report, "build", "clients")
-    # The packages come first: the others keep cargo's lock, which torture needs to begin.
-    with meanwhile(report, "package", "test-programs", "lint"):
-        make(report, "tests", *BUILT, picked(TORTURE))
+    with meanwhile(report, "test-programs", "lint"):
         make(report, "test-chart", *BUILT)
-    black_box, others = test_programs()
-    with meanwhile(report, "loom"), meanwhile(report, "tests", variables=[others, "TEST_THREADS=3"], niceness=0):
-        make(report, "tests", *BUILT, black_box)
-    make(report, "test-package", *BUILT, "--assume-old=package")
+    make(report, "test", *BUILT, "--keep-going")
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
@@ -135,11 +110,11 @@ def main() -> int:
         print(f"flaky: {failure.name}")
     for failure in failures:
         print(f"failed: {failure.name}")
-    passed = report.passed + len(flaky)
+    passed = report.passed
     is_green = passed > 0 and not failures
     if is_green:
         note_passed()
-    print(f"{passed} passed, {len(failures)} failed")
+    print(f"{passed} passed, {len(failures)} failed" + (f", {len(flaky)} flaky" if flaky else ""))
     return 0 if is_green else 1
 
 

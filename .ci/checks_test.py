@@ -1,6 +1,5 @@
 """What `run` says, with a `make` that prints what it is told to."""
 
-import json
 import os
 import subprocess
 import sys
@@ -13,14 +12,6 @@ CHECKS = Path(__file__).with_name("checks.py")
 PROGRAM = "     Running tests/{0}.rs (/a/release/deps/{0}-0123456789abcdef)"
 SUMMARY = "test result: ok. {} passed; {} failed; 0 ignored; 0 measured; 0 filtered out; finished in 2.00s"
 AGAIN = "error: test failed, to rerun pass `-p tests --test {}`"
-# Test programs by package.
-PACKAGES = {"mainstem-tests": ["tls", "torture"], "mainstem-net": ["tls", "layers"]}
-METADATA = {
-    "packages": [
-        {"name": package, "targets": [{"name": name, "kind": ["test"]} for name in names]}
-        for package, names in PACKAGES.items()
-    ]
-}
 
 
 def failing(program: str, test: str) -> list[str]:
@@ -28,13 +19,13 @@ def failing(program: str, test: str) -> list[str]:
 
 
 def run(
-    tests: list[str], again: list[str], lint_status: int = 0, units: Sequence[str] = ()
+    tests: list[str], again: list[str], lint_status: int = 0, chart: Sequence[str] = ()
 ) -> tuple[int, list[str], bool]:
     """The exit status, the last lines, and whether the commit counts as one that has passed."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         (folder / "tests").write_text("\n".join(tests) + "\n")
-        (folder / "units").write_text("\n".join(units) + "\n")
+        (folder / "chart").write_text("\n".join(chart) + "\n")
         (folder / "again").write_text("\n".join(again) + "\n")
         make = folder / "make"
         make.write_text(
@@ -42,16 +33,13 @@ def run(
             case "$*" in
                 *lint*) exit {lint_status} ;;
                 *--exact*) cat {folder}/again ;;
-                *--lib*) echo "$*"; cat {folder}/units ;;
-                *"--test torture") echo "$*" ;;
-                *tests*) echo "$*"; cat {folder}/tests; ! grep -q FAILED {folder}/tests ;;
+                *test-chart*) cat {folder}/chart ;;
+                *" test "*) cat {folder}/tests; ! grep -q FAILED {folder}/tests ;;
             esac"""
         )
         git = folder / "git"
         git.write_text('#!/bin/sh\n[ "$1" = status ] || echo 0123\n')
-        cargo = folder / "cargo"
-        cargo.write_text(f"#!/bin/sh\necho '{json.dumps(METADATA)}'\n")
-        for program in (make, git, cargo):
+        for program in (make, git):
             program.chmod(0o755)
         environment = {**os.environ, "PATH": f"{folder}:{os.environ['PATH']}", "XDG_CACHE_HOME": name}
         done = subprocess.run([sys.executable, CHECKS], env=environment, capture_output=True, text=True, check=False)
@@ -65,7 +53,7 @@ class ChecksTest(unittest.TestCase):
 
     def test_what_passes_alone_is_flaky(self) -> None:
         status, lines, has_passed = run(failing("tls", "a::b"), [PROGRAM.format("tls"), SUMMARY.format(1, 0)])
-        self.assertEqual((status, lines[-2:], has_passed), (0, ["flaky: tls a::b", "5 passed, 0 failed"], True))
+        self.assertEqual((status, lines[-2:], has_passed), (0, ["flaky: tls a::b", "4 passed, 0 failed, 1 flaky"], True))
 
     def test_what_fails_again_has_failed(self) -> None:
         status, lines, has_passed = run(failing("tls", "a::b"), failing("tls", "a::b"))
@@ -88,13 +76,8 @@ class ChecksTest(unittest.TestCase):
         at = lines.index("torture a printed:")
         self.assertEqual(lines[at + 1 : at + 4], ["    Error: 7 is lost", "", "slowest test programs:"])
 
-    def test_each_program_runs_once(self) -> None:
-        _, lines, _ = run([], [])
-        picked = [line.split("$(WORKSPACE) ")[1] for line in lines if "TESTS=" in line]
-        self.assertEqual(picked, ["--test torture", "--test tls", "--bins --lib --test layers TEST_THREADS=3"])
-
-    def test_what_runs_beside_counts(self) -> None:
-        status, lines, _ = run([PROGRAM.format("tls"), SUMMARY.format(5, 0)], [], units=failing("layers", "a"))
+    def test_the_chart_tests_count(self) -> None:
+        status, lines, _ = run([PROGRAM.format("tls"), SUMMARY.format(5, 0)], [], chart=failing("layers", "a"))
         self.assertEqual((status, lines[-2:]), (1, ["failed: layers a", "9 passed, 1 failed"]))
 
     def test_lints_count(self) -> None:
