@@ -149,7 +149,7 @@ impl BridgeConfig {
             ),
             (None, None, None) => return Ok(None),
         };
-        match text.trim_matches(['\r', '\n']) {
+        match text.trim_start_matches('\u{feff}').trim_matches(['\r', '\n']) {
             "" => Err(BridgeError::NoPassword(place)),
             secret => Ok(Some(secret.to_owned())),
         }

@@ -65,8 +65,10 @@ fn no_certificate(path: &Path) -> BridgeError {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, BridgeError> {
-    std::fs::read(path).map_err(|source| BridgeError::File {
-        path: path.to_owned(),
-        source,
-    })
+    std::fs::read(path)
+        .map(|pem| pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
+        .map_err(|source| BridgeError::File {
+            path: path.to_owned(),
+            source,
+        })
 }

@@ -6,6 +6,8 @@ use mainstem_net::config::{ListenAddr, TlsConfig, WebsocketConfig};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NatsConfig {
     pub listen: ListenAddr,
+    /// `listen` is not bound; the WebSocket port is unaffected. Default false.
+    pub is_port_off: bool,
     /// `host:port` that INFO shows to clients instead of the address bound.
     pub client_advertise: Option<String>,
     /// Name of this server; its id when empty.
@@ -74,6 +76,7 @@ impl Default for NatsConfig {
                 host: "0.0.0.0".into(),
                 port: 4222,
             },
+            is_port_off: false,
             client_advertise: None,
             server_name: String::new(),
             tls: None,

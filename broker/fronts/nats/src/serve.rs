@@ -52,7 +52,7 @@ pub struct Renewed {
 
 /// Bound sockets that nobody is accepted on yet.
 pub struct Bound {
-    client: Listener,
+    client: Option<Listener>,
     security: SharedSecurity,
     websocket: Option<(Listener, SharedSecurity)>,
 }
@@ -62,7 +62,10 @@ pub struct Bound {
 /// # Errors
 /// An address is taken or not ours; a certificate cannot be used.
 pub fn bind(config: &NatsConfig, places: &Arc<Semaphore>) -> Result<Bound, StartError> {
-    let client = listen(&config.listen)?.within(places);
+    let client = match config.is_port_off {
+        true => None,
+        false => Some(listen(&config.listen)?.within(places)),
+    };
     let security = client_security(config)?.shared();
     let websocket = match &config.websocket {
         None => None,
@@ -97,8 +100,8 @@ fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
 }
 
 impl Bound {
-    pub fn client_addr(&self) -> SocketAddr {
-        self.client.local_addr()
+    pub fn client_addr(&self) -> Option<SocketAddr> {
+        self.client.as_ref().map(Listener::local_addr)
     }
 
     pub fn websocket_addr(&self) -> Option<SocketAddr> {
@@ -108,12 +111,14 @@ impl Bound {
     /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
         front.set_listening(Listening {
-            client: Some(self.client_addr()),
+            client: self.client_addr(),
             websocket: self.websocket_addr(),
         });
         let mut accepting = Accepting::default();
         let greeter = || NatsGreeter(Arc::clone(&front));
-        accepting.add::<Session>(self.client, &self.security, greeter(), &front);
+        if let Some(client) = self.client {
+            accepting.add::<Session>(client, &self.security, greeter(), &front);
+        }
         let websocket_security = self.websocket.map(|(listener, security)| {
             accepting.add::<Session>(listener, &security, greeter(), &front);
             security

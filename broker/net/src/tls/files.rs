@@ -112,11 +112,13 @@ pub(super) fn system_authorities() -> Result<RootCertStore, TlsError> {
 }
 
 fn read(role: Role, path: &Path) -> Result<Vec<u8>, TlsError> {
-    std::fs::read(path).map_err(|source: io::Error| TlsError::Read {
-        role,
-        path: path.to_owned(),
-        source,
-    })
+    std::fs::read(path)
+        .map(|pem| pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
+        .map_err(|source: io::Error| TlsError::Read {
+            role,
+            path: path.to_owned(),
+            source,
+        })
 }
 
 fn missing(role: Role, path: &Path) -> TlsError {

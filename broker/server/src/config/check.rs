@@ -41,11 +41,14 @@ struct Listener<'a> {
 
 fn listeners(options: &Options) -> Vec<Listener<'_>> {
     let nats = &options.nats;
-    let mut listeners = vec![Listener {
-        key: "nats.port",
-        host: &nats.listen.host,
-        port: nats.listen.port,
-    }];
+    let mut listeners = Vec::new();
+    if !nats.is_port_off {
+        listeners.push(Listener {
+            key: "nats.port",
+            host: &nats.listen.host,
+            port: nats.listen.port,
+        });
+    }
     if let Some(websocket) = &nats.websocket {
         let listen = &websocket.listen;
         listeners.push(Listener {

@@ -106,6 +106,7 @@ impl Sources {
             }
             report.explain(&text);
         }
+        keep_enabled_ports(&mut options, &mut report);
         self.read_environment(&mut options, &mut report);
         let default_port = AdminConfig::default().port;
         if self.admin {
@@ -116,9 +117,6 @@ impl Sources {
         }
         if self.metrics && options.admin.port.is_none() {
             options.admin.metrics_port = options.admin.metrics_port.or(default_port);
-        }
-        if report.is_off("nats.port") {
-            report.problem_of("nats.port", "the NATS port cannot be turned off");
         }
         if report.is_clean() {
             close_ports(&mut options, &report);
@@ -267,6 +265,24 @@ fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mu
 /// Everybody may connect.
 fn is_open(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
+}
+
+/// `--print-config` of earlier versions wrote `enabled: true` with `port: off` to mean the default port. Such files keep that meaning.
+fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
+    for (protocol, enabled) in [
+        ("mqtt", options.mqtt.enabled),
+        ("stomp", options.stomp.enabled),
+        ("amqp", options.amqp.enabled),
+        ("kafka", options.kafka.enabled),
+    ] {
+        let port = format!("{protocol}.port");
+        if enabled && report.is_given(&format!("{protocol}.enabled")) && report.is_off(&port) {
+            report.set_off(&port, false);
+            options.warnings.push(format!(
+                "{protocol}.enabled is true, so `{port}: off` selects the default port: remove one of the two"
+            ));
+        }
+    }
 }
 
 /// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.

@@ -390,10 +390,12 @@ pub(super) fn tls(files: &ClusterTls) -> Result<Tls, StartError> {
     // Says more exactly what is wrong with the files.
     mainstem_net::tls::server_config(&files.settings())?;
     let read = |path: &Path| {
-        std::fs::read(path).map_err(|source| StartError::File {
-            what: format!("cannot read {}", path.display()),
-            source,
-        })
+        std::fs::read(path)
+            .map(|pem| pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
+            .map_err(|source| StartError::File {
+                what: format!("cannot read {}", path.display()),
+                source,
+            })
     };
     let (certificate, key, authority) = (
         read(&files.cert_file)?,

@@ -136,6 +136,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     let mut fixed = Fixed::default();
     // Sockets are open there, and clients, peers and probes know them.
     fixed.keep("the client port", &old.nats.listen, &mut new.nats.listen);
+    fixed.keep("nats.port", &old.nats.is_port_off, &mut new.nats.is_port_off);
     match (&old.nats.websocket, &mut new.nats.websocket) {
         (Some(old), Some(new)) => fixed.keep("the WebSocket port", &old.listen, &mut new.listen),
         (old, new) => fixed.keep("the WebSocket port", old, new),

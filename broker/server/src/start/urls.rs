@@ -17,7 +17,11 @@ pub(super) fn of_clients(front: &Front) -> ClientUrls {
     };
     let websocket = front.listening().websocket;
     ClientUrls {
-        tcp: of(false),
+        tcp: if front.config.load().is_port_off {
+            Vec::new()
+        } else {
+            of(false)
+        },
         websocket: websocket.map(|_| of(true)).unwrap_or_default(),
     }
 }

@@ -23,8 +23,17 @@ pub static NATS: &[Key<NatsConfig>] = &[
     Key::value(
         "port",
         Kind::Port,
-        at!(NatsConfig, listen.port),
-        "Port for NATS clients.",
+        Field {
+            get: |nats: &NatsConfig| match nats.is_port_off {
+                true => Value::Off,
+                false => nats.listen.port.load(),
+            },
+            set: |nats: &mut NatsConfig, value: Value| {
+                nats.is_port_off = value == Value::Off;
+                nats.listen.port.store(value);
+            },
+        },
+        "Port for NATS clients. Management commands such as `mainstem cluster` also use it.",
     )
     .flag("nats-port"),
     Key::optional(

@@ -442,6 +442,7 @@ fn the_founder_is_a_peer() {
 #[test]
 fn ports_can_be_turned_off_and_reopened() {
     let is_open = |options: &Options, key: &str| match key {
+        "nats.port" => !options.nats.is_port_off,
         "mqtt.port" => options.mqtt.enabled,
         "amqp.port" => options.amqp.enabled,
         "stomp.port" => options.stomp.enabled,
@@ -454,10 +455,7 @@ fn ports_can_be_turned_off_and_reopened() {
         other => panic!("untested port {other}"),
     };
     let settables = crate::config::settables();
-    for port in settables
-        .iter()
-        .filter(|key| key.noun == "port" && key.key != "nats.port")
-    {
+    for port in settables.iter().filter(|key| key.noun == "port") {
         let key = port.key.as_str();
         let variable = crate::config::leaves::env_name(key);
         for (first, last, expected) in [("7", "off", false), ("OFF", "7", true)] {
@@ -469,7 +467,8 @@ fn ports_can_be_turned_off_and_reopened() {
             assert_eq!(is_open(&printed, key), expected, "{key}, printed");
         }
     }
-    let options = load("mqtt: {port: off, enabled: true, websocket: {port: 7}}\n").unwrap();
+    assert!(load("mqtt: {port: off, enabled: true}\n").unwrap().mqtt.enabled);
+    let options = load("mqtt: {port: off,  websocket: {port: 7}}\n").unwrap();
     assert!(!options.mqtt.enabled && options.warnings[0].contains("WebSocket"));
 }
 
