@@ -1,6 +1,6 @@
 apiVersion: v2
 name: mainstem
-description: One broker for NATS, JetStream and MQTT over one replicated log
+description: A message broker for NATS, MQTT, AMQP, STOMP and Kafka on one Raft-replicated log
 type: application
 version: 0.1.0
 appVersion: 0.1.0

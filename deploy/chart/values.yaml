@@ -1,57 +1,57 @@
-# Every value with its default. What is explained here is checked by values.schema.json; README.md shows how they are used.
+# Default values, validated by values.schema.json. See docs/kubernetes.md.
 
-# Nodes: 1, 3 or 5. Read "Scale" in README.md before there are fewer.
+# Number of nodes: 1, 3 or 5. Read docs/kubernetes.md before scaling down.
 replicas: 3
 
 image:
   repository: mainstem
-  # The chart's appVersion.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets.
+  # Names of image pull Secrets.
   pullSecrets: []
 
-# The broker's own keys, as in its file: broker/server/CONFIGURATION.md. What stands here wins over what the chart sets.
+# Broker configuration (docs/configuration.md). Keys set here override those that the chart sets.
 config:
   auth:
-    # Who has neither password, nkey nor certificate gets a password from the Secret below.
+    # A user without a password, nkey or certificate gets its password from usersSecret. See docs/authentication.md.
     users:
       - name: app
-      # The operator, for `mainstem cluster` and `nats server`.
+      # The system user, for `mainstem cluster` and `nats server`.
       - name: sys
         account: $SYS
 
-# A Secret that has a password for each user, by the user's name. Without one the chart makes it, with random passwords that stay.
+# An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
 usersSecret: ""
 
 persistence:
-  # false: what a node holds is gone with its pod, and it gets it back from the others.
+  # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.
   enabled: true
   size: 10Gi
-  # The cluster's default.
+  # Empty selects the default StorageClass.
   storageClass: ""
   annotations: {}
 
-# Certificates: a Secret with tls.crt, tls.key and ca.crt, or an issuer of cert-manager that makes one.
+# Certificates: an existing Secret with tls.crt, tls.key and ca.crt, or a cert-manager issuer. See docs/tls.md.
 tls:
-  # For clients of all protocols, and for monitoring with `config.admin.tls: true`.
+  # For all client listeners, and for monitoring with `config.admin.tls: true`.
   clients:
     secret: ""
-    # {name: our-authority, kind: ClusterIssuer}
+    # For example {name: our-ca, kind: ClusterIssuer}
     issuer: {}
-    # Names beside those of the Services, as clients from elsewhere use them.
+    # Additional DNS names for the certificate, for external clients.
     hosts: []
-  # For nodes among themselves. The authority has to be their own.
+  # Mutual TLS between nodes. Use a dedicated CA.
   nodes:
     secret: ""
     issuer: {}
 
-# The Service for clients.
+# The client Service. Kafka clients bootstrap through it and then connect to the pods, so they must be in the pod network.
 service:
   type: ClusterIP
   annotations: {}
 
-# Memory streams get half of the memory limit, if `config.streams.max_memory` says nothing else.
+# `config.streams.max_memory` defaults to half of the memory limit.
 resources:
   requests:
     cpu: 500m
@@ -59,39 +59,39 @@ resources:
   limits:
     memory: 2Gi
 
-# Where pods go: `required`, `preferred` or `off`.
+# Pod placement: `required`, `preferred` or `off`.
 spread:
-  # Each on a machine of its own.
+  # Anti-affinity: one pod per host.
   hosts: preferred
-  # Evenly over zones.
+  # Topology spread across zones.
   zones: preferred
 
-# What a node may take to stop: a few seconds until nobody is sent there any more, then up to the rest for clients to leave.
+# Graceful shutdown: a pod waits preStopSeconds for its removal from the Service, then drains its connections.
 terminationGracePeriodSeconds: 60
 preStopSeconds: 5
 
-# Nodes speak to each other without a password: their port is for pods of this release alone.
+# Restricts the cluster port to the pods of this release. Without tls.nodes, that port has no authentication.
 networkPolicy:
   enabled: true
-  # Who reaches the ports for clients, and monitoring; as `from` of a NetworkPolicy.
+  # Sources allowed on the client ports (empty: all) and the monitoring port (empty: none), as in a NetworkPolicy's `from`.
   clientsFrom: []
   monitoringFrom:
     - podSelector: {}
 
-# For the Prometheus operator. Prometheus has to be let in by networkPolicy.monitoringFrom.
+# For the Prometheus Operator. networkPolicy.monitoringFrom must allow Prometheus. See docs/monitoring.md.
 serviceMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
 serviceAccount:
-  # One that there is; without it the chart makes one, which may do nothing.
+  # An existing ServiceAccount. If empty, the chart creates one without permissions.
   name: ""
   annotations: {}
 
-# Merged into what the chart makes: maps key by key, lists one behind the other.
+# Merged into the generated manifests: maps are merged by key, lists are appended.
 merge:
-  # nodeSelector, tolerations, priorityClassName, volumes, more containers.
+  # nodeSelector, tolerations, priorityClassName, volumes, sidecar containers.
   podSpec: {}
   podMetadata: {}
   # env, volumeMounts.
@@ -99,5 +99,5 @@ merge:
   statefulSet: {}
   service: {}
 
-# More objects, as maps or as text; templates in them are filled in.
+# Additional manifests, as maps or strings, rendered as templates.
 extraObjects: []

@@ -1,15 +1,22 @@
-# Three nodes of one cluster, each with a volume of its own:
+# A three-node cluster, with one volume per node:
 #
 #   docker compose -f deploy/compose/compose.yaml up --build
 #
-# Clients on this host reach n1 on localhost:4222, n2 on 4223, n3 on 4224, and are told so of the other nodes; monitoring is on
-# 8222 to 8224. For clients elsewhere change ports and MAINSTEM_NATS_CLIENT_ADVERTISE. They need no password; an operator is a
-# user of ../users.yaml:
+# Ports are published on 127.0.0.1:
+#
+#         NATS  MQTT  AMQP  STOMP  Kafka  monitoring
+#   n1    4222  1883  5672  61613  9092   8222
+#   n2    4223  1884  5673  61614  9093   8223
+#   n3    4224  1885  5674  61615  9094   8224
+#
+# NATS and Kafka clients discover nodes by their advertised addresses. For clients on other hosts or in other containers,
+# change `ports`, MAINSTEM_NATS_CLIENT_ADVERTISE and MAINSTEM_KAFKA_ADVERTISE.
+#
+# Clients connect without credentials, or as guest/guest. Administration requires the system user in ../users.yaml:
 #
 #   docker compose -f deploy/compose/compose.yaml exec n1 mainstem cluster status --user sys --password sys
 #
-# Nodes speak to each other in clear text on the network of this file alone: for more than one host set cluster.tls (see
-# deploy/CLUSTERS.md).
+# Traffic between nodes is plaintext on the Compose network. Across hosts, set cluster.tls: see docs/clustering.md.
 name: mainstem
 
 x-node: &node
@@ -18,10 +25,9 @@ x-node: &node
     context: ../..
     dockerfile: deploy/compose/Dockerfile
   restart: unless-stopped
-  # Longer than --drain-timeout below, with a moment to close the store. Whatever stops the broker otherwise has to give it the
-  # same: docker's ten seconds are enough for the default.
+  # Must exceed --drain-timeout below, with time left to close the store.
   stop_grace_period: 45s
-  # For 65,536 clients, and for the store.
+  # File descriptors for 65,536 connections and the store.
   ulimits:
     nofile: 131072
   healthcheck:
@@ -34,6 +40,7 @@ x-node: &node
 
 x-command: &serve >-
   serve --config /etc/mainstem.yaml --data-dir /data --nats-host 0.0.0.0 --admin-host 0.0.0.0 --admin-port 8222
+  --mqtt-host 0.0.0.0 --amqp-host 0.0.0.0 --stomp-host 0.0.0.0 --kafka-host 0.0.0.0
   --cluster-listen 0.0.0.0:6222 --cluster-peers n1:6222,n2:6222,n3:6222 --drain-timeout 30s
 
 services:
@@ -45,7 +52,14 @@ services:
       MAINSTEM_SERVER_NAME: n1
       MAINSTEM_CLUSTER_ADVERTISE: "n1:6222"
       MAINSTEM_NATS_CLIENT_ADVERTISE: "localhost:4222"
-    ports: ["127.0.0.1:4222:4222", "127.0.0.1:8222:8222"]
+      MAINSTEM_KAFKA_ADVERTISE: "127.0.0.1:9092"
+    ports:
+      - "127.0.0.1:4222:4222"
+      - "127.0.0.1:1883:1883"
+      - "127.0.0.1:5672:5672"
+      - "127.0.0.1:61613:61613"
+      - "127.0.0.1:9092:9092"
+      - "127.0.0.1:8222:8222"
     volumes: ["n1:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n2:
     <<: *node
@@ -55,7 +69,14 @@ services:
       MAINSTEM_SERVER_NAME: n2
       MAINSTEM_CLUSTER_ADVERTISE: "n2:6222"
       MAINSTEM_NATS_CLIENT_ADVERTISE: "localhost:4223"
-    ports: ["127.0.0.1:4223:4222", "127.0.0.1:8223:8222"]
+      MAINSTEM_KAFKA_ADVERTISE: "127.0.0.1:9093"
+    ports:
+      - "127.0.0.1:4223:4222"
+      - "127.0.0.1:1884:1883"
+      - "127.0.0.1:5673:5672"
+      - "127.0.0.1:61614:61613"
+      - "127.0.0.1:9093:9092"
+      - "127.0.0.1:8223:8222"
     volumes: ["n2:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n3:
     <<: *node
@@ -65,7 +86,14 @@ services:
       MAINSTEM_SERVER_NAME: n3
       MAINSTEM_CLUSTER_ADVERTISE: "n3:6222"
       MAINSTEM_NATS_CLIENT_ADVERTISE: "localhost:4224"
-    ports: ["127.0.0.1:4224:4222", "127.0.0.1:8224:8222"]
+      MAINSTEM_KAFKA_ADVERTISE: "127.0.0.1:9094"
+    ports:
+      - "127.0.0.1:4224:4222"
+      - "127.0.0.1:1885:1883"
+      - "127.0.0.1:5674:5672"
+      - "127.0.0.1:61615:61613"
+      - "127.0.0.1:9094:9092"
+      - "127.0.0.1:8224:8222"
     volumes: ["n3:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
 
 volumes: { n1: {}, n2: {}, n3: {} }

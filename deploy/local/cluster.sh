@@ -1,19 +1,22 @@
 #!/usr/bin/env bash
-# Three nodes of one cluster on this machine, until Ctrl-C ends all of them.
+# Runs a three-node cluster on 127.0.0.1 until Ctrl-C. See docs/clustering.md.
 #
-#   deploy/local/cluster.sh BINARY FOLDER
+#   deploy/local/cluster.sh BINARY DIRECTORY
 #
-# Each node keeps its data in FOLDER/nN/data and its log in FOLDER/nN/log, which are there again the next time.
-# PORT is the first client port, 4222: node N has PORT+N-1, and with 100 more for WebSocket, 2000 more for nodes
-# (6222), 4000 more for monitoring (8222). Users are those of deploy/users.yaml.
+# Node N keeps its data in DIRECTORY/nN/data and its log in DIRECTORY/nN/log. Users are defined in deploy/users.yaml.
+# These are the ports of n1; n2 adds 1 and n3 adds 2. If one is in use, set PORT to move them all.
 #
-# SIGHUP (the process is in FOLDER/pid) restarts one node after the other, each when all are well: with BINARY as it is then.
+#             NATS  WebSocket  MQTT   AMQP   STOMP  Kafka  cluster  monitoring
+#   default   4222  4322       1883   5672   61613  9092   6222     8222
+#   PORT=P    P     P+100      P+200  P+300  P+400  P+500  P+2000   P+4000
+#
+# SIGHUP starts a rolling restart with the current BINARY. The script's pid is in DIRECTORY/pid.
 set -euo pipefail
 # Each node is in a process group of its own: Ctrl-C comes here alone, and the nodes are told once.
 set -m
 
 if (($# != 2)); then
-    sed -n 's/^# \{0,1\}//; 2,10p' "$0" >&2
+    sed -n '/^#/!q; 1!s/^# \{0,1\}//p' "$0" >&2
     exit 2
 fi
 users=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../users.yaml")
@@ -21,6 +24,11 @@ binary=$(realpath "$1")
 mkdir -p "$2"
 folder=$(realpath "$2")
 port=${PORT:-4222}
+if ((port == 4222)); then
+    mqtt=1883 amqp=5672 stomp=61613 kafka=9092
+else
+    mqtt=$((port + 200)) amqp=$((port + 300)) stomp=$((port + 400)) kafka=$((port + 500))
+fi
 nodes=(1 2 3)
 peers=""
 for n in "${nodes[@]}"; do
@@ -44,15 +52,18 @@ is_restart_due=0
 trap 'is_restart_due=1' HUP
 
 start() {
-    local n=$1 at=$((port + $1 - 1))
+    local n=$1 i=$(($1 - 1)) at=$((port + $1 - 1))
     mkdir -p "$folder/n$n/data"
-    local command=("$binary" serve --config "$users" --server-name "n$n" --data-dir "$folder/n$n/data"
+    local command=(env MAINSTEM_NATS_WEBSOCKET_HOST=127.0.0.1
+        "$binary" serve --config "$users" --server-name "n$n" --data-dir "$folder/n$n/data"
         --nats-host 127.0.0.1 --nats-port "$at" --websocket-port "$((at + 100))" --admin-port "$((at + 4000))"
+        --mqtt-host 127.0.0.1 --mqtt-port "$((mqtt + i))" --amqp-host 127.0.0.1 --amqp-port "$((amqp + i))"
+        --stomp-host 127.0.0.1 --stomp-port "$((stomp + i))" --kafka-host 127.0.0.1 --kafka-port "$((kafka + i))"
         --cluster-name local --cluster-listen "127.0.0.1:$((at + 2000))" --cluster-peers "$peers")
     "${command[@]}" >>"$folder/n$n/log" 2>&1 &
     running[$!]=$n
-    echo "n$n: nats://127.0.0.1:$at, process $!, log $folder/n$n/log"
-    echo "    ${command[*]@Q}"
+    echo "exec ${command[*]@Q}" >"$folder/n$n/start"
+    echo "Started n$n: pid $!, log $folder/n$n/log"
 }
 
 # Tells a node to stop, and returns when it has.
@@ -110,31 +121,42 @@ echo $$ >"$folder/pid"
 for n in "${nodes[@]}"; do
     start "$n"
 done
-operator="--server nats://127.0.0.1:$port --user sys --password sys"
+row='%-6s%-11s%-7s%-7s%-7s%-7s%-7s%-11s%s\n'
+echo
+printf "$row" node host NATS MQTT AMQP STOMP Kafka WebSocket monitoring
+for i in 0 1 2; do
+    printf "$row" "n$((i + 1))" 127.0.0.1 $((port + i)) $((mqtt + i)) $((amqp + i)) $((stomp + i)) $((kafka + i)) \
+        $((port + 100 + i)) $((port + 4000 + i))
+done
 cat <<END
-Clients need no password. An operator does:
-    $binary cluster status $operator
-    nats server list $operator
-Ctrl-C ends all. A node that is killed can be started again by its line above.
-"kill -HUP $$" (make restart) restarts one node after the other.
+
+Clients connect without credentials, or as guest/guest. Administration requires the system user:
+    $binary cluster status --server nats://127.0.0.1:$port --user sys --password sys
+Start a killed node:  bash $folder/nN/start
+Rolling restart:      make restart (or kill -HUP $$)
+Stop the cluster:     Ctrl-C
+See docs/clustering.md.
 END
 
+is_ready=0
 # A node may be killed on purpose: the others go on.
 while ((${#running[@]})); do
+    if ((!is_ready && ${#running[@]} == 3)) && is_well 1 && is_well 2 && is_well 3; then
+        is_ready=1
+        echo "The cluster is ready."
+    fi
     if ((is_restart_due)); then
         is_restart_due=0
-        restart || echo "A node does not start: the others are left as they are."
+        restart || echo "Rolling restart aborted: a node failed to start (see its log). The others keep running."
     fi
-    # A signal that comes just before `wait` does not end it: the next look does.
     sleep 1 &
-    look=$!
-    ended=""
-    status=0
-    wait -n -p ended "${!running[@]}" "$look" || status=$?
-    kill "$look" 2>/dev/null || true
-    [[ ${ended:-} != "$look" ]] || continue
-    if [[ -n ${ended:-} ]]; then
-        echo "n${running[$ended]} ended with status $status"
-        unset "running[$ended]"
-    fi
+    wait $! || true
+    for pid in "${!running[@]}"; do
+        ! kill -0 "$pid" 2>/dev/null || continue
+        n=${running[$pid]} status=0
+        wait "$pid" || status=$?
+        unset "running[$pid]"
+        echo "n$n exited with status $status. Last log line: $(tail -n 1 "$folder/n$n/log")"
+        ((is_ready)) || echo "If a port is in use, move all ports: make cluster PORT=14222"
+    done
 done

@@ -1,4 +1,4 @@
-# The same by cert-manager, with metrics for the Prometheus operator.
+# TLS with certificates from cert-manager, and metrics for the Prometheus Operator.
 replicas: 1
 tls:
   clients:

@@ -1,4 +1,4 @@
-# One node that keeps nothing, for a test environment. Clients need no password.
+# One node without persistence or authentication, for a test environment.
 replicas: 1
 persistence:
   enabled: false

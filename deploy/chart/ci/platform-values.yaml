@@ -1,4 +1,4 @@
-# What large installations ask for: users and accounts of their own, strict placement, a load balancer, and more of everything.
+# A large installation: custom users and accounts, strict placement, a load balancer and higher limits.
 replicas: 1
 image:
   pullSecrets: [registry]

@@ -1,4 +1,4 @@
-# TLS everywhere, with certificates of Secrets that are there already.
+# TLS on all ports, with certificates from existing Secrets.
 tls:
   clients:
     secret: given-tls

@@ -14,7 +14,7 @@
 {{- end -}}
 {{- $drain := sub (int .Values.terminationGracePeriodSeconds) (add (int .Values.preStopSeconds) 10) -}}
 {{- if lt (int $drain) 2 -}}
-{{- fail "terminationGracePeriodSeconds has to be at least 12 more than preStopSeconds: nodes need ten seconds to close their store" -}}
+{{- fail "terminationGracePeriodSeconds must exceed preStopSeconds by at least 12: a node needs 2 seconds to drain and 10 to close its store" -}}
 {{- end -}}
 {{- $config := dict
   "data_dir" "/data"
@@ -64,7 +64,7 @@
 {{- define "mainstem.needsPassword" -}}
 {{- if not (or .password .password_file .nkey .certificate) -}}
 {{- if not (regexMatch "^[-._a-zA-Z0-9]+$" (.name | default "")) -}}
-{{- fail (printf "config.auth.users: %q can not be a key of a Secret: give the user a password, password_file, nkey or certificate" (.name | default "")) -}}
+{{- fail (printf "config.auth.users: %q is not a valid Secret key: give the user a password, password_file, nkey or certificate" (.name | default "")) -}}
 {{- end -}}
 true
 {{- end -}}

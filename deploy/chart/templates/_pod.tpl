@@ -14,6 +14,15 @@ env:
         fieldPath: metadata.name
   - name: MAINSTEM_CLUSTER_ADVERTISE
     value: $(MAINSTEM_SERVER_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc:6222
+  {{- $advertised := $config.kafka.advertise }}
+  {{- range (.Values.merge.container | default dict).env }}
+  {{- $advertised = or $advertised (eq .name "MAINSTEM_KAFKA_ADVERTISE") }}
+  {{- end }}
+  {{- if and $config.kafka.enabled (not $advertised) }}
+  # Kafka clients cache broker addresses. A pod keeps its DNS name when it is replaced, but not its IP address.
+  - name: MAINSTEM_KAFKA_ADVERTISE
+    value: $(MAINSTEM_SERVER_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc
+  {{- end }}
   {{- if include "mainstem.tlsSecret" (list . "clients") }}
   # For `kubectl exec ... -- mainstem ...`: the certificate is good for this name, not for 127.0.0.1.
   - name: NATS_URL

@@ -2,7 +2,7 @@
 {{- $name := include "mainstem.name" . }}
 {{- $admin := (include "mainstem.config" . | fromYaml).admin }}
 {{- if $admin.metrics_port }}
-{{- fail "config.admin.metrics_port: serviceMonitor reads the metrics on the monitoring port" }}
+{{- fail "config.admin.metrics_port cannot be set with serviceMonitor, which scrapes the monitoring port" }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

@@ -3,11 +3,11 @@
 {{- $ports := include "mainstem.clientPorts" . | fromYaml }}
 {{- range $port, $number := set $ports "monitoring" $config.admin.port }}
 {{- if not (regexMatch "^[1-9]" (toString $number)) }}
-{{- fail (printf "config: the %s port is %v; allowed: a number, as Services and probes need it" $port $number) }}
+{{- fail (printf "config: the %s port is %v, but Services and probes require a fixed port number (to disable a protocol, set its `enabled` key to false)" $port $number) }}
 {{- end }}
 {{- end }}
 {{- if and $config.admin.tls (or $config.nats.tls.verify $config.nats.tls.verify_and_map) }}
-{{- fail "config.admin.tls: probes have no certificate, which config.nats.tls.verify asks for" }}
+{{- fail "config.admin.tls: config.nats.tls.verify requires a client certificate, which probes cannot present" }}
 {{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
