@@ -16,6 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import clients
 import scale
 import upgrade
 import values
@@ -30,6 +31,7 @@ HOSTS = 5
 LOG_LINES = 15
 
 CASES: dict[str, Callable[[World], None]] = {
+    "every_node_serves_five_protocols": clients.every_node_serves_five_protocols,
     "upgrades_lose_nothing": upgrade.nothing_is_lost,
     "nodes_come_and_go": scale.nodes_come_and_go,
     "every_values_file_works": values.every_file_works,

@@ -14,7 +14,7 @@ LOOK = 0.1
 
 class Kubelet:
     def __init__(self, api: Api, network: Network, binary: Path, folder: Path) -> None:
-        self._api, self._network, self._binary, self._folder = api, network, binary, folder
+        self._api, self.network, self._binary, self._folder = api, network, binary, folder
         self._pods: dict[str, Pod] = {}
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._follow, name="kubelet")
@@ -47,13 +47,13 @@ class Kubelet:
 
     def _look(self) -> None:
         provide_claims(self._api, self._folder / "volumes")
-        self._network.publish()
+        self.network.publish()
         for item in self._api.list("Pod"):
             uid = item["metadata"]["uid"]
             if uid not in self._pods and item["spec"].get("nodeName"):
                 namespace = item["metadata"]["namespace"]
                 folder = self._folder / "pods" / namespace / f"{item['metadata']['name']}-{uid}"
-                pod = Pod(self._api, self._network, self._binary, folder, item, self._problems)
+                pod = Pod(self._api, self.network, self._binary, folder, item, self._problems)
                 self._pods[uid] = pod
                 pod.start()
             elif uid in self._pods and "deletionTimestamp" in item["metadata"]:

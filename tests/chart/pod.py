@@ -127,6 +127,8 @@ class Pod:
         security = self._item["spec"]["securityContext"]
         user, group = security["runAsUser"], security.get("runAsGroup", 0)
         mounted += [f"{self._network.names}:/names:ro", f"{self._binary}:/image/mainstem:ro"]
+        if (libraries := self._binary.with_name("lib")).is_dir():
+            mounted.append(f"{libraries}:/image/lib:ro")
         command = [*self._container["command"], *self._container.get("args", [])]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(

@@ -1,0 +1,29 @@
+"""With default values, clients in the pod network can use every protocol on every pod."""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from world import RELEASE, World, expect
+
+SPACE = "clients"
+PROTOCOLS = Path(__file__).parents[1] / "manual/protocols.py"
+
+
+def every_node_serves_five_protocols(world: World) -> None:
+    world.namespace(SPACE)
+    world.install(SPACE)
+    world.await_rollout(SPACE)
+    ports = {port["name"]: port["port"] for port in world.api.get("Service", SPACE, RELEASE)["spec"]["ports"]}
+    expect(ports == {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092}, f"Service: {ports}")
+    login = world.login(SPACE, "app")
+    pods = [f"{pod}.{RELEASE}-nodes.{SPACE}.svc" for pod in world.pods(SPACE)]
+    # A copy, because the kubelet replaces the file whenever a pod of another case changes.
+    with tempfile.NamedTemporaryFile(buffering=0) as hosts:
+        hosts.write((world.kubelet.network.names / "hosts").read_bytes())
+        with_dns = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts.name]
+        command = [*with_dns, sys.executable, str(PROTOCOLS), login.user, login.password, *pods]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    expect(done.returncode == 0, done.stderr)
+    world.helm("uninstall", RELEASE, "--namespace", SPACE, "--wait")

@@ -1,0 +1,65 @@
+"""Tests `make cluster`, compose.yaml and the examples in the manual.
+
+    MAINSTEM_CLIENTS=DIRECTORY python3 tests/manual MAINSTEM [CASE...]
+
+MAINSTEM is the broker's binary. Use the directory and the Python environment that `make clients` installs.
+Each case runs in a temporary directory and in private network and PID namespaces, so no process outlives it.
+"""
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import clusters
+import pages
+import shell
+
+CASES = {
+    "local_cluster_serves_five_protocols": clusters.local,
+    "compose_serves_five_protocols": clusters.compose,
+    "getting_started_commands_run": lambda: pages.run("docs/getting-started.md"),
+    "readme_commands_run": lambda: pages.run("README.md"),
+    "configuration_examples_are_valid": pages.check_configurations,
+}
+
+
+def passes(name: str, binary: Path) -> bool:
+    user = [] if os.geteuid() == 0 else ["--map-root-user"]
+    isolated = ["setpriv", "--pdeathsig=KILL", "unshare", *user, "--net", "--pid", "--kill-child", "--mount-proc"]
+    command = [*isolated, sys.executable, "-B", Path(__file__).resolve(), "--inside", name]
+    with tempfile.TemporaryDirectory() as directory:
+        environment = shell.prepare(binary, Path(directory))
+        try:
+            subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=300)
+        except subprocess.SubprocessError as error:
+            logs = [log.read_text()[-2000:] for log in Path(directory).glob("**/n?/log") if log.is_file()]
+            output = "".join(logs) + (error.output or b"").decode(errors="replace")
+            print(f"test {name} ... FAILED\n---- {name} stdout ----\n{output}{error}\n", end="", flush=True)
+            return False
+    print(f"test {name} ... ok\n", end="", flush=True)
+    return True
+
+
+def main(binary: Path, names: list[str]) -> int:
+    started = time.monotonic()
+    # The output has cargo's format, which .ci/report.py parses.
+    print("     Running tests/manual", flush=True)
+    with ThreadPoolExecutor(len(names)) as pool:
+        failed = list(pool.map(lambda name: passes(name, binary), names)).count(False)
+    counts = f"{len(names) - failed} passed; {failed} failed"
+    print(f"test result: {'FAILED' if failed else 'ok'}. {counts}; finished in {time.monotonic() - started:.2f}s")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    if sys.argv[1:2] == ["--inside"]:
+        subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+        CASES[sys.argv[2]]()
+    elif len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(CASES) or "MAINSTEM_CLIENTS" not in os.environ:
+        sys.exit(f"{__doc__}\nCases: {', '.join(CASES)}")
+    else:
+        sys.exit(main(Path(sys.argv[1]).resolve(), sys.argv[2:] or list(CASES)))

@@ -1,0 +1,90 @@
+"""`make cluster` and compose.yaml serve all five protocols on every node, on the documented loopback ports."""
+
+import json
+import os
+import shlex
+import socket
+import subprocess
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+import protocols
+import yaml
+from shell import ROOT, TIMEOUT, Job, until
+
+COMPOSE = ROOT / "deploy/compose/compose.yaml"
+NODES = [protocols.Node("127.0.0.1", offset) for offset in range(3)]
+
+
+def local() -> None:
+    job = Job("make cluster")
+    job.until("the cluster", lambda: "The cluster is ready." in job.output)
+    _check("127.0.0.1")
+
+
+def compose() -> None:
+    """Each service is a process in its own network namespace. A TCP proxy publishes its ports, as Docker's does."""
+    services = yaml.safe_load(COMPOSE.read_text().replace("$$", "$"))["services"]
+    addresses = {name: f"10.89.0.{number}" for number, name in enumerate(services, 2)}
+    Path("hosts").write_text("".join(f"{address} {name}\n" for name, address in addresses.items()))
+    assert Job("ip link add br0 up type bridge; ip address add 10.89.0.1/24 dev br0").wait() == 0
+    jobs = {name: _start(name, service, addresses[name]) for name, service in services.items()}
+    for name, job in jobs.items():
+        probe = ["nsenter", f"--target={job.process.pid}", "--net", *services[name]["healthcheck"]["test"][1:]]
+        job.until(f"{name} to be healthy", lambda probe=probe: subprocess.call(probe, stderr=subprocess.DEVNULL) == 0)
+        for mapping in services[name]["ports"]:
+            host, published, port = mapping.split(":")
+            _spawn(_proxy, socket.create_server((host, int(published))), (addresses[name], int(port)))
+    _check("localhost")
+
+
+def _check(nats_host: str) -> None:
+    listeners = subprocess.check_output(["ss", "-Hltn"], text=True)
+    assert all(line.split()[3].startswith("127.0.0.1:") for line in listeners.splitlines()), listeners
+    protocols.check(NODES)
+    urls = {f"{nats_host}:{4222 + node.offset}" for node in NODES}
+    until(f"NATS to advertise {urls}", lambda: all(_nats_urls(node) == urls for node in NODES))
+
+
+def _nats_urls(node: protocols.Node) -> set[str]:
+    with socket.create_connection((node.host, 4222 + node.offset), TIMEOUT) as connection:
+        return set(json.loads(connection.makefile().readline().removeprefix("INFO")).get("connect_urls", []))
+
+
+def _start(name: str, service: dict, address: str) -> Job:
+    # Volumes are not mounted: their targets in the command are replaced by their sources.
+    volumes = (volume.split(":")[:2] for volume in service["volumes"])
+    paths = {target: str(COMPOSE.parent / source) if "/" in source else source for source, target in volumes}
+    arguments = [paths.get(word, word) for word in shlex.split(service["command"])]
+    assert "/data" in paths, f"{name} has no data volume"
+    variables = [f"{key}={value}" for key, value in service["environment"].items()]
+    script = f"""
+        ip link set lo up
+        ip link add eth0 type veth peer name {name} netns {os.getpid()}
+        nsenter --target={os.getpid()} --net ip link set {name} master br0 up
+        ip address add {address}/24 dev eth0
+        ip link set eth0 up
+        mount --bind hosts /etc/hosts
+        exec env {shlex.join([*variables, "bin/mainstem", *arguments])}
+    """
+    return Job(f"exec unshare --net --mount sh -ec {shlex.quote(script)}")
+
+
+def _spawn(function, *arguments) -> None:
+    threading.Thread(target=function, args=arguments, daemon=True).start()
+
+
+def _proxy(listener: socket.socket, target: tuple[str, int]) -> None:
+    while True:
+        client, _ = listener.accept()
+        server = socket.create_connection(target)
+        _spawn(_copy, client, server)
+        _spawn(_copy, server, client)
+
+
+def _copy(source: socket.socket, target: socket.socket) -> None:
+    with suppress(OSError):
+        while data := source.recv(65536):
+            target.sendall(data)
+        target.shutdown(socket.SHUT_WR)
