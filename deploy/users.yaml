@@ -1,11 +1,11 @@
-# Users of the clusters that `make cluster` and compose/compose.yaml start, to try them out.
+# Development users for `make cluster` and compose/compose.yaml.
 auth:
-  # Clients need no password.
+  # Clients without credentials connect as guest.
   no_auth_user: guest
   users:
     - name: guest
       password: guest
-    # The operator, who sees and moves everything: give it another password before others reach the ports.
+    # Administrator with full access. Change the password before exposing the ports.
     - name: sys
       password: sys
       account: $SYS

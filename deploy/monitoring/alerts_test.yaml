@@ -1,4 +1,4 @@
-# `promtool test rules alerts_test.yaml`: every alert is seen to fire for a node that is ill, and none for one that is well.
+# `promtool test rules alerts_test.yaml`: every alert fires for an unhealthy node, and none for a healthy one.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
