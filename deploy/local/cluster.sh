@@ -141,10 +141,6 @@ END
 is_ready=0
 # A node may be killed on purpose: the others go on.
 while ((${#running[@]})); do
-    if ((!is_ready && ${#running[@]} == 3)) && is_well 1 && is_well 2 && is_well 3; then
-        is_ready=1
-        echo "The cluster is ready."
-    fi
     if ((is_restart_due)); then
         is_restart_due=0
         restart || echo "Rolling restart aborted: a node failed to start (see its log). The others keep running."
@@ -159,4 +155,8 @@ while ((${#running[@]})); do
         echo "n$n exited with status $status. Last log line: $(tail -n 1 "$folder/n$n/log")"
         ((is_ready)) || echo "If a port is in use, move all ports: make cluster PORT=14222"
     done
+    if ((!is_ready && ${#running[@]} == 3)) && is_well 1 && is_well 2 && is_well 3; then
+        is_ready=1
+        echo "The cluster is ready."
+    fi
 done
