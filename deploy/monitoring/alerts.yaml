@@ -36,6 +36,14 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} Raft groups without a leader; their streams cannot accept writes"
           action: "Start the nodes that `mainstem cluster status` shows as OFFLINE. Groups recover once they have a quorum."
           page: docs/troubleshooting.md#quorum-loss
+      - alert: MainstemCommitStalled
+        expr: mainstem_raft_commit_stalled == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Raft group {{ $labels.group }} cannot commit on {{ $labels.instance }}; its writes are not acknowledged"
+          action: "Find the reason after `Raft group cannot commit` in the log, then check the replicas' links and disks."
+          page: docs/troubleshooting.md#stalled-commits
       - alert: MainstemPeerDown
         expr: mainstem_peer_up == 0
         for: 2m

@@ -9,6 +9,7 @@ tests:
       - { series: 'process_open_fds{job="mainstem", instance="ill"}', values: 95x600 }
       - { series: 'process_max_fds{job="mainstem", instance="ill"}', values: 100x600 }
       - { series: 'mainstem_raft_groups_without_leader{instance="ill"}', values: 1x600 }
+      - { series: 'mainstem_raft_commit_stalled{instance="ill", group="2"}', values: 1x600 }
       - { series: 'mainstem_peer_up{instance="ill", peer="n2"}', values: 0x600 }
       - { series: 'mainstem_peer_dropped_messages_total{instance="ill", peer="n2"}', values: 0+10x600 }
       - { series: 'mainstem_raft_replication_lag_entries{instance="ill", group="2"}', values: 20000x600 }
@@ -33,6 +34,7 @@ tests:
       - { series: 'process_open_fds{job="mainstem", instance="well"}', values: 80x600 }
       - { series: 'process_max_fds{job="mainstem", instance="well"}', values: 100x600 }
       - { series: 'mainstem_raft_groups_without_leader{instance="well"}', values: 0x600 }
+      - { series: 'mainstem_raft_commit_stalled{instance="well", group="2"}', values: 0x600 }
       - { series: 'mainstem_peer_up{instance="well", peer="n2"}', values: 1x600 }
       - { series: 'mainstem_peer_dropped_messages_total{instance="well", peer="n2"}', values: 7x600 }
       - { series: 'mainstem_raft_replication_lag_entries{instance="well", group="2"}', values: 100x600 }
@@ -56,6 +58,7 @@ tests:
         eval_time: 8h
         exp_samples:
           - { labels: '{alertname="MainstemApplyBehind", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemCommitStalled", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemConnectionsNearLimit", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemConsumersBehind", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemDiskFillsUp", instance="ill"}', value: 1 }
