@@ -2,6 +2,7 @@
 
 mod addresses;
 mod guest;
+mod limited;
 mod node;
 mod ports;
 

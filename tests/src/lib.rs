@@ -8,6 +8,7 @@
 //! - [`operator`] gives a cluster orders, and checks what must be there after.
 //! - [`clients`] runs the client programs of `clients/`.
 //! - [`faultfs`] takes back what a killed process did not sync.
+//! - [`link`] limits bandwidth, [`mount`] limits disk space, and [`bulk`] publishes enough to reach those limits.
 //! - [`random`] is chance from a seed.
 //! - [`jetstream`] is a client that shows what JetStream answers.
 //! - [`wire`] is a client that shows every frame.
@@ -20,13 +21,16 @@
 
 pub mod amqp;
 pub mod binaries;
+pub mod bulk;
 pub mod clients;
 pub mod cluster;
 pub mod faultfs;
 pub mod golden;
 pub mod jetstream;
 pub mod kafka;
+pub mod link;
 pub mod load;
+pub mod mount;
 pub mod mqtt;
 pub mod operator;
 pub mod random;

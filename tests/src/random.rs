@@ -25,6 +25,14 @@ impl Random {
         range.start + self.number() % (range.end - range.start)
     }
 
+    /// Incompressible data.
+    pub fn bytes(&mut self, count: usize) -> Vec<u8> {
+        std::iter::repeat_with(|| self.number().to_le_bytes())
+            .flatten()
+            .take(count)
+            .collect()
+    }
+
     /// True in `percent` of 100 cases.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.within(0..100) < percent

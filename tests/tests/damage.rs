@@ -1,17 +1,20 @@
 //! A flipped byte and a cut end in each kind of file: damage is said, and never served as data.
+//!
+//! `DAMAGE_SEED` selects other offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
-use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
+use mainstem_tests::{binaries, bulk};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -23,6 +26,8 @@ const WATERMARK_LAG: Duration = Duration::from_secs(3);
 struct Original {
     folder: TempDir,
     messages: BTreeMap<u64, String>,
+    /// The log was purged, so the state cannot be rebuilt from it.
+    is_cleaned: bool,
 }
 
 /// What a broker does with a damaged store.
@@ -76,13 +81,44 @@ async fn publish(api: &mut Api, messages: &mut BTreeMap<u64, String>, count: u64
     Ok(())
 }
 
+fn start(folder: &Path) -> Result<Server> {
+    Launch::nats_server(&binaries::broker()?, "")?
+        .args(["-js", "-sd"])
+        .arg(store(folder))
+        .start()
+}
+
+/// Mixes messages with garbage until cleaning has copied some of them to a new table in `cold/`.
+async fn churn(api: &mut Api, messages: &mut BTreeMap<u64, String>, folder: &Path) -> Result<()> {
+    let newest = || -> Result<_> {
+        let cold = files(&store(folder).join("jetstream/cold"))?;
+        Ok(cold
+            .into_iter()
+            .rfind(|file| file.extension().is_some_and(|end| end == "sst")))
+    };
+    let before = newest()?;
+    api.stream("garbage", bulk::config(1, 1)).await?;
+    until("cleaning writes a table", async || {
+        publish(api, messages, 5).await?;
+        bulk::store(api, "garbage", 16, 64 << 10).await?;
+        Ok((newest()? > before).then_some(()))
+    })
+    .await
+}
+
 /// A store with files of every kind: some that a clean stop left, some in the middle of being written.
-async fn original() -> Result<Original> {
-    let mut server = Launch::jetstream(&binaries::broker()?, "")?.start()?;
+async fn original(is_cleaned: bool) -> Result<Original> {
+    let live = tempfile::tempdir()?;
+    // A small disk has small segments, and purges its log early.
+    let _disk = is_cleaned.then(|| Mount::new(live.path(), 64)).transpose()?;
+    let mut server = start(live.path())?;
     let mut messages = BTreeMap::new();
     Api::open(&server).await?.stream(STREAM, json!({})).await?;
     for _ in 0..2 {
         publish(&mut Api::open(&server).await?, &mut messages, 1000).await?;
+        if is_cleaned {
+            churn(&mut Api::open(&server).await?, &mut messages, live.path()).await?;
+        }
         server.restart(Signal::TERM)?;
     }
     publish(&mut Api::open(&server).await?, &mut messages, 500).await?;
@@ -90,8 +126,12 @@ async fn original() -> Result<Original> {
     server.signal(Signal::KILL)?;
     server.await_exit()?;
     let folder = tempfile::tempdir()?;
-    copy(&store(server.folder()), &store(folder.path()))?;
-    Ok(Original { folder, messages })
+    copy(&store(live.path()), &store(folder.path()))?;
+    Ok(Original {
+        folder,
+        messages,
+        is_cleaned,
+    })
 }
 
 /// The kind of a file, by its name; `None`: it holds nothing that could be lost.
@@ -141,6 +181,24 @@ fn one_of_each(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
 enum Harm {
     Flip,
     Cut,
+    /// Flips a bit in the length of a MANIFEST record, so that it looks like a torn write.
+    FlipLength,
+    /// Truncates a MANIFEST between two records, so that every checksum is valid.
+    CutAtRecord,
+}
+
+/// The offset of a random MANIFEST record: `[checksum u32][length u16][type u8][data]`, in blocks of 32 KiB.
+fn record(bytes: &[u8], random: &mut Random) -> u64 {
+    let (mut offsets, mut at) = (Vec::new(), 0);
+    while let Some(header) = bytes.get(at..at + 7) {
+        offsets.push(at as u64);
+        at += 7 + usize::from(u16::from_le_bytes([header[4], header[5]]));
+        let block_end = at.next_multiple_of(32 << 10);
+        if block_end - at < 7 {
+            at = block_end;
+        }
+    }
+    offsets[random.within(0..offsets.len() as u64) as usize]
 }
 
 fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
@@ -151,24 +209,29 @@ fn harm(file: &Path, harm: Harm, random: &mut Random) -> Result<u64> {
         .rposition(|byte| *byte != 0)
         .context("the file is empty")? as u64
         + 1;
-    let at = random.within(0..end);
+    let at = match harm {
+        Harm::Flip | Harm::Cut => random.within(0..end),
+        Harm::FlipLength => record(&bytes, random) + 5,
+        Harm::CutAtRecord => record(&bytes, random),
+    };
     match harm {
         Harm::Flip => bytes[at as usize] ^= 1 << random.within(0..8),
-        Harm::Cut => bytes.truncate(at as usize),
+        Harm::FlipLength => bytes[at as usize] ^= 1 << random.within(4..7),
+        Harm::Cut | Harm::CutAtRecord => bytes.truncate(at as usize),
     }
     std::fs::write(file, bytes)?;
     Ok(at)
 }
 
-/// Reads every message by its sequence: it is what was stored, or there is an error. Returns how many are missing.
-async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<usize> {
-    let mut missing = 0;
+/// Reads every message by its sequence: it is what was stored, or there is an error. Returns the missing ones.
+async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<Vec<u64>> {
+    let mut missing = Vec::new();
     for (sequence, stored) in messages {
         let answer = api
             .call(&format!("STREAM.MSG.GET.{STREAM}"), &json!({"seq": sequence}))
             .await?;
         if !answer["error"].is_null() {
-            missing += 1;
+            missing.push(*sequence);
             continue;
         }
         let data = answer["message"]["data"].as_str().unwrap_or_default();
@@ -181,9 +244,32 @@ async fn missing(api: &mut Api, messages: &BTreeMap<u64, String>) -> Result<usiz
     Ok(missing)
 }
 
+/// The name, size and checksum of every file.
+type Contents = BTreeSet<(PathBuf, u64, u32)>;
+
+fn contents(folder: &Path) -> Result<Contents> {
+    let describe = |file: PathBuf| {
+        let size = std::fs::metadata(&file)?.len();
+        let checksum = match file.ends_with("ballast") {
+            true => 0,
+            false => crc32c::crc32c(&std::fs::read(&file)?),
+        };
+        Ok((file, size, checksum))
+    };
+    files(folder)?.into_iter().map(describe).collect()
+}
+
+fn check_unchanged(folder: &Path, before: &Contents) -> Result<()> {
+    let after = contents(folder)?;
+    let changed: Vec<_> = before.symmetric_difference(&after).collect();
+    ensure!(changed.is_empty(), "files changed: {changed:?}");
+    Ok(())
+}
+
 /// Starts a broker on the store, and finds out what it makes of it.
-async fn judge(launch: Launch, messages: &BTreeMap<u64, String>) -> Result<(Outcome, usize, Option<Server>)> {
-    let server = match launch.start() {
+async fn judge(kind: &str, folder: &Path, original: &Original) -> Result<Outcome> {
+    let before = contents(folder)?;
+    let mut server = match start(folder) {
         Ok(server) => server,
         Err(error) => {
             let text = format!("{error:#}");
@@ -193,37 +279,52 @@ async fn judge(launch: Launch, messages: &BTreeMap<u64, String>) -> Result<(Outc
                 text.contains("damaged") || text.contains("doctor"),
                 "it does not say why: {text}"
             );
-            return Ok((Outcome::Refused, messages.len(), None));
+            check_unchanged(folder, &before).context(text)?;
+            return Ok(Outcome::Refused);
         }
     };
-    let mut api = Api::open(&server).await?;
-    let missing = missing(&mut api, messages).await?;
-    let published = api.request(&format!("{STREAM}.new"), &[], b"new").await?;
-    let is_stored = published.text().contains("\"seq\"") && !published.text().contains("\"error\"");
     let log = server.await_log("Server is ready")?;
+    let starts_read_only = log
+        .split("Server is ready")
+        .next()
+        .is_some_and(|log| log.contains("read-only"));
+    let mut api = Api::open(&server).await?;
+    let missing = missing(&mut api, &original.messages).await?.len();
+    let published = api.request(&format!("{STREAM}.new"), &[], b"new").await?;
+    let ack: serde_json::Value = serde_json::from_slice(&published.payload).unwrap_or_default();
+    server.signal(Signal::TERM)?;
+    server.await_exit()?;
+    let log = server.log();
     ensure!(!log.contains("panicked"), "{log}");
-    if is_stored {
-        ensure!(
-            missing == 0,
-            "{missing} messages are gone, and it goes on as if nothing were: {log}"
-        );
-        return Ok((Outcome::Whole, 0, Some(server)));
+    if ack["seq"].is_u64() && ack["error"].is_null() {
+        ensure!(missing == 0, "{missing} messages are silently lost: {log}");
+        ensure!(ack["seq"] == original.messages.len() + 1, "{ack}: {log}");
+        return Ok(Outcome::Whole);
     }
-    until("the reason is logged", async || {
-        let log = server.log();
-        ensure!(
-            log.contains("read-only"),
-            "it refuses to store, and does not say why: {log}"
-        );
-        Ok(Some(()))
-    })
-    .await?;
-    Ok((Outcome::ReadOnly, missing, Some(server)))
+    ensure!(
+        log.contains("read-only"),
+        "it refuses to store, and does not say why: {log}"
+    );
+    // Purged entries are verified when they are read, after a normal start.
+    let is_segment = ["log/*.sst", "log/*.blob", "cold/*.sst", "cold/*.blob"].contains(&kind);
+    if starts_read_only || !(original.is_cleaned && is_segment) {
+        check_unchanged(folder, &before).context(log)?;
+    }
+    Ok(Outcome::ReadOnly)
 }
 
-/// `mainstem doctor` finds the damage, and with `--accept-loss` the broker goes on without what is gone. The state is
-/// worked out from the log: of that, nothing is gone.
-async fn go_on(kind: &str, folder: &Path, messages: &BTreeMap<u64, String>) -> Result<String> {
+/// Whether a line of the loss report covers this sequence of the stream.
+fn covers(line: &str, sequence: u64) -> bool {
+    let number = |label| line.split_once(label)?.1.split(' ').next()?.parse::<u64>().ok();
+    let range = number(": sequences ").zip(number(" to "));
+    line.starts_with(&format!("stream {STREAM} "))
+        && (line.contains("all messages")
+            || number("from sequence ").is_some_and(|first| first <= sequence)
+            || range.is_some_and(|(first, last)| (first..=last).contains(&sequence)))
+}
+
+/// `mainstem doctor` finds the damage. After `--accept-loss` the broker works, and lacks only what was reported.
+async fn go_on(kind: &str, folder: &Path, original: &Original) -> Result<String> {
     let doctor = |arguments: &[&str]| {
         let data = store(folder).join("jetstream");
         Command::new(binaries::broker()?)
@@ -233,12 +334,14 @@ async fn go_on(kind: &str, folder: &Path, messages: &BTreeMap<u64, String>) -> R
             .output()
             .context("doctor")
     };
+    let before = contents(folder)?;
     let found = doctor(&[])?;
     ensure!(
         !found.status.success(),
         "doctor finds nothing: {}",
         String::from_utf8_lossy(&found.stdout)
     );
+    check_unchanged(folder, &before).context("doctor")?;
     let accepted = doctor(&["--accept-loss"])?;
     let said = String::from_utf8_lossy(&accepted.stderr);
     if !accepted.status.success() {
@@ -246,74 +349,104 @@ async fn go_on(kind: &str, folder: &Path, messages: &BTreeMap<u64, String>) -> R
         ensure!(kind.ends_with("/FORMAT"), "loss is not accepted: {said}");
         return Ok(format!("loss is not accepted: {}", said.trim()));
     }
-    let launch = Launch::jetstream(&binaries::broker()?, "")?;
-    copy(&store(folder), &store(launch.folder()))?;
-    let server = launch.start()?;
+    let server = start(folder)?;
     let mut api = Api::open(&server).await?;
-    let gone = missing(&mut api, messages).await?;
+    let gone = missing(&mut api, &original.messages).await?;
+    let count = gone.len();
+    // A complete log rebuilds the state.
     ensure!(
-        gone == 0 || !kind.starts_with("state/"),
-        "{gone} are gone: {said}"
+        count == 0 || original.is_cleaned || !kind.starts_with("state/"),
+        "{count} are gone: {said}"
     );
     if api.state(STREAM).await.is_err() {
+        // The name may be lost too.
+        let is_reported = |line: &str| covers(line, 1) || line.contains("streams created by those entries");
+        ensure!(
+            said.lines().any(is_reported),
+            "the stream is silently lost: {said}"
+        );
         return Ok("goes on without the stream".into());
     }
-    api.stored(&format!("{STREAM}.new"), "new").await?;
-    Ok(format!("goes on without {gone}"))
+    for sequence in gone {
+        ensure!(
+            said.lines().any(|line| covers(line, sequence)),
+            "{count} are lost, and {sequence} is not reported: {said}"
+        );
+    }
+    let next = api.stored(&format!("{STREAM}.new"), "new").await?;
+    ensure!(next > 0, "publishes are refused: {said}{}", server.log());
+    let is_announced = said
+        .lines()
+        .any(|line| covers(line, next) && line.contains("reused"));
+    ensure!(
+        is_announced || !original.messages.contains_key(&next),
+        "sequence {next} is silently reused: {said}"
+    );
+    Ok(format!("goes on without {count}"))
 }
 
-async fn damage(kind_of_harm: Harm, rounds: u64) -> Result<()> {
-    let original = original().await?;
+/// Applies each harm, to a fresh copy, to each kind of file whose name contains `part`.
+async fn damage(original: &Original, part: &str, harms: &[Harm]) -> Result<()> {
+    let seed = std::env::var("DAMAGE_SEED").map_or(Ok(1), |seed| seed.parse())?;
+    let mut random = Random::new(seed);
     let whole = one_of_each(original.folder.path())?;
-    ensure!(whole.len() >= 8, "kinds of files: {:?}", whole.keys());
-    let mut wrong = Vec::new();
-    println!(
-        "{:<22}{:>10} {:>10}  {:<10}{:>8}",
-        "file", "bytes", "at", "outcome", "unread"
+    let manifests = whole.keys().filter(|kind| kind.contains("MANIFEST")).count();
+    ensure!(
+        whole.len() >= 8 && manifests == 3,
+        "kinds of files: {:?}",
+        whole.keys()
     );
-    for (kind, file) in &whole {
-        for round in 0..rounds {
-            let mut random = Random::new(round);
-            let launch = Launch::jetstream(&binaries::broker()?, "")?;
-            copy(&store(original.folder.path()), &store(launch.folder()))?;
-            let copied = launch.folder().join(file.strip_prefix(original.folder.path())?);
-            let size = std::fs::metadata(&copied)?.len();
-            let at = harm(&copied, kind_of_harm, &mut random)?;
+    let mut wrong = Vec::new();
+    for (kind, file) in whole.iter().filter(|(kind, _)| kind.contains(part)) {
+        for how in harms {
             let damaged = tempfile::tempdir()?;
-            copy(&store(launch.folder()), &store(damaged.path()))?;
-            match judge(launch, &original.messages).await {
-                Ok((outcome, unread, _server)) => {
-                    let mut after = String::new();
-                    if outcome != Outcome::Whole && round == 0 {
-                        after = match go_on(kind, damaged.path(), &original.messages).await {
-                            Ok(after) => after,
-                            Err(error) => {
-                                wrong.push(format!("{kind} at {at}: after the doctor: {error:#}"));
-                                "see below".into()
-                            }
-                        };
-                    }
-                    println!("{kind:<22}{size:>10} {at:>10}  {outcome:<10?}{unread:>8}  {after}");
-                }
-                Err(error) => {
-                    println!("{kind:<22}{size:>10} {at:>10}  WRONG");
-                    wrong.push(format!("{kind_of_harm:?} {kind} at {at}: {error:#}"));
-                }
+            copy(&store(original.folder.path()), &store(damaged.path()))?;
+            let copied = damaged.path().join(file.strip_prefix(original.folder.path())?);
+            let size = std::fs::metadata(&copied)?.len();
+            let case = format!(
+                "{how:?} {kind} at {} of {size}",
+                harm(&copied, *how, &mut random)?
+            );
+            let result = async {
+                anyhow::Ok(match judge(kind, damaged.path(), original).await? {
+                    Outcome::Whole => "intact".to_owned(),
+                    outcome => format!("{outcome:?}, {}", go_on(kind, damaged.path(), original).await?),
+                })
+            };
+            match result.await {
+                Ok(result) => println!("{case}: {result}"),
+                Err(error) => wrong.push(format!("{case}: {error:#}")),
             }
         }
     }
-    if !wrong.is_empty() {
-        bail!("{} of them wrong:\n{}", wrong.len(), wrong.join("\n"));
-    }
+    ensure!(
+        wrong.is_empty(),
+        "DAMAGE_SEED={seed}: {} failed:\n{}",
+        wrong.len(),
+        wrong.join("\n")
+    );
     Ok(())
 }
 
 #[tokio::test]
 async fn a_flipped_bit_is_never_served() -> Result<()> {
-    damage(Harm::Flip, 3).await
+    damage(&original(false).await?, "", &[Harm::Flip; 3]).await
 }
 
 #[tokio::test]
 async fn a_cut_file_is_never_taken_for_whole() -> Result<()> {
-    damage(Harm::Cut, 2).await
+    damage(&original(false).await?, "", &[Harm::Cut; 2]).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn a_cleaned_store_loses_nothing_silently() -> Result<()> {
+    damage(&original(true).await?, "", &[Harm::Flip, Harm::Cut]).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn a_damaged_manifest_is_not_taken_for_a_torn_write() -> Result<()> {
+    let harms = [Harm::FlipLength, Harm::CutAtRecord].repeat(2);
+    damage(&original(true).await?, "MANIFEST", &harms).await
 }

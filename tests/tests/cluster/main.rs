@@ -7,6 +7,7 @@ mod formation;
 mod guest;
 mod harness;
 mod journey;
+mod links;
 mod local;
 mod moves;
 mod nodes;

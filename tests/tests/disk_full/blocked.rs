@@ -3,9 +3,8 @@
 use anyhow::{Result, bail, ensure};
 use mainstem_tests::amqp::{Client, Event, address};
 use mainstem_tests::binaries;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::server::Launch;
-
-use super::mount::Mount;
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]

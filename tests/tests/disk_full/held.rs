@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::faultfs::Errors;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::server::{Launch, Server, Signal};
 use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::json;
 
-use super::mount::Mount;
 use super::{FULL, PATIENCE, core_goes_on, put, until_refused, until_stored};
 
 /// A broker with a stream of 20 messages, on a disk that then takes nothing more, for a reason that RocksDB holds for final.

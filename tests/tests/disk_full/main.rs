@@ -1,8 +1,8 @@
 //! A disk that fills up: publishes are refused, everything else goes on, and it recovers alone.
 
 mod blocked;
+mod cluster;
 mod held;
-mod mount;
 mod sessions;
 mod small;
 
@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::server::{Launch, Server, Signal};
 use mainstem_tests::wire::Wire;
 use serde_json::{Value, json};
-
-use self::mount::Mount;
 
 /// `insufficient storage resources available`, and what a single server says.
 const FULL: [u64; 3] = [10023, 10047, 10077];

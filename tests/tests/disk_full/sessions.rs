@@ -2,10 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::mqtt::{Login, Publish, address};
 use mainstem_tests::server::Launch;
-
-use super::mount::Mount;
 
 /// The reason code of what finds no room.
 const QUOTA_EXCEEDED: u8 = 0x97;

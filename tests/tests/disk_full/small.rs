@@ -3,10 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::jetstream::Api;
+use mainstem_tests::mount::Mount;
 use mainstem_tests::server::Launch;
 use serde_json::{Value, json};
-
-use super::mount::Mount;
 
 const MB: usize = 1_000_000;
 

@@ -12,7 +12,7 @@ use mainstem_tests::wire::Wire;
 use tokio::time::timeout;
 
 use crate::append::{Kind, Producer};
-use crate::nemesis::{FAULTS, Fault, Nemesis};
+use crate::nemesis::{FAULTS, FREE_BYTES, Fault, Nemesis};
 use crate::nodes::{Nodes, Options};
 use crate::run::{Plan, prepare, run};
 use crate::signs::{Eyes, Signs};
@@ -70,6 +70,12 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     let (leader, taken) = (nemesis.leader().await?, nemesis.lost_bytes + nemesis.lost_names);
     let ids = nemesis.nodes.ids()?;
     nemesis.begin(fault).await?;
+    if fault == Fault::SlowLinks {
+        let network = nemesis.nodes.network.as_ref().context("a network")?;
+        ensure!(network.has_throttled()?, "no packet was delayed");
+        nemesis.nodes.heal()?;
+        return nemesis.await_bulk().await;
+    }
     let victim = await_signs(nemesis, eyes, fault).await?;
     ensure!(
         !fault.is_for_leader() || victim == leader,
@@ -89,7 +95,13 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     if fault.is_damage() {
         return is_noticed(nemesis, fault, victim, &ids).await;
     }
-    goes_on(nemesis, &signs).await
+    if fault == Fault::SmallDisks {
+        for disk in &nemesis.nodes.disks {
+            ensure!(disk.free()? < 2 * FREE_BYTES, "the disk is not small");
+        }
+    }
+    goes_on(nemesis, &signs).await?;
+    nemesis.await_bulk().await
 }
 
 /// Who stands still says nothing, and goes on from there.
@@ -132,17 +144,24 @@ async fn is_noticed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn faults_do_what_they_say() -> Result<()> {
-    let nodes = Nodes::start(Options {
-        count: 3,
-        with_power: true,
-    })?;
+    all_bite(&FAULTS.map(|(fault, _)| fault), true).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn small_disks_are_small() -> Result<()> {
+    all_bite(&[Fault::SmallDisks], false).await
+}
+
+async fn all_bite(faults: &[Fault], with_power: bool) -> Result<()> {
+    let nodes = Nodes::start(Options { count: 3, with_power })?;
     prepare(&nodes).await?;
     let (world, eyes) = (World::new(), Eyes::open(&nodes)?);
     // Somebody has to write, so that something is not synced yet.
     let (addresses, mut random) = ((0..3).map(|node| nodes.address(node)).collect(), Random::new(1));
     let producer = Producer::new(0, Kind::Retrying).run(0, addresses, world.clone(), random.split());
     let producer = tokio::spawn(producer);
-    let mut nemesis = Nemesis::new(nodes, &FAULTS.map(|(fault, _)| fault), random, &world);
+    let mut nemesis = Nemesis::new(nodes, faults, random, &world);
     for fault in nemesis.faults.clone() {
         let begun = Instant::now();
         let mut tries = 1;

@@ -50,19 +50,24 @@ fn faults() -> Vec<Fault> {
         .collect()
 }
 
-/// Runs wait for each other: these two take four minutes together.
-async fn loses_nothing(nodes: usize, minutes: f64) -> Result<()> {
+/// Runs wait for each other: they take over four minutes together.
+async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<()> {
+    let mut faults = faults();
+    ensure!(!faults.is_empty(), "TORTURE_FAULTS names none");
+    faults.retain(|fault| (*fault == Fault::SmallDisks) == small_disks);
+    if faults.is_empty() {
+        return Ok(());
+    }
     let plan = Plan {
         seed: variable("TORTURE_SEED", 1)?,
         time: Duration::from_secs_f64(minutes * 60.0),
         options: Options {
             count: nodes,
-            with_power: true,
+            with_power: !small_disks,
         },
         disks_lie: false,
-        faults: faults(),
+        faults,
     };
-    ensure!(!plan.faults.is_empty(), "TORTURE_FAULTS names none");
     let report = run::run(&plan).await?;
     println!("{report}");
     report.must_be_clean()
@@ -70,10 +75,22 @@ async fn loses_nothing(nodes: usize, minutes: f64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_cluster_loses_nothing() -> Result<()> {
-    loses_nothing(variable("TORTURE_NODES", 3)?, variable("TORTURE_MINUTES", 2.0)?).await
+    loses_nothing(
+        variable("TORTURE_NODES", 3)?,
+        variable("TORTURE_MINUTES", 2.0)?,
+        false,
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn five_nodes_lose_nothing() -> Result<()> {
-    loses_nothing(5, 1.5).await
+    loses_nothing(5, 1.5, false).await
+}
+
+/// Always short: the other clients' streams have no limits, and would fill the disks.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
+    loses_nothing(variable("TORTURE_NODES", 3)?, 0.1, true).await
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use mainstem_tests::bulk::{self, Stored};
 use mainstem_tests::faultfs::Loss;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::Signal;
@@ -20,6 +21,8 @@ use crate::world::{World, Wrong, login, within};
 /// else to do. How long it took is in the report.
 const RECOVERY: Duration = Duration::from_secs(120);
 const ANSWER: Duration = Duration::from_secs(5);
+/// The free space on a small disk.
+pub const FREE_BYTES: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -36,6 +39,8 @@ pub enum Fault {
     LeaderDeaf,
     LeaderMute,
     OneWay,
+    SlowLinks,
+    SmallDisks,
     FlipOne,
     CutOne,
     LoseOne,
@@ -43,7 +48,7 @@ pub enum Fault {
     PowerAll,
 }
 
-pub const FAULTS: [(Fault, &str); 18] = [
+pub const FAULTS: [(Fault, &str); 20] = [
     (Fault::KillOne, "kill -9 of one"),
     (Fault::KillLeader, "kill -9 of the leader"),
     (Fault::KillMajority, "kill -9 of a majority"),
@@ -57,6 +62,8 @@ pub const FAULTS: [(Fault, &str); 18] = [
     (Fault::LeaderDeaf, "nothing to the leader"),
     (Fault::LeaderMute, "nothing from the leader"),
     (Fault::OneWay, "one link, one way"),
+    (Fault::SlowLinks, "slow links, large messages"),
+    (Fault::SmallDisks, "small disks, one node down"),
     (Fault::FlipOne, "flipped bytes in one"),
     (Fault::CutOne, "a cut file in one"),
     (Fault::LoseOne, "a lost file in one"),
@@ -66,7 +73,7 @@ pub const FAULTS: [(Fault, &str); 18] = [
 
 impl Fault {
     fn needs_network(self) -> bool {
-        (Fault::IsolateLeader..=Fault::OneWay).contains(&self)
+        (Fault::IsolateLeader..=Fault::SlowLinks).contains(&self)
     }
 
     /// It strikes whoever leads.
@@ -113,6 +120,8 @@ pub struct Nemesis {
     left: Vec<Fault>,
     /// The node whose disk may be hurt.
     frail: usize,
+    /// The last message that the current fault published.
+    bulk: Option<Stored>,
     random: Random,
     world: Arc<World>,
 }
@@ -121,11 +130,14 @@ impl Nemesis {
     /// `faults`: those to choose from; what this machine can not do is left out.
     pub fn new(nodes: Nodes, faults: &[Fault], mut random: Random, world: &Arc<World>) -> Nemesis {
         let can = |fault: &Fault| {
-            (nodes.network.is_some() || !fault.needs_network()) && (nodes.has_power() || !fault.needs_power())
+            (nodes.network.is_some() || !fault.needs_network())
+                && (nodes.has_power() || !fault.needs_power())
+                && (!nodes.disks.is_empty() || *fault != Fault::SmallDisks)
         };
         Nemesis {
             faults: faults.iter().copied().filter(can).collect(),
             left: Vec::new(),
+            bulk: None,
             frail: random.within(0..nodes.len() as u64) as usize,
             nodes,
             tallies: BTreeMap::new(),
@@ -164,6 +176,9 @@ impl Nemesis {
         if recovered.is_ok() && fault.is_damage() {
             recovered = self.await_whole().await;
         }
+        if recovered.is_ok() {
+            recovered = self.await_bulk().await;
+        }
         let tally = self.tallies.entry(fault).or_default();
         tally.times += 1;
         tally.gap_ms = tally.gap_ms.max(self.world.take_gap_ms());
@@ -197,8 +212,45 @@ impl Nemesis {
             Fault::LoseOne => self.hurt(victim, Damage::Lose),
             Fault::PowerOne => self.lose_power(&[victim]),
             Fault::PowerAll => self.lose_power(&all),
+            Fault::SlowLinks => {
+                // The leader needs three seconds to send the message to its followers.
+                self.nodes
+                    .network
+                    .as_mut()
+                    .context("a network")?
+                    .limit(20 * (count - 1))?;
+                self.publish_bulk(victim, 1, 7_500_000).await
+            }
+            Fault::SmallDisks => {
+                self.kill(&[victim], None)?;
+                self.nodes
+                    .disks
+                    .iter()
+                    .try_for_each(|disk| disk.shrink(FREE_BYTES))?;
+                self.publish_bulk((victim + 1) % count, 3 * (FREE_BYTES >> 20), 1 << 20)
+                    .await
+            }
             _ => self.cut(fault, victim, &majority),
         }
+    }
+
+    /// These messages must be acknowledged while the fault lasts.
+    async fn publish_bulk(&mut self, node: usize, count: u64, bytes: usize) -> Result<()> {
+        let mut api = login(self.nodes.address(node)).await?;
+        self.bulk = Some(bulk::store(&mut api, BULK, count, bytes).await?);
+        Ok(())
+    }
+
+    /// Waits until every replica has caught up with what the fault published.
+    pub async fn await_bulk(&mut self) -> Result<()> {
+        let Some(last) = self.bulk.take() else {
+            return Ok(());
+        };
+        self.await_whole().await?;
+        for address in self.nodes.addresses("nats") {
+            last.await_at(address).await?;
+        }
+        Ok(())
     }
 
     /// The leader, where the fault is for it and somebody knows; else any node.
@@ -345,3 +397,5 @@ impl Nemesis {
 
 /// The stream that is asked whether a node works.
 pub const PROBE: &str = "probe";
+/// The size-limited stream that takes the large messages.
+pub const BULK: &str = "bulk";

@@ -28,6 +28,7 @@ pub struct Network {
     subnet: u8,
     count: usize,
     cut: BTreeSet<(usize, usize)>,
+    limited: Vec<usize>,
 }
 
 impl Network {
@@ -44,6 +45,7 @@ impl Network {
             subnet: (pid as u8).wrapping_mul(7).wrapping_add(own),
             count: 0,
             cut: BTreeSet::new(),
+            limited: Vec::new(),
         };
         match network.set_up(count) {
             Ok(()) => Some(network),
@@ -103,8 +105,39 @@ impl Network {
         Ok(())
     }
 
+    /// Limits the rate at which each node sends.
+    pub fn limit(&mut self, mbit: usize) -> Result<()> {
+        for node in 0..self.count {
+            self.tc(
+                node,
+                &format!("add dev eth0 root tbf rate {mbit}mbit burst 128kb latency 50ms"),
+            )?;
+            self.limited.push(node);
+        }
+        Ok(())
+    }
+
+    /// Whether the limit has delayed any packet.
+    pub fn has_throttled(&self) -> Result<bool> {
+        let statistics: Result<Vec<_>> = self
+            .limited
+            .iter()
+            .map(|node| self.tc(*node, "show dev eth0"))
+            .collect();
+        Ok(statistics?
+            .iter()
+            .any(|text| text.contains("tbf") && !text.contains("overlimits 0 ")))
+    }
+
+    fn tc(&self, node: usize, arguments: &str) -> Result<String> {
+        iproute("tc", &format!("-s -n {} qdisc {arguments}", self.namespace(node)))
+    }
+
     /// Everything arrives again.
     pub fn heal(&mut self) -> Result<()> {
+        for node in std::mem::take(&mut self.limited) {
+            self.tc(node, "del dev eth0 root")?;
+        }
         for (from, to) in std::mem::take(&mut self.cut) {
             self.point(from, to, &hardware(to))?;
         }
@@ -143,16 +176,20 @@ fn hardware(node: usize) -> String {
 }
 
 fn ip(arguments: &str) -> Result<()> {
-    let output = Command::new("ip")
+    iproute("ip", arguments).map(drop)
+}
+
+fn iproute(program: &str, arguments: &str) -> Result<String> {
+    let output = Command::new(program)
         .args(arguments.split(' '))
         .output()
-        .context("`ip` is needed (iproute2)")?;
+        .with_context(|| format!("`{program}` is needed (iproute2)"))?;
     ensure!(
         output.status.success(),
-        "ip {arguments}: {}",
+        "{program} {arguments}: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
-    Ok(())
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Removes what test processes left that were killed.

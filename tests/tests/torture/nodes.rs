@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
 use mainstem_tests::faultfs::{Loss, Lost, Power};
+use mainstem_tests::mount::Mount;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
 use serde_json::Value;
@@ -35,15 +36,21 @@ const USERS: &str = "auth:
     - { name: a, password: a, account: A }
 ";
 
+/// The size of a tmpfs between faults.
+const DISK_MIB: u64 = 512;
+
 /// What nodes need besides their network.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub count: usize,
-    /// Power can fail: a library in each process writes an undo log.
+    /// Power can fail: a library in each process writes an undo log. Otherwise each node gets a tmpfs that can shrink.
+    /// The two exclude each other, because the undo log keeps deleted files.
     pub with_power: bool,
 }
 
 pub struct Nodes {
+    /// First, so that they are unmounted before the directories are removed.
+    pub disks: Vec<Mount>,
     nodes: Vec<Node>,
     pub network: Option<Network>,
     /// They say that they have synced, and have not.
@@ -73,10 +80,13 @@ impl Nodes {
             .iter()
             .map(|ports| ports["cluster"].to_string())
             .collect();
-        let mut nodes = Vec::new();
+        let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for (number, ports) in addresses.into_iter().enumerate() {
             let space = network.as_ref().map(|network| network.namespace(number));
             let (launch, power) = launch(space.as_deref(), options)?;
+            if !options.with_power {
+                disks.push(Mount::new(launch.folder(), DISK_MIB)?);
+            }
             let store = launch.folder().join("store");
             let config = launch.folder().join("mainstem.yaml");
             std::fs::write(&config, USERS)?;
@@ -86,7 +96,7 @@ impl Nodes {
                 launch = launch.args([format!("--{front}-host"), host, format!("--{front}-port"), port]);
             }
             let launch = launch
-                .args(["--admin-port", "off"])
+                .args(["--admin-port", "off", "--set", "nats.max_payload=8MiB"])
                 .args(["--server-name", &format!("n{number}")])
                 .args(["--cluster-listen", &peers[number]])
                 .args(["--cluster-peers", &peers.join(",")]);
@@ -99,6 +109,7 @@ impl Nodes {
             });
         }
         Ok(Nodes {
+            disks,
             nodes,
             network,
             disks_lie: false,
@@ -277,6 +288,9 @@ impl Nodes {
     pub fn heal(&mut self) -> Result<()> {
         if let Some(network) = &mut self.network {
             network.heal()?;
+        }
+        for disk in &self.disks {
+            disk.resize(DISK_MIB << 20)?;
         }
         let down = self.down();
         for number in (0..self.len()).filter(|number| !down.contains(number)) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use mainstem_tests::bulk;
 use mainstem_tests::random::Random;
 use serde_json::json;
 use tokio::sync::{Mutex, MutexGuard};
@@ -12,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::append::{Kind, Producer};
 use crate::bucket::Bucket;
 use crate::look::look;
-use crate::nemesis::{Fault, Nemesis, PROBE};
+use crate::nemesis::{BULK, Fault, Nemesis, PROBE};
 use crate::nodes::{Nodes, Options};
 use crate::queues::Queues;
 use crate::receipts::Receipts;
@@ -132,6 +133,7 @@ pub async fn prepare(nodes: &Nodes) -> Result<()> {
         let made = async {
             let mut api = login(nodes.address(0)).await?;
             api.stream(PROBE, json!({"num_replicas": replicas})).await?;
+            api.stream(BULK, bulk::config(replicas, 4)).await?;
             Producer::create(&mut api, replicas).await?;
             Bucket::create(&mut api, replicas).await?;
             Work::create(&mut api, replicas).await

@@ -51,7 +51,7 @@ impl Signs {
     /// Those of a fault that has struck n0 of three nodes.
     fn of(fault: Fault) -> Signs {
         match fault {
-            Fault::KillOne | Fault::KillLeader | Fault::PowerOne => Signs::gone([0]),
+            Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Signs::gone([0]),
             Fault::FlipOne | Fault::CutOne | Fault::LoseOne => Signs::gone([0]),
             Fault::KillMajority => Signs::gone([0, 1]),
             Fault::KillAll | Fault::PowerAll => Signs::gone([0, 1, 2]),
@@ -62,6 +62,7 @@ impl Signs {
             Fault::LeaderDeaf => Signs::cut([(1, 0), (2, 0)]),
             Fault::LeaderMute => Signs::cut([(0, 1), (0, 2)]),
             Fault::OneWay => Signs::cut([(0, 1)]),
+            Fault::SlowLinks => Signs::default(),
         }
     }
 

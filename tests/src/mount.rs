@@ -32,6 +32,22 @@ impl Mount {
         Ok(stat.f_bavail * stat.f_frsize)
     }
 
+    /// Changes the size of the file system.
+    pub fn resize(&self, bytes: u64) -> Result<()> {
+        let status = Command::new("mount")
+            .args(["-o", &format!("remount,size={bytes}")])
+            .arg(&self.0)
+            .status()?;
+        ensure!(status.success(), "remount: {status}");
+        Ok(())
+    }
+
+    /// Resizes the file system so that `leave` bytes are free.
+    pub fn shrink(&self, leave: u64) -> Result<()> {
+        let stat = rustix::fs::statvfs(&self.0)?;
+        self.resize((stat.f_blocks - stat.f_bfree) * stat.f_frsize + leave)
+    }
+
     /// Leaves about this many bytes free.
     pub fn fill(&self, leave: u64) -> Result<()> {
         let file = std::fs::File::create(self.0.join("filler"))?;

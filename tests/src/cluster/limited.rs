@@ -1,0 +1,82 @@
+//! Clusters of three nodes on slow links or small disks.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use super::node::{Node, node_config};
+use super::{Cluster, free_ports, routes};
+use crate::binaries;
+use crate::jetstream::Api;
+use crate::link::Link;
+use crate::mount::Mount;
+use crate::operator::until;
+use crate::server::Launch;
+
+impl Cluster {
+    /// As [`Cluster::run`], with a proxy in front of each cluster port. Needs a multi-threaded runtime.
+    ///
+    /// # Errors
+    /// The start or the test fails.
+    pub async fn run_on_links(test: impl AsyncFnOnce(&Self, &[Arc<Link>]) -> Result<()>) -> Result<()> {
+        let ports = free_ports(3)?;
+        let links = ports
+            .iter()
+            .map(|port| Link::open(*port))
+            .collect::<Result<Vec<_>, _>>()?;
+        let proxies: Vec<u16> = links.iter().map(|link| link.address.port()).collect();
+        let mut cluster = Self::of(&binaries::broker()?, routes(&proxies), "", "");
+        for (port, link) in ports.into_iter().zip(&links) {
+            cluster.block = format!("advertise: \"{}\"", link.address);
+            cluster.add_at(port, "max_payload: 16MB")?;
+        }
+        let cluster = cluster.become_ready().await?;
+        test(&cluster, &links)
+            .await
+            .map_err(|error| cluster.explain(error))
+    }
+
+    /// As [`Cluster::run`], with a file system of `mib` MiB for each node.
+    ///
+    /// # Errors
+    /// Mounting, the start or the test fails.
+    pub async fn run_on_disks(
+        mib: u64,
+        test: impl AsyncFnOnce(&mut Self, &[Mount]) -> Result<()>,
+    ) -> Result<()> {
+        let ports = free_ports(3)?;
+        let mut cluster = Self::of(&binaries::broker()?, routes(&ports), "", "");
+        let mut disks = Vec::new();
+        for (number, port) in ports.into_iter().enumerate() {
+            let launch = Launch::jetstream(
+                &cluster.program,
+                &node_config(number, port, &cluster.routes, "", ""),
+            )?;
+            disks.push(Mount::new(launch.folder(), mib)?);
+            cluster.nodes.push(Node::new(launch.start()?, port));
+        }
+        cluster = cluster.become_ready().await?;
+        test(&mut cluster, &disks)
+            .await
+            .map_err(|error| cluster.explain(error))
+    }
+
+    /// Waits until a stream has a leader and two current followers. Returns their numbers, the leader first.
+    ///
+    /// # Errors
+    /// It never has.
+    pub async fn await_replicas(&self, stream: &str) -> Result<[usize; 3]> {
+        until("three replicas are current", async || {
+            let mut api = Api::open(self.node(0)).await?;
+            let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+            let group = &info["cluster"];
+            ensure!((0..2).all(|n| group["replicas"][n]["current"] == true), "{group}");
+            let leader = (0..3)
+                .find(|n| group["leader"] == format!("n{n}"))
+                .context("no leader")?;
+            Ok(Some([0, 1, 2].map(|n| (leader + n) % 3)))
+        })
+        .await
+    }
+}

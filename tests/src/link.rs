@@ -1,0 +1,89 @@
+//! A rate-limiting loopback proxy.
+
+use std::io::Result;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+/// Unused time that the link may make up for, because timers fire late.
+const BURST: Duration = Duration::from_millis(20);
+
+/// All connections to one port. The bytes towards that port share the rate; responses are not limited.
+#[derive(Debug)]
+pub struct Link {
+    pub address: SocketAddr,
+    rate: AtomicU64,
+    carried: AtomicU64,
+    due: Mutex<Instant>,
+}
+
+impl Link {
+    pub const UNLIMITED: u64 = u64::MAX;
+
+    /// Forwards to a loopback port until the runtime ends.
+    ///
+    /// # Errors
+    /// It cannot listen.
+    pub fn open(port: u16) -> Result<Arc<Link>> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_recv_buffer_size(64 << 10)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let listener = socket.listen(64)?;
+        let link = Arc::new(Link {
+            address: listener.local_addr()?,
+            rate: AtomicU64::new(Self::UNLIMITED),
+            carried: AtomicU64::new(0),
+            due: Mutex::new(Instant::now()),
+        });
+        let shared = Arc::clone(&link);
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                tokio::spawn(Arc::clone(&shared).forward(near, port));
+            }
+        });
+        Ok(link)
+    }
+
+    /// Sets the rate in bytes per second, and resets [`Link::carried`].
+    pub fn limit(&self, rate: u64) {
+        self.carried.store(0, Relaxed);
+        self.rate.store(rate, Relaxed);
+    }
+
+    /// Bytes forwarded towards the port.
+    pub fn carried(&self) -> u64 {
+        self.carried.load(Relaxed)
+    }
+
+    async fn forward(self: Arc<Self>, mut near: TcpStream, port: u16) -> Result<()> {
+        let mut far = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        near.set_nodelay(true)?;
+        far.set_nodelay(true)?;
+        let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (near.split(), far.split());
+        let limited = async {
+            let mut buffer = vec![0; 16 << 10];
+            while let count @ 1.. = from_near.read(&mut buffer).await? {
+                let rate = self.rate.load(Relaxed);
+                if rate != Self::UNLIMITED {
+                    let mut due = self.due.lock().await;
+                    *due = (*due).max(Instant::now() - BURST)
+                        + Duration::from_secs_f64(count as f64 / rate as f64);
+                    sleep_until(*due).await;
+                }
+                self.carried.fetch_add(count as u64, Relaxed);
+                to_far.write_all(&buffer[..count]).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = limited => result,
+            _ = copy(&mut from_far, &mut to_near) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Clusters on small disks.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::bulk::{self, Stored};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::operator::until;
+use mainstem_tests::random::Random;
+use serde_json::json;
+
+/// Four messages make a MiB.
+const BYTES: usize = 256 << 10;
+
+/// Returns a client of the new stream's leader, and the followers.
+async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
+    cluster.create_stream(0, "s", bulk::config(3, max_msgs)).await?;
+    let [leader, followers @ ..] = cluster.await_replicas("s").await?;
+    Ok((Api::open(cluster.node(leader)).await?, followers))
+}
+
+/// Waits until every node has the message, and no disk is full.
+async fn await_recovery(cluster: &Cluster, last: Stored) -> Result<()> {
+    for node in cluster.await_replicas("s").await? {
+        last.await_at(cluster.node(node).nats_address()?).await?;
+        until(&format!("n{node} has disk space"), async || {
+            let log = cluster.node(node).log();
+            Ok((log.rfind("the disk is full") <= log.rfind("disk space recovered")).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn a_node_that_is_down_does_not_fill_the_other_disks() -> Result<()> {
+    Cluster::run_on_disks(64, async |cluster, _| {
+        let (mut api, [down, _]) = create(cluster, 16).await?;
+        cluster.kill(down)?;
+        let last = bulk::store(&mut api, "s", 3 * 64 * 4, BYTES).await?;
+        cluster.start_again(down)?;
+        await_recovery(cluster, last).await
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn one_full_follower_is_left_behind_and_recovers_after_a_purge() -> Result<()> {
+    Cluster::run_on_disks(256, async |cluster, disks| {
+        let (mut api, [small, _]) = create(cluster, -1).await?;
+        disks[small].shrink(32 << 20)?;
+        bulk::store(&mut api, "s", 80 * 4, BYTES).await?;
+        cluster.node(small).await_log("the disk is full")?;
+        api.done("STREAM.PURGE.s", &json!({})).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 1, BYTES).await?).await
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> {
+    Cluster::run_on_disks(256, async |cluster, disks| {
+        let (mut api, followers) = create(cluster, -1).await?;
+        for node in followers {
+            disks[node].shrink(32 << 20)?;
+        }
+        let payload = Random::new(1).bytes(BYTES);
+        for count in 0.. {
+            let ack = api.put("s.a", &[], &payload).await?;
+            if ack["error"]["err_code"] == 10023 && count > 0 {
+                break;
+            }
+            ensure!(ack["error"].is_null() && count < 80 * 4, "message {count}: {ack}");
+        }
+        api.done("STREAM.PURGE.s", &json!({})).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 16 * 4, BYTES).await?).await
+    })
+    .await
+}
