@@ -35,6 +35,7 @@ CASES: dict[str, Callable[[World], None]] = {
     "upgrades_lose_nothing": upgrade.nothing_is_lost,
     "nodes_come_and_go": scale.nodes_come_and_go,
     "every_values_file_works": values.every_file_works,
+    "ports_can_be_off": values.ports_can_be_off,
     "wrong_values_are_refused": values.wrong_values_are_refused,
 }
 

@@ -21,6 +21,7 @@ REFUSED = {
     "config.nats.port=70000": "port",
     "terminationGracePeriodSeconds=14": "terminationGracePeriodSeconds",
     "config.admin.port=off": "monitoring port",
+    "config.nats.port=off": "NATS port",
     "config.mqtt.port=0": "mqtt port",
 }
 
@@ -68,6 +69,16 @@ def _renew(world: World, issuer: Issuer, space: str) -> None:
 
 def _shown_by(server: str) -> str:
     return ssl.get_server_certificate((server, 8222))
+
+
+def ports_can_be_off(world: World) -> None:
+    def render(setting: str) -> str:
+        return world.helm("template", RELEASE, str(CHART), "--set", f"usersSecret=users,config.{setting}")
+
+    for protocol in ("mqtt", "stomp", "amqp", "kafka"):
+        expect(render(f"{protocol}.port=off") == render(f"{protocol}.enabled=false"), f"{protocol} is still enabled")
+    for protocol in ("nats", "mqtt", "stomp"):
+        expect("websocket" not in render(f"{protocol}.websocket.port=off"), f"{protocol} still has a WebSocket port")
 
 
 def wrong_values_are_refused(world: World) -> None:

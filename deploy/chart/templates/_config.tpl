@@ -8,6 +8,21 @@
 {{- $stomp := $given.stomp | default dict -}}
 {{- $amqp := $given.amqp | default dict -}}
 {{- $kafka := $given.kafka | default dict -}}
+{{- if eq "off" (toString $nats.port) -}}
+{{- fail "config.nats.port cannot be off: `mainstem cluster` and `helm test` need the NATS port" -}}
+{{- end -}}
+{{- if eq "off" (toString ($given.admin | default dict).port) -}}
+{{- fail "config.admin.port cannot be off: probes need the monitoring port" -}}
+{{- end -}}
+{{- /* Beside the chart's `enabled: true`, the broker would read `port: off` as the default port. */ -}}
+{{- range $front := list $nats $mqtt $stomp $amqp $kafka -}}
+{{- if eq "off" (toString $front.port) -}}
+{{- $_ := set (unset $front "port") "enabled" false -}}
+{{- end -}}
+{{- if eq "off" (toString ($front.websocket | default dict).port) -}}
+{{- $_ := unset $front "websocket" -}}
+{{- end -}}
+{{- end -}}
 {{- $peers := list -}}
 {{- range $node := until (int .Values.replicas) -}}
 {{- $peers = append $peers (printf "%s-%d.%s-nodes.%s.svc:6222" $name $node $name $.Release.Namespace) -}}

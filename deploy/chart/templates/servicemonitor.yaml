@@ -1,7 +1,7 @@
 {{- if .Values.serviceMonitor.enabled }}
 {{- $name := include "mainstem.name" . }}
 {{- $admin := (include "mainstem.config" . | fromYaml).admin }}
-{{- if $admin.metrics_port }}
+{{- if and $admin.metrics_port (ne "off" (toString $admin.metrics_port)) }}
 {{- fail "config.admin.metrics_port cannot be set with serviceMonitor, which scrapes the monitoring port" }}
 {{- end }}
 apiVersion: monitoring.coreos.com/v1
