@@ -11,6 +11,7 @@ use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 use crate::codec::{self, Applied};
 use crate::flusher::Flusher;
 use crate::groups::Options;
+use crate::lag;
 use crate::log_store::GroupLog;
 use crate::machine::{Machine, Reply};
 use crate::shared::Shared;
@@ -140,7 +141,12 @@ impl Applier {
         if self.machine.dirty_bytes() >= self.options.dirty_bytes {
             self.checkpoint().await?;
         }
-        if self.since_snapshot >= self.options.snapshot_bytes {
+        if self.since_snapshot
+            >= self
+                .options
+                .snapshot_bytes
+                .min(lag::purge_bytes(&*self.log.store()))
+        {
             self.since_snapshot = 0;
             self.shared.snapshot_due.notify_one();
         }

@@ -2,7 +2,7 @@
 //!
 //! Whoever leads knows how far each of them is, and tells the others the floor with its beats. A replica whose next entry is
 //! purged gets a snapshot, so nothing is kept for it until that is under way. Then what follows the snapshot is kept,
-//! however much that is: else it would need another one when it has installed this one.
+//! as far as the disk allows: else it would need another one when it has installed this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,6 +21,8 @@ pub struct Followers(Mutex<Inner>);
 struct Inner {
     /// The log is not kept for these.
     let_go: BTreeSet<NodeId>,
+    /// This follower has no space for what its leader keeps.
+    ignores_leader: bool,
     /// Those that were sent a snapshot.
     rebuilt: BTreeMap<NodeId, Rebuilt>,
     /// When one of them last said that it can not answer for its disk.
@@ -71,6 +73,10 @@ impl Followers {
     /// From now on the log is kept for all but these.
     pub fn let_go(&self, ids: BTreeSet<NodeId>) {
         self.lock().let_go = ids;
+    }
+
+    pub fn ignore_leader(&self, ignores: bool) {
+        self.lock().ignores_leader = ignores;
     }
 
     /// One of them hears this node, and can not answer for its disk.
@@ -141,7 +147,11 @@ pub fn followers(raft: &Raft, shared: &Shared) -> Option<Vec<Follower>> {
 pub fn floor(raft: &Raft, shared: &Shared) -> u64 {
     let Some(followers) = followers(raft, shared) else {
         // The leader says it, with its heartbeats.
-        return shared.floor();
+        return if shared.followers.lock().ignores_leader {
+            u64::MAX
+        } else {
+            shared.floor()
+        };
     };
     let inner = shared.followers.lock();
     let kept_for = followers

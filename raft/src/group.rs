@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -41,6 +42,8 @@ pub struct GroupMetrics {
     pub last_index: u64,
     pub committed: u64,
     pub applied: u64,
+    /// The group has been unable to commit for a while, as far as this replica can tell.
+    pub is_stalled: bool,
 }
 
 /// A group that this node is part of.
@@ -249,7 +252,16 @@ impl Group {
     /// Why nothing should be proposed that makes the store larger; `None`: there is room. Such a proposal is not refused:
     /// whoever removes something needs some room, too.
     pub fn is_full(&self) -> Option<StorageError> {
-        self.log.is_full()
+        self.log.is_full().or_else(|| {
+            let running = self.running.as_ref()?;
+            let network = running.network.network.as_ref()?;
+            network
+                .needs_full_peer(&running.raft)
+                .then_some(StorageError::Full {
+                    free_bytes: 0,
+                    mark_bytes: 1,
+                })
+        })
     }
 
     /// Whether this node leads the group, as far as it knows: it may have lost the lead a moment ago. A replica leads
@@ -330,6 +342,7 @@ impl Group {
             last_index: self.log.bounds(self.id).next,
             committed: self.shared.committed(),
             applied: self.shared.applied(),
+            is_stalled: self.shared.is_stalled.load(Ordering::Relaxed),
         }
     }
 
@@ -386,10 +399,11 @@ async fn keep(raft: Raft, shared: Arc<Shared>) {
             return;
         }
         let last = applied.min(floor::floor(&raft, &shared)).checked_sub(1);
-        if let Some(last) = last
-            && raft.trigger().purge_log(last).await.is_err()
-        {
-            return;
+        if let Some(last) = last {
+            if raft.trigger().purge_log(last).await.is_err() {
+                return;
+            }
+            shared.raise_purge_target(last + 1);
         }
     }
 }

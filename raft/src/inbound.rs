@@ -104,7 +104,10 @@ impl Handler for Entries {
             }
         };
         match network.member(group) {
-            Ok(member) => member.append(append).then(move |appended| send(&appended)),
+            Ok(member) => {
+                network.announce_if_full(&*member.log.store());
+                member.append(append).then(move |appended| send(&appended));
+            }
             Err(refusal) => send(&Err(refusal)),
         }
     }
@@ -120,7 +123,11 @@ impl Handler for Entries {
 struct Asks(Weak<Network>);
 
 impl Handler for Asks {
-    fn message(&self, _from: NodeId, _body: Bytes) {}
+    fn message(&self, from: NodeId, body: Bytes) {
+        if let Some(network) = self.0.upgrade() {
+            network.full_peers.received(from, &body);
+        }
+    }
 
     fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
         let Some(network) = self.0.upgrade() else {

@@ -3,6 +3,9 @@
 //! What is applied and dead could be cleaned away, if no replica needed it as a part of the log. Each node looks at how much
 //! that is, of all its groups together, since they share one disk. Beyond the bound it gives up those for which most is kept:
 //! they get a snapshot. All nodes decide alike, and of each group its leader's word counts.
+//!
+//! There are two bounds: the configured one, and a share of the free space. Disks differ, so a follower applies the second to its
+//! own log whatever its leader keeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,16 +15,29 @@ use std::time::Duration;
 use mainstem_storage::{GroupId, LogStore};
 use openraft::async_runtime::watch::WatchReceiver;
 
-use crate::floor::{floor, followers};
+use crate::floor::{Follower, floor, followers};
 use crate::groups::Options;
 use crate::inbound::Member;
 use crate::network::Network;
 use crate::role;
+use crate::stall::Stalls;
 use crate::types::NodeId;
 use crate::wire::Beat;
 
 /// Time between two looks. A leader that is new has heard of all that are well by the second one.
 const LOOK: Duration = Duration::from_secs(1);
+/// The interval while the log grows and free space is low.
+const QUICK_LOOK: Duration = Duration::from_millis(200);
+
+/// Kept for lagging replicas even on a full disk: a healthy follower may be that far behind.
+const MIN_LAG_BYTES: u64 = 4 << 20;
+/// Less is not worth the state flush that a purge takes.
+const MIN_PURGE_BYTES: u64 = 256 << 10;
+
+/// How much of the log may wait to be purged, given the free space.
+pub fn purge_bytes(log: &dyn LogStore) -> u64 {
+    (log.room().free_bytes / 16).max(MIN_PURGE_BYTES)
+}
 
 /// What of one group's log is kept for each of its replicas, most first. `None`: for any of them, where another node leads.
 type Kept<T> = BTreeMap<GroupId, Vec<Of<T>>>;
@@ -38,12 +54,14 @@ pub fn watch(network: &Arc<Network>, log: &Arc<dyn LogStore>, options: Options) 
         options,
         before: Replicas::default(),
         let_go: Replicas::default(),
-        asked: BTreeMap::new(),
+
         told: BTreeMap::new(),
+        stalls: Stalls::default(),
+        applied: 0,
     };
     tokio::spawn(async move {
-        while watch.look().await {
-            tokio::time::sleep(LOOK).await;
+        while let Some(interval) = watch.look().await {
+            tokio::time::sleep(interval).await;
         }
     });
 }
@@ -56,20 +74,36 @@ struct Watch {
     before: Replicas,
     /// Those for whom nothing is kept since the last look.
     let_go: Replicas,
-    /// Up to where each group was told to purge its log.
-    asked: BTreeMap<GroupId, u64>,
     /// The floor that others were told of each group.
     told: BTreeMap<GroupId, u64>,
+    stalls: Stalls,
+    /// The sum of all applied indexes at the last check.
+    applied: u64,
 }
 
 impl Watch {
-    /// `false`: there is nothing more to look at.
-    async fn look(&mut self) -> bool {
-        let (Some(network), Some(log)) = (self.network.upgrade(), self.log.upgrade()) else {
-            return false;
-        };
+    /// Returns the time until the next check, or `None` at shutdown.
+    async fn look(&mut self) -> Option<Duration> {
+        let (network, log) = (self.network.upgrade()?, self.log.upgrade()?);
+        network.announce_if_full(&*log);
+        self.stalls.check(&network);
         let members = network.members();
-        let now = excess(&log, &members, self.options.max_lag_bytes).await;
+        let free_bytes = log.room().free_bytes;
+        let lag = members.iter().map(|(group, member)| {
+            (
+                *group,
+                kept(&*log, *group, member, |follower| follower.counts_from),
+            )
+        });
+        let mut now = excess(&log, lag.collect(), self.options.max_lag_bytes).await;
+        let on_disk = members
+            .iter()
+            .filter(|(_, member)| member.log.kept() != mainstem_storage::Kept::Memory)
+            .map(|(group, member)| (*group, kept(&*log, *group, member, |follower| follower.next)));
+        // A third of what is free is a quarter of what would be free without it.
+        let no_space = excess(&log, on_disk.collect(), (free_bytes / 3).max(MIN_LAG_BYTES)).await;
+        now.extend(&no_space);
+        now.extend(overflowing(&network, &members));
         let let_go: Replicas = self.before.intersection(&now).copied().collect();
         self.before = now;
         for (group, member) in members.iter() {
@@ -80,18 +114,33 @@ impl Watch {
                 tracing::warn!(
                     group = group.0,
                     replica = id,
-                    "log retention limit reached for a lagging replica (`cluster.max_lag`): it will be sent \
-                     a snapshot"
+                    "replica will need a snapshot: its backlog exceeds `cluster.max_lag` or the free disk space"
                 );
             }
+            // A replica that is given up gets its snapshot only once the log is purged.
+            let min_bytes = match ids.is_empty() {
+                true => (2 * self.options.snapshot_bytes)
+                    .min((free_bytes / 4 / members.len() as u64).max(MIN_PURGE_BYTES)),
+                false => 1,
+            };
             member.shared.followers.let_go(ids);
-            self.purge(&*log, *group, member);
+            member
+                .shared
+                .followers
+                .ignore_leader(no_space.contains(&(*group, None)));
+            self.purge(&*log, *group, member, min_bytes);
             self.tell(&network, *group, member);
         }
         self.let_go = let_go;
-        self.asked.retain(|group, _| members.contains_key(group));
+
         self.told.retain(|group, _| members.contains_key(group));
-        true
+        let applied = members.values().map(|member| member.shared.applied()).sum();
+        let grows = std::mem::replace(&mut self.applied, applied) != applied;
+        Some(if grows && log.room().is_low() {
+            QUICK_LOOK
+        } else {
+            LOOK
+        })
     }
 
     /// Tells other replicas the floor where this node leads. The heartbeats that do so are left out while entries flow.
@@ -120,23 +169,30 @@ impl Watch {
 
     /// Has a group purge its log where the floor has risen by far. Else it does so when enough was applied, which may never
     /// be.
-    fn purge(&mut self, log: &dyn LogStore, group: GroupId, member: &Member) {
-        let asked = self.asked.entry(group).or_default();
-        let from = log.bounds(group).first.max(*asked);
+    fn purge(&self, log: &dyn LogStore, group: GroupId, member: &Member, min_bytes: u64) {
+        let from = log.bounds(group).first.max(member.shared.purge_target());
         let to = floor(&member.raft, &member.shared).min(member.shared.applied());
-        if log.bytes(group, from..to) >= 2 * self.options.snapshot_bytes {
-            *asked = to;
+        if from < to && log.bytes(group, from..to) >= min_bytes {
             member.shared.snapshot_due.notify_one();
         }
     }
 }
 
+/// Followers that have no space for the entries they lack.
+fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replicas {
+    let mut found = Replicas::default();
+    for (group, member) in members {
+        for follower in followers(&member.raft, &member.shared).unwrap_or_default() {
+            if network.overflows(follower.id, *group, member, follower.counts_from) {
+                found.insert((*group, Some(follower.id)));
+            }
+        }
+    }
+    found
+}
+
 /// For whom too much is kept.
-async fn excess(log: &Arc<dyn LogStore>, members: &BTreeMap<GroupId, Member>, max_bytes: u64) -> Replicas {
-    let kept: Kept<Range<u64>> = members
-        .iter()
-        .map(|(group, member)| (*group, kept(&**log, *group, member)))
-        .collect();
+async fn excess(log: &Arc<dyn LogStore>, kept: Kept<Range<u64>>, max_bytes: u64) -> Replicas {
     let all = measure(&kept, |group, range| log.bytes(group, range));
     if max_bytes == 0 || total(&all) <= max_bytes {
         return Replicas::default();
@@ -151,12 +207,17 @@ async fn excess(log: &Arc<dyn LogStore>, members: &BTreeMap<GroupId, Member>, ma
 }
 
 /// The entries that are kept for each replica of a group.
-fn kept(log: &dyn LogStore, group: GroupId, member: &Member) -> Vec<Of<Range<u64>>> {
+fn kept(
+    log: &dyn LogStore,
+    group: GroupId,
+    member: &Member,
+    from: fn(&Follower) -> u64,
+) -> Vec<Of<Range<u64>>> {
     let applied = member.shared.applied();
     match followers(&member.raft, &member.shared) {
         Some(followers) => followers
             .iter()
-            .map(|follower| (Some(follower.id), follower.counts_from..applied))
+            .map(|follower| (Some(follower.id), from(follower)..applied))
             .collect(),
         None => {
             let first = log.bounds(group).first.max(member.shared.floor());

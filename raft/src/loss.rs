@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_storage::{Batch, GroupId, Kept, LogStore, Note, StateStore, StorageError};
+use mainstem_storage::{Batch, Bounds, GroupId, Kept, LogStore, Mismatch, Note, StateStore, StorageError};
 use openraft::{BasicNode, EntryPayload, LogIdOptionExt};
 
 use crate::apply::{Applier, Parts, applied_key, read_applied};
 use crate::codec::{self, Applied};
+use crate::error::StartError;
 use crate::flusher::Flusher;
 use crate::groups::Options;
 use crate::log_store::GroupLog;
@@ -16,6 +17,27 @@ use crate::machine::Machine;
 use crate::shared::Shared;
 use crate::sole::finished;
 use crate::types::{Data, Membership, StoredMembership};
+
+/// Checks that a group's state continues where its log begins, and is not ahead of it. The store calls this while it is still
+/// read-only: see [`mainstem_storage::Options::check_group`].
+pub fn check_group(state: &dyn StateStore, id: GroupId, log: Bounds) -> Result<(), Mismatch> {
+    let applied = read_applied(state, id).map_err(|error| Mismatch::State(error.to_string()))?;
+    let (group, applied) = (id.0, applied.last.next_index());
+    if applied < log.first {
+        return Err(Mismatch::State(
+            StartError::Old {
+                group,
+                applied,
+                first: log.first,
+            }
+            .to_string(),
+        ));
+    }
+    if applied > log.next {
+        return Err(Mismatch::Log { next: applied });
+    }
+    Ok(())
+}
 
 /// Gives up what a log lost: its rows stay as they are, and its log goes on behind what they stand on. What they point
 /// to in the lost part stays missing.
@@ -40,6 +62,9 @@ pub async fn accept_loss(
         // What the rows stand on is not read again: it does not matter which of it is lost.
         let note = codec::encode_log_id(&applied);
         finished(|done| log.purge(id, applied.index + 1, note, done)).await?;
+    }
+    if group.committed() <= Some(end) {
+        return Ok(());
     }
     finished(|done| log.set_note(id, Note::Committed, codec::encode_log_id(&end), done)).await
 }
@@ -79,7 +104,7 @@ pub async fn is_complete(
     }
 }
 
-/// Applies a log that is [complete](is_complete) from its begin, to a machine without any rows.
+/// Applies the rest of the log to a machine. One without any rows needs a log that is [complete](is_complete).
 #[crate::boxed]
 pub async fn rebuild(
     log: &Arc<dyn LogStore>,
@@ -99,7 +124,7 @@ pub async fn rebuild(
         options: Options::default(),
         shared,
     })?;
-    let mut entries = group.entries(0..log.bounds(id).next);
+    let mut entries = group.entries(applier.applied().next_index()..log.bounds(id).next);
     while let Some(entry) = entries.read_next()? {
         applier.apply_entry(entry)?;
         applier.write_back_if_due().await?;

@@ -7,16 +7,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service, Transport};
-use tokio::sync::Semaphore;
 
 use crate::beats::Beats;
+use crate::full::FullPeers;
 use crate::inbound::Member;
 use crate::snapshot::Pace;
 use crate::types::NodeId;
+use crate::window::Window;
 use crate::wire::{self, Answered, Ask, Part, Refusal};
-
-/// Bytes of entries of all groups that are on their way to one peer, in KiB. One message that is larger goes alone.
-pub const ROOM_KIB: usize = 16 * 1024;
 
 /// All groups' way to other nodes.
 pub struct Network {
@@ -25,7 +23,8 @@ pub struct Network {
     pub pace: Pace,
     members: ArcSwap<BTreeMap<GroupId, Member>>,
     beats: Mutex<BTreeMap<NodeId, Arc<Beats>>>,
-    rooms: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
+    windows: Mutex<BTreeMap<NodeId, Arc<Window>>>,
+    pub full_peers: FullPeers,
 }
 
 impl Network {
@@ -35,7 +34,8 @@ impl Network {
             pace,
             members: ArcSwap::default(),
             beats: Mutex::default(),
-            rooms: Mutex::default(),
+            windows: Mutex::default(),
+            full_peers: FullPeers::default(),
         })
     }
 
@@ -85,6 +85,7 @@ impl Network {
 
     /// A stream to the peer is ready: what waits before it tries again need not wait longer.
     pub fn woken(&self, peer: NodeId) {
+        self.window(peer).reset();
         for member in self.members.load().values() {
             let raft = member.raft.clone();
             tokio::spawn(async move {
@@ -100,12 +101,9 @@ impl Network {
         beats.entry(peer).or_insert_with(new).clone()
     }
 
-    pub fn room(&self, peer: NodeId) -> Arc<Semaphore> {
-        let mut rooms = self.rooms.lock().unwrap_or_else(PoisonError::into_inner);
-        rooms
-            .entry(peer)
-            .or_insert_with(|| Arc::new(Semaphore::new(ROOM_KIB)))
-            .clone()
+    pub fn window(&self, peer: NodeId) -> Arc<Window> {
+        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        windows.entry(peer).or_default().clone()
     }
 
     /// Asks one peer what must not wait behind entries.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service};
 use openraft::base::{BoxFuture, BoxStream};
@@ -17,23 +17,17 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{BasicNode, LogIdOptionExt, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 
 use crate::codec::Malformed;
 use crate::floor;
-use crate::network::{Network, ROOM_KIB};
+use crate::network::Network;
+use crate::pipeline;
 use crate::snapshot;
 use crate::types::{LogId, NodeId, Snapshot, Types, Vote};
 use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
 
-/// Messages with entries of one group on their way to one peer.
-const FLYING: usize = 32;
-/// How long entries may take: a peer's disk may stall for longer than a heartbeat's interval, and entries that are sent
-/// again make it slower.
-const APPEND_PATIENCE: Duration = Duration::from_secs(2);
-/// How long other replicas may learn later what is committed. Only who reads from them has to wait for that.
-const MOMENT: Duration = Duration::from_millis(2);
+/// Between attempts to send a snapshot to a node whose disk is full.
+const FULL_PEER_BACKOFF: Duration = Duration::from_secs(5);
 /// How long an answer to a heartbeat or a request for a vote may take at least, whatever openraft says: a little less than what
 /// [`Runtime`](crate::runtime::Runtime) waits.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(550);
@@ -52,8 +46,8 @@ pub struct GroupNetwork {
 /// One group's way to one peer.
 #[derive(Clone)]
 pub struct Peer {
-    group: GroupNetwork,
-    target: NodeId,
+    pub group: GroupNetwork,
+    pub target: NodeId,
     /// It carries signs of life and nothing else.
     is_for_beats: bool,
 }
@@ -78,7 +72,7 @@ impl RaftNetworkFactory<Types> for GroupNetwork {
     }
 }
 
-fn unreachable(what: impl ToString) -> Unreachable<Types> {
+pub fn unreachable(what: impl ToString) -> Unreachable<Types> {
     Unreachable::from_string(what)
 }
 
@@ -115,7 +109,7 @@ impl Peer {
     }
 
     /// Hands entries over now; the future has what the peer says to them.
-    fn append(
+    pub fn append(
         &self,
         network: &Network,
         append: &Append,
@@ -130,34 +124,6 @@ impl Peer {
             let failed = |error| peer.failed(error, RPCTypes::AppendEntries, timeout);
             read_answer(&call.await.map_err(failed)?)
         }
-    }
-
-    /// Sends what comes, without waiting for one answer before the next is sent.
-    fn pipeline<S>(
-        &self,
-        network: Arc<Network>,
-        input: S,
-    ) -> impl Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send + use<S>
-    where
-        S: Stream<Item = Append> + Send + Unpin + 'static,
-    {
-        let room = network.room(self.target);
-        let peer = self.clone();
-        let sent = together(input)
-            .then(move |append| {
-                let room = room.clone();
-                async move { (take_room(room, &append).await, append) }
-            })
-            .map(move |(room, append)| {
-                let ends = ends(&append);
-                let answer = peer.append(&network, &append, APPEND_PATIENCE);
-                async move {
-                    let answer = answer.await;
-                    drop(room);
-                    answer.and_then(|appended| outcome(appended, ends))
-                }
-            });
-        until_error(sent.buffered(FLYING))
     }
 
     /// Sends signs of life.
@@ -204,12 +170,12 @@ impl Peer {
 /// The entry before those of a message, and the last of them.
 type Ends = (Option<LogId>, Option<LogId>);
 
-fn ends(append: &Append) -> Ends {
+pub fn ends(append: &Append) -> Ends {
     let last = append.entries.last().map(|entry| entry.log_id());
     (append.prev_log_id, last.or(append.prev_log_id))
 }
 
-fn outcome(appended: Appended, (prev, last): Ends) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+pub fn outcome(appended: Appended, (prev, last): Ends) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
     if appended.is_conflict() && prev.is_none() {
         return Err(malformed(Malformed("conflict reported at the start of the log")));
     }
@@ -223,46 +189,6 @@ fn malformed(error: Malformed) -> RPCError<Types> {
 fn read_answer(answer: &Bytes) -> Result<Appended, RPCError<Types>> {
     let answer: Answered<Appended> = wire::decode_answer(answer).map_err(malformed)?;
     answer.map_err(|refusal| unreachable(refusal).into())
-}
-
-/// Leaves out messages that only say what is committed, where entries follow in a moment: those say it as well. Else each entry
-/// would cost two messages.
-fn together<S>(input: S) -> impl Stream<Item = Append> + Send
-where
-    S: Stream<Item = Append> + Send + Unpin,
-{
-    stream::unfold(input.fuse(), |mut input| async {
-        let mut append = input.next().await?;
-        let until = Instant::now() + MOMENT;
-        while append.entries.is_empty()
-            && let Ok(Some(next)) = tokio::time::timeout_at(until, input.next()).await
-        {
-            append = next;
-        }
-        Some((append, input))
-    })
-}
-
-/// Waits until there is room for the entries among those that are on their way. `None`: the room is gone with the process.
-async fn take_room(room: Arc<Semaphore>, append: &Append) -> Option<OwnedSemaphorePermit> {
-    let bytes: usize = append.entries.iter().map(crate::codec::entry_bytes).sum();
-    let kib = (bytes / 1024 + 1).min(ROOM_KIB);
-    room.acquire_many_owned(u32::try_from(kib).unwrap_or(u32::MAX))
-        .await
-        .ok()
-}
-
-/// A stream that ends behind the first answer after which others would make no sense.
-fn until_error<S>(stream: S) -> impl Stream<Item = S::Item> + Send
-where
-    S: Stream<Item = Result<StreamAppendResult<Types>, RPCError<Types>>> + Send,
-{
-    stream::unfold(Some(Box::pin(stream)), |stream| async {
-        let mut stream = stream?;
-        let item = stream.next().await?;
-        let goes_on = matches!(item, Ok(Ok(_)));
-        Some((item, goes_on.then_some(stream)))
-    })
 }
 
 impl RaftNetworkV2<Types> for Peer {
@@ -289,7 +215,7 @@ impl RaftNetworkV2<Types> for Peer {
             let answers: BoxStream<'s, _> = if self.is_for_beats {
                 Box::pin(self.beating(network, input, option))
             } else {
-                Box::pin(self.pipeline(network, input))
+                Box::pin(pipeline::run(self.clone(), network, input))
             };
             Ok(answers)
         })
@@ -333,6 +259,9 @@ impl RaftNetworkV2<Types> for Peer {
         if !network.reaches(self.target) {
             // Taking a view has its price, and a node may be down for long.
             return Err(unreachable("the node is not connected").into());
+        }
+        if network.full_peers.spare_bytes(self.target).is_some() {
+            tokio::time::sleep(FULL_PEER_BACKOFF).await;
         }
         let group = self.group.group;
         let member = network.member(group).map_err(unreachable)?;

@@ -1,6 +1,6 @@
 //! What the parts of one group tell each other.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use mainstem_storage::{GroupId, StorageError};
@@ -22,6 +22,9 @@ pub struct Shared {
     committed: AtomicU64,
     /// The first entry that is kept for other replicas.
     floor: AtomicU64,
+    /// Openraft was told to purge the entries below this index.
+    purge_target: AtomicU64,
+    pub is_stalled: AtomicBool,
     /// For whom the log is kept, where this node leads.
     pub followers: Followers,
     pub rest: Rest,
@@ -41,6 +44,8 @@ impl Shared {
             applied_moved: Notify::new(),
             committed: AtomicU64::new(0),
             floor: AtomicU64::new(0),
+            purge_target: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
             followers: Followers::default(),
             rest: Rest::default(),
             applied_leader: Mutex::new(None),
@@ -90,6 +95,14 @@ impl Shared {
 
     pub fn committed(&self) -> u64 {
         self.committed.load(Ordering::Acquire)
+    }
+
+    pub fn raise_purge_target(&self, next: u64) {
+        self.purge_target.fetch_max(next, Ordering::Release);
+    }
+
+    pub fn purge_target(&self) -> u64 {
+        self.purge_target.load(Ordering::Acquire)
     }
 
     pub fn set_floor(&self, next: u64) {

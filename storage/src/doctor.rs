@@ -5,15 +5,14 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::folder::Folder;
+use crate::inspect::{check_manifests, mismatches, missing_writes, read_watermark};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 use crate::rocks::db::{Access, LogDb};
-use crate::rocks::recover::recover;
+use crate::rocks::recover::{Recovered, recover};
 use crate::rocks::salvage::check_ended;
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
-use crate::store;
-use crate::watermark::Watermark;
 
 /// Something that is not as it was written.
 #[derive(Clone, Debug)]
@@ -72,19 +71,24 @@ impl fmt::Display for Report {
 ///
 /// # Errors
 /// The folder is in use, or holds no store. Damage is no error, but what the report is about.
-pub fn check(folder: &Path) -> Result<Report, StorageError> {
+pub fn check(folder: &Path, options: &Options) -> Result<Report, StorageError> {
     let folder = Folder::existing(folder)?;
     let _lock = folder.lock()?;
-    let options = Options::default();
+
     let mut report = Report::default();
     if let Err(error) = check_ended(&folder) {
         report.add(error);
     }
-    if let Err(error) = check_log(&folder, &options, &mut report) {
-        report.add(error);
-    }
-    let rows =
-        RocksState::open(&folder.state(), Access::Read, &options, None).and_then(|state| state.verify());
+    let recovered = check_log(&folder, options, &mut report)
+        .map_err(|error| report.add(error))
+        .unwrap_or_default();
+    let rows = RocksState::open(&folder.state(), Access::Read, options, None).and_then(|state| {
+        let rows = state.verify()?;
+        mismatches(&folder, &state, &recovered, options)
+            .into_iter()
+            .for_each(|error| report.add(error));
+        Ok(rows)
+    });
     match rows {
         Ok(rows) => report.rows = rows,
         Err(error) => report.add(error),
@@ -92,22 +96,19 @@ pub fn check(folder: &Path) -> Result<Report, StorageError> {
     Ok(report)
 }
 
-fn check_log(folder: &Folder, options: &Options, report: &mut Report) -> Result<(), StorageError> {
-    let marks = match Watermark::open(&folder.watermark(), false) {
-        Ok((_, marks)) => marks,
-        Err(error) => {
-            report.add(error);
-            Default::default()
-        }
-    };
+fn check_log(folder: &Folder, options: &Options, report: &mut Report) -> Result<Recovered, StorageError> {
+    let durable = read_watermark(folder)
+        .map_err(|error| report.add(error))
+        .unwrap_or_default();
+    if let Err(error) = check_manifests(folder, &durable.1) {
+        report.add(error);
+    }
     let db = LogDb::open(folder, Access::Read, options)?;
     let recovered = recover(&db)?;
     report.groups = recovered.groups.len() as u64;
-    let wrong = [
-        store::shorter(&recovered, &marks),
-        store::holes(&recovered, folder),
-    ];
-    wrong.into_iter().flatten().for_each(|error| report.add(error));
+    missing_writes(folder, &db, &recovered, &durable)
+        .into_iter()
+        .for_each(|error| report.add(error));
     let verified = verify(&db, &recovered, Extent::All)?;
     report.frames = verified.frames;
     for lost in verified.lost {
@@ -116,5 +117,5 @@ fn check_log(folder: &Folder, options: &Options, report: &mut Report) -> Result<
             lost: Some((lost.group, lost.indexes)),
         });
     }
-    Ok(())
+    Ok(recovered)
 }

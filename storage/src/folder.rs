@@ -67,6 +67,11 @@ impl Folder {
         self.0.join("state")
     }
 
+    /// The RocksDB databases, in the order that the watermark uses.
+    pub fn databases(&self) -> [PathBuf; 3] {
+        [self.log(), self.cold(), self.state()]
+    }
+
     pub fn watermark(&self) -> PathBuf {
         self.0.join("watermark")
     }
@@ -137,7 +142,8 @@ impl Folder {
 
     /// Whether a database has more than what an interrupted first start leaves.
     fn has_data(&self) -> bool {
-        let files = [self.log(), self.cold(), self.state()]
+        let files = self
+            .databases()
             .into_iter()
             .filter_map(|folder| fs::read_dir(folder).ok());
         let mut names = files.flatten().flatten().map(|file| file.file_name());
@@ -157,11 +163,11 @@ pub fn is_unreadable(error: &io::Error) -> bool {
     Errno::from_io_error(error).is_some_and(|error| ERRORS.contains(&error))
 }
 
-fn failed(path: &Path, error: &io::Error) -> StorageError {
+pub fn failed(path: &Path, error: &io::Error) -> StorageError {
     StorageError::Io(format!("{}: {error}", path.display()))
 }
 
-fn damaged(path: &Path, what: String) -> StorageError {
+pub fn damaged(path: &Path, what: String) -> StorageError {
     StorageError::Damaged {
         file: path.into(),
         offset: 0,

@@ -13,6 +13,7 @@ mod files;
 mod folder;
 mod frame;
 mod group;
+mod inspect;
 pub mod log;
 pub mod metrics;
 mod options;
@@ -20,6 +21,7 @@ mod pins;
 mod rocks;
 pub mod sim;
 mod space;
+mod staging;
 pub mod state;
 mod store;
 mod watermark;
@@ -27,8 +29,9 @@ mod watermark;
 pub use env::{Clock, Disk, Env, Free};
 pub use files::open_files;
 pub use folder::{has_store, is_unreadable};
+pub use inspect::{CheckGroup, Mismatch};
 pub use log::{
-    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, StorageError,
+    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, Room, StorageError,
 };
 pub use options::Options;
 pub use pins::{Pin, Pins};

@@ -55,6 +55,22 @@ pub struct Bounds {
     pub next: u64,
 }
 
+/// Free disk space, as last measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// What can be written before the store is full.
+    pub free_bytes: u64,
+    /// What can be written without touching the reserve for deletions and cleaning.
+    pub spare_bytes: u64,
+}
+
+impl Room {
+    /// A fast writer could fill the disk within a few seconds.
+    pub fn is_low(self) -> bool {
+        self.free_bytes < 2 << 30
+    }
+}
+
 /// A piece of what is readable of a log ([`LogStore::live_entries`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveEntries {
@@ -122,6 +138,14 @@ pub trait LogStore: Send + Sync + 'static {
     /// whatever this says, because a log can not refuse what its group has already decided on; the mark leaves room for
     /// it, and for entries that remove something.
     fn is_full(&self) -> Option<StorageError>;
+
+    /// Cheap. Unlimited for a store without a disk.
+    fn room(&self) -> Room {
+        Room {
+            free_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
+        }
+    }
 
     /// Appends entries with consecutive indexes, the first at `bounds().next`. Never blocks on the disk.
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done);
@@ -224,6 +248,12 @@ pub trait LogStore: Send + Sync + 'static {
     /// need. Blocking: it is asked.
     fn dead_bytes(&self, group: GroupId, range: Range<u64>) -> u64 {
         self.bytes(group, range)
+    }
+
+    /// Some ranges below `end`, in order, of which the group's [`Liveness`] needs nothing. Blocking.
+    fn dead_ranges(&self, group: GroupId, end: u64) -> Vec<Range<u64>> {
+        let _ = (group, end);
+        Vec::new()
     }
 
     /// Who knows which entries below a purge point are needed. To be set before cleaning begins.

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use crate::env::Env;
+use crate::inspect::CheckGroup;
 
 /// Sizes and bounds of a store, in bytes.
 #[derive(Clone, Debug)]
@@ -34,6 +35,8 @@ pub struct Options {
     pub ballast_bytes: u64,
     /// Opens a store that lost something as if it had not. What is gone stays gone.
     pub accept_loss: bool,
+    /// Compares a group's rows with its log, before anything is opened for writing.
+    pub check_group: CheckGroup,
     pub env: Env,
 }
 
@@ -102,6 +105,7 @@ impl Default for Options {
             mark_bytes: 64 << 20,
             ballast_bytes: 144 << 20,
             accept_loss: false,
+            check_group: |_, _, _| Ok(()),
             env: Env::default(),
         }
     }

@@ -13,7 +13,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use crate::env::{Disk, Free};
-use crate::log::StorageError;
+use crate::log::{Room, StorageError};
 
 /// Files that a volume must have room for: flushing, and opening the store again, make some.
 const MIN_FILES: u64 = 48;
@@ -41,7 +41,7 @@ impl Space {
     pub fn new(folder: &Path, disk: Arc<dyn Disk>, mark_bytes: u64, ballast_bytes: u64) -> Space {
         let ballast = folder.join("ballast");
         let size = fs::metadata(&ballast).map_or(0, |meta| meta.len());
-        let space = Space {
+        Space {
             folder: folder.into(),
             ballast,
             disk,
@@ -54,12 +54,7 @@ impl Space {
             waiting: AtomicUsize::new(0),
             is_given_up: AtomicBool::new(false),
             held: OnceLock::new(),
-        };
-        if size != ballast_bytes {
-            // It is of a volume of another size.
-            space.give_ballast();
         }
-        space
     }
 
     /// Why nothing new should be written.
@@ -75,6 +70,27 @@ impl Space {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
+    pub fn room(&self) -> Room {
+        let free = self.free_bytes();
+        match self.is_full() {
+            None => Room {
+                free_bytes: free.saturating_sub(self.mark_bytes),
+                spare_bytes: free,
+            },
+            Some(_) => Room {
+                free_bytes: 0,
+                spare_bytes: free.saturating_sub(self.ballast_bytes),
+            },
+        }
+    }
+
+    /// Checks that a snapshot piece fits. It may take half of the reserve, because a snapshot can be what frees space.
+    pub fn admit_staged(&self, bytes: u64) -> Result<(), StorageError> {
+        self.look();
+        let fits = self.free_bytes() >= bytes + self.ballast_bytes / 2;
+        self.is_full().filter(|_| !fits).map_or(Ok(()), Err)
+    }
+
     /// Bytes that may be written before the disk is to be looked at again.
     pub fn until_next_look(&self) -> u64 {
         self.free_bytes().saturating_sub(self.mark_bytes) / 4
@@ -82,7 +98,9 @@ impl Space {
 
     /// Before the store is opened: that may take what the ballast holds.
     pub fn make_room(&self) {
-        if self.free().is_some_and(|free| self.is_low(free)) {
+        // A ballast of another size was made for another volume.
+        let size = fs::metadata(&self.ballast).map_or(0, |meta| meta.len());
+        if size != self.ballast_bytes || self.free().is_some_and(|free| self.is_low(free)) {
             self.give_ballast();
         }
     }
@@ -94,14 +112,21 @@ impl Space {
             return;
         };
         let Some(free) = self.free() else { return };
-        self.free_bytes.store(free.bytes, Ordering::Relaxed);
-        if !self.is_ballast_there.load(Ordering::Relaxed) {
+        let had_ballast = self.is_ballast_there.load(Ordering::Relaxed);
+        if !had_ballast {
             self.take_ballast(free);
         } else if self.is_low(free) {
             // What was taken in before is still to be written.
             self.give_ballast();
         }
-        self.set_full(!self.is_ballast_there.load(Ordering::Relaxed), free);
+        let has_ballast = self.is_ballast_there.load(Ordering::Relaxed);
+        let now = if has_ballast == had_ballast {
+            free
+        } else {
+            self.free().unwrap_or(free)
+        };
+        self.free_bytes.store(now.bytes, Ordering::Relaxed);
+        self.set_full(!has_ballast, free);
     }
 
     fn free(&self) -> Option<Free> {
@@ -309,6 +334,7 @@ mod tests {
         let full = Full::new(8_000, 4_096);
         assert!(!full.is_at(100_000));
         let space = Space::new(full.folder.path(), full.disk.clone(), 100, 1_024);
+        space.make_room();
         space.look();
         assert_eq!(full.ballast(), 1_024);
     }

@@ -47,7 +47,7 @@ impl Batch {
     }
 }
 
-/// A position among the rows, in the order of their keys.
+/// A position among the rows, in the order of their keys. Seek only to keys inside the range that it was made for.
 pub trait Rows {
     /// The row at the position; `None`: at the end. The borrow ends with the next move.
     fn current(&self) -> Option<(&[u8], &[u8])>;
@@ -67,19 +67,54 @@ pub trait Rows {
 pub trait StateStore: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
     fn write(&self, batch: Batch) -> Result<(), StorageError>;
-    /// Rows as they are now; later writes do not change them.
-    fn rows(&self) -> Box<dyn Rows + '_>;
+    /// The rows in a key range as they are now; later writes do not change them. Keep the range tight: an iterator steps over
+    /// every deleted row between its position and the next live row in the range.
+    fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_>;
     /// As [`get`](StateStore::get) where that takes no look at the disk; else [`StorageError::OnDisk`]. What was read lately is
     /// mostly found. A store that has all in RAM need not tell them apart.
     fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         self.get(key)
     }
     /// As [`rows`](StateStore::rows), with the same exception at each move.
-    fn held_rows(&self) -> Box<dyn Rows + '_> {
-        self.rows()
+    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        self.rows(keys)
     }
     /// Makes all that was written durable. Blocking.
     fn flush(&self) -> Result<(), StorageError>;
+
+    /// Stores a large temporary value under a key that no row uses. It is durable after the next flush. By default it is a row; a
+    /// store on disk uses a file, whose space is free as soon as it is removed.
+    fn stage(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        let mut batch = Batch::default();
+        batch.put(key, value);
+        self.write(batch)
+    }
+    fn staged(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        self.get(key)
+    }
+    fn unstage(&self, key: &[u8]) -> Result<(), StorageError> {
+        let mut batch = Batch::default();
+        batch.delete(key);
+        self.write(batch)
+    }
+    fn unstage_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
+        delete_existing(self, keys)
+    }
+}
+
+/// Deletes a key range, without leaving a range tombstone if it is empty.
+pub(crate) fn delete_existing(
+    state: &(impl StateStore + ?Sized),
+    keys: Range<&[u8]>,
+) -> Result<(), StorageError> {
+    let mut rows = state.rows(keys.clone());
+    rows.seek(keys.start)?;
+    if rows.current().is_none() {
+        return Ok(());
+    }
+    let mut batch = Batch::default();
+    batch.delete_range(keys.start, keys.end);
+    state.write(batch)
 }
 
 /// Hands the rows of a range of keys to `take`, in pieces of about `piece_bytes`, all as they are now: writes that come
@@ -91,10 +126,10 @@ pub fn scan(
     piece_bytes: usize,
     take: &mut dyn FnMut(Vec<(Bytes, Bytes)>) -> bool,
 ) -> Result<(), StorageError> {
-    let mut rows = state.rows();
+    let mut rows = state.rows(&range.start..&range.end);
     let (mut piece, mut bytes) = (Vec::new(), 0);
     rows.seek(&range.start)?;
-    while let Some((key, value)) = rows.current().filter(|(key, _)| *key < &range.end[..]) {
+    while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();
         piece.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         if bytes >= piece_bytes {

@@ -1,5 +1,6 @@
 //! A node's store: opening it, and finding out whether it is whole.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +10,7 @@ use rocksdb::WriteBatch;
 use rocksdb::statistics::Ticker;
 
 use crate::folder::{Folder, Lock};
-use crate::group::Found;
+use crate::inspect::{inspect, mismatches};
 use crate::log::{GroupId, LogStore, Note, StorageError};
 use crate::metrics::{Snapshot, Written};
 use crate::options::Options;
@@ -18,13 +19,13 @@ use crate::rocks::db::{self, Access, LogDb};
 use crate::rocks::error::storage_error;
 use crate::rocks::log::{Parts, RocksLog};
 use crate::rocks::meta;
-use crate::rocks::recover::{Recovered, recover, recover_rest};
-use crate::rocks::salvage::{LostRows, check_ended, forget, salvage};
+use crate::rocks::recover::{Recovered, recover_rest};
+use crate::rocks::salvage::{LostRows, forget, salvage};
 use crate::rocks::state::RocksState;
 use crate::rocks::verify::{Extent, verify};
 use crate::space::Space;
 use crate::state::StateStore;
-use crate::watermark::{Marks, Watermark};
+use crate::watermark::{Databases, Marks, Watermark};
 
 /// A node's log and state. It is closed when this and all handles to it are dropped.
 pub struct Storage {
@@ -34,6 +35,7 @@ pub struct Storage {
     rocks_state: Arc<RocksState>,
     folder: Folder,
     lost_rows: Vec<LostRows>,
+    durable: Marks,
 }
 
 impl Storage {
@@ -49,17 +51,18 @@ impl Storage {
         }
         let disk = options.env.disk.clone();
         let space = Space::new(folder.path(), disk, options.mark_bytes, options.ballast_bytes);
-        space.make_room();
-        let lost_rows = if options.accept_loss {
-            repair(&folder, &options)?
+        let (recovered, mut read_only, lost_rows) = if options.accept_loss {
+            space.make_room();
+            let (recovered, lost_rows) = repair(&folder, &options)?;
+            (recovered, None, lost_rows)
         } else {
-            check_ended(&folder)?;
-            Vec::new()
+            let (recovered, damage) = inspect(&folder, &options)?;
+            (recovered, damage, Vec::new())
         };
-        let (recovered, mut read_only) = inspect(&folder, &options)?;
         let mut access = if read_only.is_some() {
             Access::Read
         } else {
+            space.make_room();
             Access::Write
         };
         let open = |access| Opened::new(&folder, access, &options, &lock, &recovered);
@@ -78,12 +81,14 @@ impl Storage {
             state,
             watermark,
             recovered,
+            durable,
         } = opened?;
         if access == Access::Write {
             space.look();
         }
         let state = Arc::new(state);
         let parts = Parts {
+            folder: folder.clone(),
             db,
             options,
             space,
@@ -101,6 +106,7 @@ impl Storage {
             rocks_state: state,
             folder,
             lost_rows,
+            durable,
         })
     }
 
@@ -108,6 +114,11 @@ impl Storage {
     /// before it is [closed](Storage::close).
     pub fn lost_rows(&self) -> &[LostRows] {
         &self.lost_rows
+    }
+
+    /// For each group, the index after the last entry that was known to be durable when the store was opened.
+    pub fn durable_at_open(&self) -> &BTreeMap<GroupId, u64> {
+        &self.durable
     }
 
     /// Why nothing can be written, for good.
@@ -175,6 +186,7 @@ struct Opened {
     state: RocksState,
     watermark: Watermark,
     recovered: Recovered,
+    durable: Marks,
 }
 
 impl Opened {
@@ -191,12 +203,18 @@ impl Opened {
         let mut recovered = recovered.clone();
         if !access.is_read() {
             recovered = begin_segment(&db, give_up_lost(&db, recovered, &marks, options)?)?;
+            if options.accept_loss {
+                // Repaired databases number their writes and manifests anew.
+                *watermark.databases() = Databases::default();
+                watermark.lower(|| marks.clone())?;
+            }
         }
         Ok(Opened {
             db,
             state,
             watermark,
             recovered,
+            durable: marks,
         })
     }
 }
@@ -258,37 +276,29 @@ fn make(folder: &Folder, options: &Options, lock: &Arc<Lock>) -> Result<(), Stor
     folder.complete()
 }
 
-/// What the log holds, and what is wrong with it, found out without touching it. All that is still part of a log is
-/// read: what is below it is looked at when somebody asks for it.
-fn inspect(folder: &Folder, options: &Options) -> Result<(Recovered, Option<StorageError>), StorageError> {
-    if options.accept_loss {
-        let recovered = recover_rest(&LogDb::open(folder, Access::Read, options)?)?;
-        return Ok((recovered, None));
+/// Makes do with the files that are there: has RocksDB rebuild the log's manifests, and copies what can be read of the state.
+fn repair(folder: &Folder, options: &Options) -> Result<(Recovered, Vec<LostRows>), StorageError> {
+    let (watermark, _) = open_watermark(folder, Access::Read, options)?;
+    let [log, cold, state] = watermark.databases().manifests;
+    for (mark, path) in [(log, folder.log()), (cold, folder.cold())] {
+        let opened = mark
+            .check(&path)
+            .and_then(|()| LogDb::open(folder, Access::Read, options));
+        if matches!(opened, Err(StorageError::Damaged { file, .. }) if file.starts_with(&path)) {
+            tracing::warn!("rebuilding {} from its remaining files", path.display());
+            let repaired = rocksdb::DB::repair(&rocksdb::Options::default(), &path);
+            repaired.map_err(|error| storage_error(&path, &error))?;
+        }
     }
-    let db = LogDb::open(folder, Access::Read, options)?;
-    let recovered = recover(&db)?;
-    let (_, marks) = open_watermark(folder, Access::Read, options)?;
-    if let Some(wrong) = shorter(&recovered, &marks).or_else(|| holes(&recovered, folder)) {
-        return Ok((recovered, Some(wrong)));
-    }
-    let lost = verify(&db, &recovered, Extent::Log)?.lost;
-    Ok((recovered, lost.into_iter().next().map(|lost| lost.error)))
-}
-
-/// Has RocksDB make do with the files that are there, where it can not open the log as it is, and copies what can be
-/// read of a state. Says which rows are lost.
-fn repair(folder: &Folder, options: &Options) -> Result<Vec<LostRows>, StorageError> {
-    if let Err(StorageError::Damaged { file, .. }) = LogDb::open(folder, Access::Read, options) {
-        let is_cold = file.starts_with(folder.cold());
-        let path = if is_cold { folder.cold() } else { folder.log() };
-        tracing::warn!(
-            "cannot open {}: rebuilding it from the remaining files",
-            path.display()
-        );
-        let repaired = rocksdb::DB::repair(&rocksdb::Options::default(), &path);
-        repaired.map_err(|error| storage_error(&path, &error))?;
-    }
-    salvage(folder, options)
+    let recovered = recover_rest(&LogDb::open(folder, Access::Read, options)?)?;
+    let stale = state.check(&folder.state()).err().or_else(|| {
+        let state = RocksState::open(&folder.state(), Access::Read, options, None).ok()?;
+        state.verify().ok()?;
+        mismatches(folder, &state, &recovered, options)
+            .into_iter()
+            .find(|error| matches!(error, StorageError::Damaged { .. }))
+    });
+    Ok((recovered, salvage(folder, options, stale)?))
 }
 
 fn open_watermark(
@@ -302,35 +312,6 @@ fn open_watermark(
         }
         opened => opened,
     }
-}
-
-/// A log that ends before what was durable.
-pub(crate) fn shorter(recovered: &Recovered, marks: &Marks) -> Option<StorageError> {
-    let next = |group: &GroupId| recovered.groups.get(group).map_or(0, Found::next);
-    let mut short = marks.iter().filter(|(group, mark)| next(group) < **mark);
-    short.next().map(|(group, mark)| StorageError::Truncated {
-        group: group.0,
-        last: next(group).saturating_sub(1),
-        watermark: mark.saturating_sub(1),
-    })
-}
-
-/// A log that misses something in between.
-pub(crate) fn holes(recovered: &Recovered, folder: &Folder) -> Option<StorageError> {
-    recovered.groups.iter().find_map(|(group, found)| {
-        let gap = found.runs.gaps(found.first..found.next()).into_iter().next()?;
-        let what = format!(
-            "entries {} to {} of group {} are missing",
-            gap.start,
-            gap.end - 1,
-            group.0
-        );
-        Some(StorageError::Damaged {
-            file: folder.log(),
-            offset: 0,
-            what,
-        })
-    })
 }
 
 /// Closes the segment that was written to: a memtable that was read back is flushed, and what follows must not overlap it.

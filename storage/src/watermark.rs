@@ -3,33 +3,75 @@
 //! Two slots, written in turn, each of
 //! ```text
 //! "MSWM", version u32 = 1, turn u64, count u32, count x (group u32, next index u64), CRC32C u32      (little-endian)
+//! turn u64, sequence u64, 3 x (manifest number u64, bytes u64), CRC32C u32
 //! ```
+//! The second line is [`Databases`]. Formats 1 and 2 neither read nor write it, so it counts only if its turn is the slot's.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Buf;
 
 use crate::log::{GroupId, StorageError};
+use crate::rocks::manifest;
 
 const MAGIC: &[u8; 4] = b"MSWM";
 const VERSION: u32 = 1;
 const HEADER: usize = 20;
 const ROW: usize = 12;
+const TRAILER: usize = 64;
 const SLOT: usize = 256 << 10;
 
 /// Groups that a slot has room for.
-pub const MAX_GROUPS: usize = (SLOT - HEADER - 4) / ROW;
+pub const MAX_GROUPS: usize = (SLOT - HEADER - 4 - TRAILER - 4) / ROW;
 
 /// For each group the index after the last durable one.
 pub type Marks = BTreeMap<GroupId, u64>;
+
+/// How far the databases were durable. All zero if that is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Databases {
+    /// RocksDB's sequence number of the log's last synced write. It covers votes and other notes, which have no index.
+    pub sequence: u64,
+    pub manifests: [manifest::Mark; 3],
+}
+
+impl Databases {
+    fn encode(&self, turn: u64) -> Vec<u8> {
+        let manifests = self.manifests.iter().flat_map(|mark| [mark.number, mark.bytes]);
+        let mut trailer: Vec<u8> = [turn, self.sequence]
+            .into_iter()
+            .chain(manifests)
+            .flat_map(u64::to_le_bytes)
+            .collect();
+        trailer.extend(crc32c::crc32c(&trailer).to_le_bytes());
+        trailer
+    }
+
+    fn decode(trailer: &[u8], turn: u64) -> Option<Databases> {
+        let (mut fields, checksum) = trailer.split_at_checked(TRAILER)?;
+        let is_valid =
+            checksum.starts_with(&crc32c::crc32c(fields).to_le_bytes()) && fields.get_u64_le() == turn;
+        is_valid.then(|| Databases {
+            sequence: fields.get_u64_le(),
+            manifests: std::array::from_fn(|_| manifest::Mark {
+                number: fields.get_u64_le(),
+                bytes: fields.get_u64_le(),
+            }),
+        })
+    }
+}
 
 /// The file.
 pub struct Watermark {
     path: PathBuf,
     inner: Mutex<Inner>,
+    /// Has its own lock, so that the log writer never waits for this file.
+    databases: Mutex<Databases>,
 }
 
 struct Inner {
@@ -50,6 +92,7 @@ impl Watermark {
         let watermark = Watermark {
             path: path.into(),
             inner: Mutex::new(Inner { file, turn: 0 }),
+            databases: Mutex::default(),
         };
         watermark.fill().map_err(|error| failed(path, &error))?;
         // Both, so that one that is damaged later is not all there is.
@@ -66,13 +109,14 @@ impl Watermark {
             _ => failed(path, &error),
         })?;
         let slots = [0, 1].map(|slot| read_slot(&file, slot));
-        let newest = slots.into_iter().flatten().max_by_key(|(turn, _)| *turn);
-        let (turn, marks) = newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
+        let newest = slots.into_iter().flatten().max_by_key(|(turn, ..)| *turn);
+        let (turn, marks, databases) = newest.ok_or_else(|| damaged(path, "no valid watermark slot"))?;
         forget_pages(&file);
         Ok((
             Watermark {
                 path: path.into(),
                 inner: Mutex::new(Inner { file, turn }),
+                databases: Mutex::new(databases),
             },
             marks,
         ))
@@ -91,7 +135,7 @@ impl Watermark {
             )));
         }
         let turn = inner.turn + 1;
-        let slot = encode(turn, &marks);
+        let slot = [encode(turn, &marks), self.databases().encode(turn)].concat();
         let offset = (turn % 2) * SLOT as u64;
         let written = inner
             .file
@@ -113,6 +157,11 @@ impl Watermark {
     pub fn lower(&self, marks: impl Fn() -> Marks) -> Result<(), StorageError> {
         self.write(&marks)?;
         self.write(&marks).map(drop)
+    }
+
+    /// What was read from the file, or is written to it next.
+    pub fn databases(&self) -> MutexGuard<'_, Databases> {
+        self.databases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fill(&self) -> std::io::Result<()> {
@@ -150,7 +199,7 @@ pub(crate) fn encode(turn: u64, marks: &Marks) -> Vec<u8> {
     slot
 }
 
-fn read_slot(file: &File, slot: u64) -> Option<(u64, Marks)> {
+fn read_slot(file: &File, slot: u64) -> Option<(u64, Marks, Databases)> {
     let mut bytes = vec![0; SLOT];
     let mut read = 0;
     while read < SLOT {
@@ -161,7 +210,9 @@ fn read_slot(file: &File, slot: u64) -> Option<(u64, Marks)> {
             Err(_) => return None,
         }
     }
-    decode(&bytes[..read])
+    let (turn, marks) = decode(&bytes[..read])?;
+    let databases = Databases::decode(bytes.get(HEADER + marks.len() * ROW + 4..read)?, turn);
+    Some((turn, marks, databases.unwrap_or_default()))
 }
 
 pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Marks)> {
@@ -246,6 +297,23 @@ mod tests {
             let file = OpenOptions::new().write(true).open(&path).unwrap();
             file.write_all_at(b"x", slot * SLOT as u64 + 30).unwrap();
         }
+    }
+
+    #[test]
+    fn a_slot_that_format_2_overwrote_says_nothing_about_the_databases() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("watermark");
+        let sequence = || Watermark::open(&path, false).unwrap().0.databases().sequence;
+        let watermark = Watermark::create(&path).unwrap();
+        watermark.databases().sequence = 7;
+        watermark.lower(Marks::new).unwrap();
+        assert_eq!(sequence(), 7);
+        watermark
+            .lock()
+            .file
+            .write_all_at(&encode(6, &Marks::new()), 0)
+            .unwrap();
+        assert_eq!(sequence(), 0);
     }
 
     #[test]

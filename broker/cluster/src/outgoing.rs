@@ -137,22 +137,20 @@ impl<'a> Outgoing<'a> {
         let timeout = self.shared.options.answer_timeout;
         let (transport, to) = (Arc::clone(&self.shared.transport), self.link.id());
         let mut answered = transport.call(to, Service::Live, request.clone(), timeout);
+        // A peer that hangs makes no room either.
+        let deadline = Instant::now() + timeout;
         let asking = async move {
             loop {
                 match answered.await {
                     // One message can be more than there is room for.
-                    Err(CallError::Full) => tokio::time::sleep(NO_ROOM).await,
+                    Err(CallError::Full) if Instant::now() < deadline => tokio::time::sleep(NO_ROOM).await,
                     answer => return answer,
                 }
                 answered = transport.call(to, Service::Live, request.clone(), timeout);
             }
         };
         self.fences.push_back(Fence {
-            // A peer that hangs makes no room either.
-            answered: Box::pin(async move {
-                let answer = tokio::time::timeout(timeout, asking).await;
-                answer.unwrap_or(Err(CallError::TimedOut))
-            }),
+            answered: Box::pin(asking),
             since: Instant::now(),
             bytes: std::mem::take(&mut self.unfenced),
         });

@@ -27,10 +27,14 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
             format!("{} is not a directory", folder.display()),
         ));
     }
-    let report = mainstem_storage::doctor::check(folder).map_err(|error| failure(&error))?;
+    let options = Options {
+        check_group: mainstem_streams::check_group,
+        ..Options::on(folder)
+    };
+    let report = mainstem_storage::doctor::check(folder, &options).map_err(|error| failure(&error))?;
     print!("{report}");
     if doctor.accept_loss {
-        return accept_loss(folder);
+        return accept_loss(folder, options);
     }
     match report.is_whole() {
         true => Ok(Exit::Ok),
@@ -41,17 +45,17 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
     }
 }
 
-fn accept_loss(folder: &Path) -> Result<Exit, Failure> {
+fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
     let options = Options {
         accept_loss: true,
-        ..Options::on(folder)
+        ..options
     };
     let store = Storage::open(folder, options).map_err(|error| failure(&error))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
-    let accepting = mainstem_streams::accept_loss(&store.log, &store.state, store.lost_rows());
+    let accepting = mainstem_streams::accept_loss(&store);
     let said = runtime.block_on(accepting).map_err(|error| failure(&error))?;
     store.close().map_err(|error| failure(&error))?;
     said.iter().for_each(|line| eprintln!("{line}"));

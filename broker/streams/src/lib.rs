@@ -37,6 +37,7 @@ pub use error::Error;
 pub use handle::{ConsumerRef, StreamRef};
 pub use keys::ledger::Period;
 pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
+pub use mainstem_raft::check_group;
 pub use meta::{NodeState, Start};
 pub use outlet::{
     Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Selector, Status, Stored, Target,

@@ -3,15 +3,42 @@
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use mainstem_storage::log::Done;
 use mainstem_storage::state::Replacement;
-use mainstem_storage::{Batch, GroupId, Kept, LogStore, Note, Pin, StateStore, StorageError};
+use mainstem_storage::{GroupId, Kept, LogStore, Note, Pin, StateStore, StorageError};
 
 use super::{Head, Piece, aside_key, aside_keys, decode_head, decode_piece, row_keys};
 use crate::apply::applied_key;
 use crate::codec::{self, Applied, Malformed};
 use crate::types::LogId;
+
+/// Staged pieces are deleted in batches of this many, each of which costs an fsync.
+const RELEASE_PIECES: u64 = 4;
+
+/// Where an installation resumes. It is the value of [`Note::Installing`].
+#[derive(Clone, Copy)]
+struct Progress {
+    /// Earlier pieces may have been deleted.
+    piece: u64,
+    /// Entries below this index are in the log.
+    first: u64,
+}
+
+impl Progress {
+    fn save(self, log: &dyn LogStore, group: GroupId) -> Result<(), StorageError> {
+        let note = [self.piece, self.first].map(u64::to_le_bytes).concat();
+        wait(|done| log.set_note(group, Note::Installing, note.into(), done))
+    }
+
+    /// `None` for the one-byte note of formats 1 and 2.
+    fn decode(mut note: Bytes) -> Option<Progress> {
+        Some(Progress {
+            piece: note.try_get_u64_le().ok()?,
+            first: note.try_get_u64_le().ok()?,
+        })
+    }
+}
 
 /// Replaces a group's log and rows by what was put aside, which is whole and durable. Blocking. Gives what they stand on
 /// now, and what keeps cleaning from the entries: to be held until the group's liveness knows of them. May be done again
@@ -26,23 +53,40 @@ pub fn install(
     let Some(last) = applied.last else {
         return Err(invalid(group, Malformed("snapshot has no last applied entry")));
     };
+    let resumed = log.note(group, Note::Installing)?.and_then(Progress::decode);
+    let mut progress = resumed.unwrap_or(Progress { piece: 1, first });
+    progress.save(&**log, group)?;
     if kept != Kept::Memory {
-        wait(|done| log.set_note(group, Note::Installing, Bytes::from_static(&[1]), done))?;
         // Votes stay; the committed index is behind what is replaced.
         wait(|done| log.set_note(group, Note::Committed, codec::encode_log_id(&last), done))?;
     }
     // What stays in the log is unknown to the state that there still is, which would let it be cleaned away.
     let _what_stays = log.pin(group)?;
-    let is_replaced = replace_log(log, group, first, &last)?;
+    let is_replaced = replace_log(log, group, progress.first, &last)?;
     // Of what is below the log's beginning, nobody can say what is needed until the rows are there.
     let pin = log.pin(group)?;
     let mut rows = Replacement::begin(&**state, row_keys(group))?;
-    let mut aside = state.rows();
-    aside.seek(&aside_key(group, 1))?;
-    let end = aside_keys(group).end;
-    while let Some((_, piece)) = aside.current().filter(|(key, _)| *key < &end[..]) {
-        match decode_piece(&Bytes::copy_from_slice(piece)).map_err(|error| invalid(group, error))? {
-            Piece::Entries(entries) if is_replaced => wait(|done| log.restore(group, entries, done))?,
+    for number in progress.piece.. {
+        let piece = state.staged(&aside_key(group, number))?;
+        let piece = piece.ok_or_else(|| invalid(group, Malformed("a piece is missing")))?;
+        if piece.is_empty() {
+            break;
+        }
+        match decode_piece(&piece).map_err(|error| invalid(group, error))? {
+            Piece::Entries(entries) if is_replaced => {
+                let first = entries.last().map_or(progress.first, |entry| entry.index + 1);
+                wait(|done| log.restore(group, entries, done))?;
+                // All entries come before the first row, so no piece with rows is released.
+                if number % RELEASE_PIECES == 0 {
+                    let mut released = progress.piece..=number;
+                    progress = Progress {
+                        piece: number + 1,
+                        first,
+                    };
+                    progress.save(&**log, group)?;
+                    released.try_for_each(|number| state.unstage(&aside_key(group, number)))?;
+                }
+            }
             Piece::Entries(_) => {}
             Piece::Rows(all) => {
                 for (key, value) in all {
@@ -50,26 +94,25 @@ pub fn install(
                 }
             }
         }
-        aside.next()?;
     }
-    drop(aside);
     rows.finish(applied_key(group), codec::encode_applied(&applied).to_vec())?;
-    if kept != Kept::Memory {
-        wait(|done| log.remove_note(group, Note::Installing, done))?;
-    }
+    wait(|done| log.remove_note(group, Note::Installing, done))?;
     forget(state, group)?;
     Ok((applied, pin))
 }
 
 fn read_head(state: &dyn StateStore, group: GroupId) -> Result<Head, StorageError> {
-    let head = state.get(&aside_key(group, 0))?;
+    let head = state.staged(&aside_key(group, 0))?;
     let head = head.ok_or_else(|| invalid(group, Malformed("snapshot header is missing")))?;
     decode_head(&head).map_err(|error| invalid(group, error))
 }
 
 fn invalid(group: GroupId, error: Malformed) -> StorageError {
-    let what = format!("cannot read the received snapshot of group {}: {error}", group.0);
-    StorageError::Io(what)
+    StorageError::Damaged {
+        file: format!("the staged snapshot of group {}", group.0).into(),
+        offset: 0,
+        what: error.to_string(),
+    }
 }
 
 /// Has a log go on behind an entry, with nothing in it but what is below `first`; `false`: all up to there is in it, and stays.
@@ -119,30 +162,29 @@ pub fn recover(
     group: GroupId,
     kept: Kept,
 ) -> Result<Option<Pin>, StorageError> {
-    if kept == Kept::Memory {
-        return Ok(None);
-    }
-    if log.note(group, Note::Installing)?.is_some() {
+    if kept != Kept::Memory
+        && let Some(note) = log.note(group, Note::Installing)?
+    {
         tracing::warn!(group = group.0, "retrying interrupted snapshot installation");
+        if Progress::decode(note).is_none() {
+            // Formats 1 and 2 stage no end marker.
+            let mut end = 1;
+            while state.staged(&aside_key(group, end))?.is_some() {
+                end += 1;
+            }
+            state.stage(&aside_key(group, end), &[])?;
+            state.flush()?;
+        }
         return install(log, state, group, kept).map(|(_, pin)| Some(pin));
     }
-    let mut aside = state.rows();
-    aside.seek(&aside_keys(group).start)?;
-    let end = aside_keys(group).end;
-    let is_left = aside.current().is_some_and(|(key, _)| key < &end[..]);
-    drop(aside);
-    if is_left {
-        forget(state, group)?;
-    }
+    forget(state, group)?;
     Ok(None)
 }
 
 /// Drops what was put aside.
 pub fn forget(state: &Arc<dyn StateStore>, group: GroupId) -> Result<(), StorageError> {
     let keys = aside_keys(group);
-    let mut batch = Batch::default();
-    batch.delete_range(keys.start, keys.end);
-    state.write(batch)
+    state.unstage_all(&keys.start..&keys.end)
 }
 
 /// Waits for the log's writer, on a thread that may block.
@@ -160,7 +202,7 @@ pub fn wait(start: impl FnOnce(Done)) -> Result<(), StorageError> {
 #[cfg(test)]
 mod tests {
     use mainstem_storage::sim::{Disk, SimStorage};
-    use mainstem_storage::{Bounds, Entry};
+    use mainstem_storage::{Batch, Bounds, Entry, Options, Storage};
 
     use super::super::{encode_head, encode_piece};
     use super::*;
@@ -195,11 +237,58 @@ mod tests {
         let piece = encode_piece(&Piece::Entries(entries(first..6)));
         batch.put(aside_key(GROUP, 1), piece.to_vec());
         state.write(batch).unwrap();
-        let (_, _pin) = install(&log, &state, GROUP, Kept::Synced).unwrap();
+        // As format 2 leaves an interrupted installation.
+        wait(|done| log.set_note(GROUP, Note::Installing, Bytes::from_static(&[1]), done)).unwrap();
+        let _pin = recover(&log, &state, GROUP, Kept::Synced).unwrap();
         for entry in entries(0..log.bounds(GROUP).next) {
             assert_eq!(log.get(GROUP, entry.index).unwrap(), entry.data);
         }
         log
+    }
+
+    #[test]
+    fn an_installation_frees_staged_entries_and_resumes_without_them() {
+        let key = |number| aside_key(GROUP, number);
+        let piece = |number: u64| encode_piece(&Piece::Entries(entries((number - 1) * 2..number * 2)));
+        for stops_at in [1, 3, 5, 7, 10] {
+            let directory = tempfile::tempdir().unwrap();
+            let open = || {
+                let options = Options {
+                    ballast_bytes: 0,
+                    ..Options::default()
+                };
+                let store = Storage::open(directory.path(), options).unwrap();
+                store.log.open_group(GROUP, Kept::Synced).unwrap();
+                (store.log, store.state)
+            };
+            let (log, state) = open();
+            let applied = Applied {
+                last: Some(LogId::new(LeaderId { term: 3, node_id: 2 }, 19)),
+                membership: StoredMembership::default(),
+            };
+            state
+                .stage(&key(0), &encode_head(&Head { applied, first: 0 }))
+                .unwrap();
+            for number in (1..=10).filter(|number| *number != stops_at) {
+                state.stage(&key(number), &piece(number)).unwrap();
+            }
+            state.stage(&key(11), &[]).unwrap();
+            install(&log, &state, GROUP, Kept::Synced).unwrap_err();
+            assert_eq!(
+                state.staged(&key(2)).unwrap().is_none(),
+                stops_at > RELEASE_PIECES
+            );
+            state.stage(&key(stops_at), &piece(stops_at)).unwrap();
+            drop((log, state));
+
+            let (log, state) = open();
+            let _pin = recover(&log, &state, GROUP, Kept::Synced).unwrap();
+            assert_eq!(
+                log.live_entries(GROUP, 0..20, usize::MAX).unwrap().entries,
+                entries(0..20)
+            );
+            assert!((0..=11).all(|number| state.staged(&key(number)).unwrap().is_none()));
+        }
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! rows, in pieces. What the receiver has applied itself it still has as far as it is needed: such entries are left out.
 //!
 //! Who receives it puts the pieces aside, beside its own state, until all are there. Only then its log and rows are
-//! replaced, from what lies on its own disk: a crash in the middle of that begins it again.
+//! replaced, from what lies on its own disk: a crash in the middle of that resumes it. Staged entries are deleted as
+//! they enter the log, so the snapshot is never on disk twice.
 
 mod install;
 mod pace;

@@ -1,20 +1,25 @@
 //! Receiving a group's state.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_storage::{Batch, GroupId, Note, StateStore, StorageError};
+use mainstem_storage::{GroupId, Note, StateStore, StorageError};
 use mainstem_transport::{Answer, Handler, NodeId};
 use openraft::LogIdOptionExt;
 use tokio::sync::Mutex as AsyncMutex;
+use tokio::task::AbortHandle;
 
-use super::{Begun, Head, Message, aside_key, aside_keys, decode_message, encode_head};
+use super::{Begun, Head, Message, aside_key, decode_message, encode_head, forget};
 use crate::codec::Applied;
 use crate::flusher::Flusher;
 use crate::inbound::Member;
 use crate::network::Network;
 use crate::types::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use crate::wire::{self, Answered, Part, Refusal};
+
+/// A transfer that gets no piece for this long is discarded. One piece may be a 64 MiB message on a slow link.
+const ABANDONED: Duration = Duration::from_secs(30 * 60);
 
 /// What a group receives.
 pub struct Incoming {
@@ -32,6 +37,9 @@ struct Session {
     /// Pieces that are put aside.
     pieces: u64,
     applied: Option<Applied>,
+    /// An installation has begun and not ended: the next start needs the staged pieces.
+    is_installing: bool,
+    expiry: Option<AbortHandle>,
 }
 
 impl Incoming {
@@ -45,30 +53,29 @@ impl Incoming {
     }
 
     /// Begins anew: what was put aside goes. What comes lacks the entries up to `held`.
-    async fn begin(&self, from: NodeId, applied: Applied, held: Option<LogId>) -> Result<u64, StorageError> {
+    async fn begin(
+        &self,
+        from: NodeId,
+        applied: Applied,
+        held: Option<LogId>,
+    ) -> Result<Option<u64>, StorageError> {
         let mut session = self.session.lock().await;
-        let number = session.number + 1;
-        *session = Session {
-            number,
-            from,
-            pieces: 0,
-            applied: None,
-        };
-        let keys = aside_keys(self.group);
-        let mut batch = Batch::default();
-        batch.delete_range(keys.start, keys.end);
+        if session.is_installing {
+            return Ok(None);
+        }
+        self.discard(&mut session).await?;
+        (session.number, session.from, session.pieces) = (session.number + 1, from, 0);
         let head = Head {
             applied,
             first: held.next_index(),
         };
-        batch.put(aside_key(self.group, 0), encode_head(&head));
-        self.write(batch).await?;
+        self.stage(&mut session, 0, encode_head(&head).into()).await?;
         session.applied = Some(head.applied);
-        Ok(number)
+        Ok(Some(session.number))
     }
 
     async fn piece(
-        &self,
+        self: &Arc<Self>,
         from: NodeId,
         number: u64,
         piece: (u64, Bytes),
@@ -79,10 +86,12 @@ impl Incoming {
         if !is_next {
             return Ok(None);
         }
-        let mut batch = Batch::default();
-        batch.put(aside_key(self.group, piece.0), piece.1.to_vec());
-        self.write(batch).await?;
+        self.stage(&mut session, piece.0, piece.1).await?;
         session.pieces += 1;
+        let expiry = tokio::spawn(expire(Arc::downgrade(self), number));
+        if let Some(previous) = session.expiry.replace(expiry.abort_handle()) {
+            previous.abort();
+        }
         Ok(Some(true))
     }
 
@@ -101,7 +110,10 @@ impl Incoming {
         let Some(applied) = session.applied.take() else {
             return Ok(None);
         };
+        // An empty piece marks the end, so that a missing one is noticed.
+        self.stage(&mut session, pieces + 1, Bytes::new()).await?;
         self.flusher.flush().await?;
+        session.is_installing = true;
         let meta = SnapshotMeta {
             last_log_id: applied.last,
             last_membership: applied.membership,
@@ -109,14 +121,51 @@ impl Incoming {
         let installed = raft
             .install_full_snapshot(vote, Snapshot { meta, snapshot: () })
             .await;
-        Ok(installed.ok().map(|response| response.vote))
+        let Ok(response) = installed else { return Ok(None) };
+        session.is_installing = false;
+        // Openraft ignores a snapshot that is outdated.
+        self.discard(&mut session).await?;
+        Ok(Some(response.vote))
     }
 
-    async fn write(&self, batch: Batch) -> Result<(), StorageError> {
+    /// A transfer that fails gives its space back at once.
+    async fn stage(&self, session: &mut Session, number: u64, piece: Bytes) -> Result<(), StorageError> {
+        let key = aside_key(self.group, number);
+        let staged = self.write(move |state| state.stage(&key, &piece)).await;
+        if staged.is_err() {
+            self.discard(session).await?;
+        }
+        staged
+    }
+
+    async fn discard(&self, session: &mut Session) -> Result<(), StorageError> {
+        session.applied = None;
+        let group = self.group;
+        self.write(move |state| forget(state, group)).await
+    }
+
+    async fn write(
+        &self,
+        write: impl FnOnce(&Arc<dyn StateStore>) -> Result<(), StorageError> + Send + 'static,
+    ) -> Result<(), StorageError> {
         let state = self.state.clone();
         #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
-        let written = tokio::task::spawn_blocking(move || state.write(batch)).await;
+        let written = tokio::task::spawn_blocking(move || write(&state)).await;
         written.unwrap_or_else(|_| Err(StorageError::Io("state write task failed".into())))
+    }
+}
+
+async fn expire(incoming: Weak<Incoming>, number: u64) {
+    tokio::time::sleep(ABANDONED).await;
+    let Some(incoming) = incoming.upgrade() else {
+        return;
+    };
+    let mut session = incoming.session.lock().await;
+    if session.number == number
+        && session.applied.is_some()
+        && let Err(error) = incoming.discard(&mut session).await
+    {
+        tracing::warn!(group = incoming.group.0, %error, "cannot discard an abandoned snapshot");
     }
 }
 
@@ -148,7 +197,7 @@ impl Handler for Snapshots {
                         };
                         let first = held.next_index();
                         tracing::info!(group = group.0, peer = from, %vote, first, "receiving snapshot");
-                        let session = said(member.incoming.begin(from, applied, held).await.map(Some))?;
+                        let session = said(member.incoming.begin(from, applied, held).await)?;
                         Ok(Begun { session, held })
                     };
                     let begun: Answered<Begun> = begun.await;

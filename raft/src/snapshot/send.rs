@@ -66,23 +66,29 @@ fn read(
     pieces: &mpsc::Sender<Result<Bytes, StorageError>>,
 ) -> Result<(), StorageError> {
     let _pin = log.pin(group)?;
-    let mut rows = state.rows();
+    let keys = row_keys(group);
+    let mut rows = state.rows(&keys.start..&keys.end);
+    // Nothing is applied until `ready` is sent, so this matches the rows.
+    let mut gaps = log.dead_ranges(group, end);
+    gaps.push(end..end);
     let _ = ready.send(());
     let Ok(mut next) = first.blocking_recv() else {
         return Ok(());
     };
     let send = |piece: Piece| pieces.blocking_send(Ok(encode_piece(&piece))).is_ok();
-    while next < end {
-        let live = log.live_entries(group, next..end, PIECE_BYTES)?;
-        next = live.next.max(next + 1);
-        if !live.entries.is_empty() && !send(Piece::Entries(live.entries)) {
-            return Ok(());
+    for gap in gaps {
+        while next < gap.start {
+            let live = log.live_entries(group, next..gap.start, PIECE_BYTES)?;
+            next = live.next.max(next + 1);
+            if !live.entries.is_empty() && !send(Piece::Entries(live.entries)) {
+                return Ok(());
+            }
         }
+        next = next.max(gap.end);
     }
-    let keys = row_keys(group);
     rows.seek(&keys.start)?;
     let (mut piece, mut bytes) = (Vec::new(), 0);
-    while let Some((key, value)) = rows.current().filter(|(key, _)| *key < &keys.end[..]) {
+    while let Some((key, value)) = rows.current() {
         bytes += key.len() + value.len();
         piece.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
         if bytes >= PIECE_BYTES {

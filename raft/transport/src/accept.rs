@@ -48,8 +48,7 @@ impl Door {
             match self.listener.accept().await {
                 Ok((stream, from)) => match Arc::clone(&self.places).try_acquire_owned() {
                     Ok(place) => {
-                        // Only a socket whose peer is gone refuses; whoever reads it next will notice.
-                        let _ = stream.set_nodelay(true);
+                        crate::watched::tune(&stream);
                         return Incoming::new(stream, place);
                     }
                     Err(_) => {

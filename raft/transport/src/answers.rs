@@ -67,6 +67,10 @@ impl Answers {
         }
     }
 
+    pub fn report_progress(&self) {
+        self.outbox().report_progress();
+    }
+
     pub fn close(&self) {
         self.outbox().close();
     }

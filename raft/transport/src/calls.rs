@@ -25,7 +25,43 @@ pub struct Calls {
 
 struct State {
     outbox: Outbox,
-    waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, CallError>>>,
+    waiting: BTreeMap<u64, Call>,
+    /// When data last moved.
+    progress_at: Instant,
+    /// The newest call with a response. Requests arrive in order, so all earlier ones have been delivered.
+    delivered: u64,
+}
+
+struct Call {
+    answer: oneshot::Sender<Result<Bytes, CallError>>,
+    /// From then on, other traffic no longer counts as progress of this call.
+    delivered_at: Option<Instant>,
+}
+
+impl State {
+    fn answered(&mut self, frame: Frame) {
+        if frame.call > self.delivered {
+            for (_, call) in self.waiting.range_mut(self.delivered..frame.call) {
+                call.delivered_at = Some(self.progress_at);
+            }
+            self.delivered = frame.call;
+        }
+        let Some(call) = self.waiting.remove(&frame.call) else {
+            return;
+        };
+        let answer = if frame.lost {
+            Err(CallError::Lost)
+        } else {
+            Ok(frame.body.into_bytes())
+        };
+        // The caller may have given up just now.
+        let _ = call.answer.send(answer);
+    }
+
+    fn progress_of(&self, number: u64) -> Instant {
+        let delivered_at = self.waiting.get(&number).and_then(|call| call.delivered_at);
+        delivered_at.unwrap_or(self.progress_at)
+    }
 }
 
 impl Calls {
@@ -34,6 +70,8 @@ impl Calls {
             state: Mutex::new(State {
                 outbox: Outbox::new(max_bytes, greeting),
                 waiting: BTreeMap::new(),
+                progress_at: Instant::now(),
+                delivered: 0,
             }),
         })
     }
@@ -53,7 +91,13 @@ impl Calls {
         }
         let number = state.outbox.push(body, false, |number| number)?;
         let (answer, answered) = oneshot::channel();
-        state.waiting.insert(number, answer);
+        state.waiting.insert(
+            number,
+            Call {
+                answer,
+                delivered_at: None,
+            },
+        );
         Ok(Waiting {
             calls: self.clone(),
             number,
@@ -61,18 +105,18 @@ impl Calls {
         })
     }
 
-    /// Gives an answer to whoever waits for it.
-    pub fn answered(&self, frame: Frame) {
-        let Some(waiting) = self.lock().waiting.remove(&frame.call) else {
-            return;
-        };
-        let answer = if frame.lost {
-            Err(CallError::Lost)
-        } else {
-            Ok(frame.body.into_bytes())
-        };
-        // Whoever waited may have given up just now.
-        let _ = waiting.send(answer);
+    /// Hands responses to their callers. A message without any is the peer's report that requests are arriving.
+    pub fn received(&self, frames: Vec<Frame>) {
+        let mut state = self.lock();
+        state.progress_at = Instant::now();
+        frames.into_iter().for_each(|frame| state.answered(frame));
+    }
+
+    /// The connection is moving data.
+    pub fn moved(&self) {
+        let mut state = self.lock();
+        state.progress_at = Instant::now();
+        state.outbox.report_progress();
     }
 
     /// The stream has ended: nobody waits for it any more.
@@ -82,7 +126,7 @@ impl Calls {
             let unsent = state.outbox.close();
             (std::mem::take(&mut state.waiting), unsent)
         };
-        for (number, answer) in waiting {
+        for (number, Call { answer, .. }) in waiting {
             let error = match unsent.binary_search(&number) {
                 Ok(_) => CallError::Unreachable,
                 Err(_) => CallError::Lost,
@@ -112,14 +156,17 @@ pub struct Waiting {
 impl Waiting {
     /// The answer. A call that is not on its way when its time is over is taken back.
     pub fn answer(mut self, timeout: Duration) -> impl Future<Output = Result<Bytes, CallError>> + Send {
-        let deadline = Instant::now() + timeout;
+        let mut deadline = Instant::now() + timeout;
         async move {
-            match tokio::time::timeout_at(deadline, &mut self.answered).await {
-                Ok(Ok(answer)) => answer,
-                Ok(Err(_)) => Err(CallError::Lost),
-                Err(_) => {
-                    self.calls.lock().outbox.withdraw(self.number);
-                    Err(CallError::TimedOut)
+            loop {
+                if let Ok(answer) = tokio::time::timeout_at(deadline, &mut self.answered).await {
+                    return answer.unwrap_or(Err(CallError::Lost));
+                }
+                let mut state = self.calls.lock();
+                deadline = state.progress_of(self.number) + timeout;
+                if deadline <= Instant::now() {
+                    state.outbox.withdraw(self.number);
+                    return Err(CallError::TimedOut);
                 }
             }
         }
@@ -129,5 +176,34 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.calls.lock().waiting.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_extends_a_call_until_it_is_delivered() {
+        let second = Duration::from_secs(1);
+        let calls = Calls::new(1 << 20, Greeting::default());
+        let call = || tokio::spawn(calls.call(Body::default()).unwrap().answer(2 * second));
+        let (ignored, answered) = (call(), call());
+        let transfer = async || {
+            for _ in 0..10 {
+                tokio::time::sleep(second).await;
+                calls.received(Vec::new());
+            }
+        };
+        transfer().await;
+        assert!(!ignored.is_finished());
+        calls.received(vec![Frame {
+            call: 2,
+            ..Frame::default()
+        }]);
+        assert_eq!(answered.await.unwrap(), Ok(Bytes::new()));
+        transfer().await;
+        assert!(ignored.is_finished());
+        assert_eq!(ignored.await.unwrap(), Err(CallError::TimedOut));
     }
 }

@@ -14,6 +14,7 @@ use crate::network::Connector;
 use crate::peer::Peer;
 use crate::rpc::Client;
 use crate::transport::{Shared, WINDOW_BYTES};
+use crate::watched::Progress;
 use crate::wire::Frames;
 use crate::witness::First;
 use crate::{Hello, MeetError, Service};
@@ -22,9 +23,8 @@ use crate::{Hello, MeetError, Service};
 const CONNECT: Duration = Duration::from_secs(1);
 /// Time for a greeting.
 pub const GREETING: Duration = Duration::from_secs(2);
-/// A peer is asked this often whether it is there, and has this long to say so. A connection over which nothing comes
-/// any more is noticed in that time: TCP alone takes minutes.
-pub const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
+/// Interval and timeout of HTTP/2 pings. They only keep an idle connection moving: `Watched` detects a dead one.
+pub const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Between two attempts: at first, and at most.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
@@ -62,6 +62,7 @@ pub async fn keep(shared: Arc<Shared>, peer: Arc<Peer>, service: Service) {
 struct Reached {
     client: Client,
     first: First,
+    progress: Progress,
     has_tls: bool,
 }
 
@@ -96,7 +97,13 @@ async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
         .http2_keep_alive_interval(KEEP_ALIVE.0)
         .keep_alive_timeout(KEEP_ALIVE.1)
         .keep_alive_while_idle(true);
-    let connector = Connector::new(shared.options.network.clone(), CONNECT, first.clone());
+    let progress = Progress::default();
+    let connector = Connector::new(
+        shared.options.network.clone(),
+        CONNECT,
+        first.clone(),
+        progress.clone(),
+    );
     // The timeout of the endpoint is not about resolving a name.
     let channel = timeout(2 * CONNECT, endpoint.connect_with_connector(connector))
         .await
@@ -106,6 +113,7 @@ async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
         client: Client::new(channel, shared.options.shown.clone()),
         has_tls: tls.is_some(),
         first,
+        progress,
     })
 }
 
@@ -119,6 +127,8 @@ async fn open(
         shared.options.max_waiting_bytes,
         shared.greeting(service, peer.id),
     );
+    let moving = calls.clone();
+    reached.progress.subscribe(move || moving.moved());
     let sent = calls.clone();
     let outgoing = stream::poll_fn(move |cx| sent.poll_frames(cx));
     let opened = timeout(GREETING, reached.client.exchange(outgoing)).await;
@@ -154,7 +164,7 @@ async fn carry(
         match frames.message().await {
             Ok(Some(Frames { frames, .. })) => {
                 if !shared.is_deaf_to(peer.id) {
-                    frames.into_iter().for_each(|frame| calls.answered(frame));
+                    calls.received(frames);
                 }
             }
             Ok(None) => return StreamError::Ended,

@@ -15,6 +15,7 @@ use crate::answers::Answers;
 use crate::dial::GREETING;
 use crate::error::StreamError;
 use crate::transport::Shared;
+use crate::watched::Origin;
 use crate::wire::{Frames, Greeting, Hello};
 use crate::{Handler, NodeId, Service};
 
@@ -97,7 +98,7 @@ impl Inbound {
     pub async fn exchange(
         &self,
         mut frames: Streaming<Frames>,
-        address: Option<SocketAddr>,
+        origin: Origin,
     ) -> Result<BoxStream<'static, Result<Frames, Status>>, Status> {
         let first = timeout(GREETING, frames.message())
             .await
@@ -106,7 +107,7 @@ impl Inbound {
             .and_then(|first| first.greeting)
             .ok_or_else(|| Status::invalid_argument("no handshake received"))?;
         let from = greeting.node_id;
-        let (service, handler) = self.admit(&greeting, address).await.map_err(|error| {
+        let (service, handler) = self.admit(&greeting, origin.address).await.map_err(|error| {
             let refused = format!("rejected by node {}: {error}", self.shared.options.node_id);
             let line = format!("node {:?} ({from}) rejected: {error}", greeting.name);
             match error {
@@ -123,6 +124,12 @@ impl Inbound {
         })?;
         let max_bytes = self.shared.options.max_waiting_bytes;
         let answers = Answers::new(from, max_bytes, self.shared.greeting(service, from));
+        let (shared, moving) = (self.shared.clone(), answers.clone());
+        origin.progress.subscribe(move || {
+            if !shared.is_deaf_to(from) {
+                moving.report_progress();
+            }
+        });
         let outgoing = answers.clone();
         let reader = Reader {
             shared: self.shared.clone(),

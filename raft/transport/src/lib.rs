@@ -2,7 +2,7 @@
 //!
 //! Owns connections: one TCP connection and one bidirectional gRPC stream for each peer and each [`Service`], so that a
 //! large transfer never delays a heartbeat. Each node dials its peers for what it sends; answers come back on the same
-//! stream. What waits is bounded in bytes, every call ends within its timeout, and a peer that hangs holds up nobody
+//! stream. What waits is bounded in bytes, a call times out when it makes no progress, and a peer that hangs holds up nobody
 //! else. It is the only crate that names tonic. It must never know what the bytes mean.
 
 mod accept;
@@ -23,6 +23,7 @@ mod said;
 mod tls;
 mod transport;
 mod unmet;
+mod watched;
 mod wire;
 mod witness;
 

@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codegen::http::Uri;
 use tonic::codegen::{Service, StdError};
 
+use crate::watched::{Progress, Watched, tune};
 use crate::witness::{First, Witness};
 
 /// Bytes both ways between two nodes, in order, until one of them ends it.
@@ -31,6 +32,7 @@ pub struct Connector {
     way: Way,
     /// What came first from there.
     first: First,
+    progress: Progress,
 }
 
 enum Way {
@@ -40,23 +42,29 @@ enum Way {
 
 impl Connector {
     /// `network`: `None` is TCP. An address that does not answer within `patience` is given up.
-    pub fn new(network: Option<Arc<dyn Network>>, patience: Duration, first: First) -> Connector {
+    pub fn new(
+        network: Option<Arc<dyn Network>>,
+        patience: Duration,
+        first: First,
+        progress: Progress,
+    ) -> Connector {
         let tcp = || {
             let mut tcp = HttpConnector::new();
             tcp.enforce_http(false);
-            tcp.set_nodelay(true);
+
             tcp.set_connect_timeout(Some(patience));
             tcp
         };
         Connector {
             way: network.map_or_else(|| Way::Tcp(tcp()), Way::Other),
             first,
+            progress,
         }
     }
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Witness>;
+    type Response = TokioIo<Watched<Witness>>;
     type Error = StdError;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
@@ -68,17 +76,26 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let first = self.first.clone();
+        let (first, progress) = (self.first.clone(), self.progress.clone());
         let wire: BoxFuture<'static, Result<Box<dyn Wire>, StdError>> = match &mut self.way {
             Way::Tcp(tcp) => {
                 let connecting = tcp.call(uri);
-                Box::pin(async move { Ok(Box::new(connecting.await?.into_inner()) as Box<dyn Wire>) })
+                Box::pin(async move {
+                    let stream = connecting.await?.into_inner();
+                    tune(&stream);
+                    Ok(Box::new(stream) as Box<dyn Wire>)
+                })
             }
             Way::Other(network) => {
                 let connecting = network.connect(uri.authority().map_or("", |authority| authority.as_str()));
                 Box::pin(async move { Ok(connecting.await?) })
             }
         };
-        Box::pin(async move { Ok(TokioIo::new(Witness::new(wire.await?, first))) })
+        Box::pin(async move {
+            Ok(TokioIo::new(Watched::new(
+                Witness::new(wire.await?, first),
+                progress,
+            )))
+        })
     }
 }

@@ -21,6 +21,8 @@ pub struct Outbox {
     /// Number of the next frame.
     next: u64,
     greeting: Option<Greeting>,
+    /// A message is due even without frames: it tells the peer that its data is arriving.
+    is_report_due: bool,
     is_closed: bool,
     waker: Option<Waker>,
 }
@@ -34,6 +36,7 @@ impl Outbox {
             frames: VecDeque::new(),
             next: 1,
             greeting: Some(greeting),
+            is_report_due: false,
             is_closed: false,
             waker: None,
         }
@@ -84,6 +87,11 @@ impl Outbox {
         self.frames.drain(..).map(|(number, _)| number).collect()
     }
 
+    pub fn report_progress(&mut self) {
+        self.is_report_due = true;
+        self.wake();
+    }
+
     fn wake(&mut self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
@@ -101,7 +109,7 @@ impl Outbox {
                 frames: Vec::new(),
             }));
         }
-        if self.frames.is_empty() {
+        if !std::mem::take(&mut self.is_report_due) && self.frames.is_empty() {
             self.waker = Some(cx.waker().clone());
             return Poll::Pending;
         }

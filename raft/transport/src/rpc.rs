@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::frame::MAX_BODY_BYTES;
 use crate::inbound::Inbound;
 use crate::login::Login;
+use crate::watched::Origin;
 use crate::wire::{Frames, Hello, MeetRequest};
 
 const NAME: &str = "mainstem.cluster.v1.Cluster";
@@ -151,8 +152,8 @@ impl StreamingService<Frames> for Cluster {
     type Future = BoxFuture<Response<Self::ResponseStream>, Status>;
 
     fn call(&mut self, request: Request<Streaming<Frames>>) -> Self::Future {
-        let (inbound, from) = (self.0.clone(), request.remote_addr());
-        let let_in = inbound.let_in(request.metadata(), from);
+        let (inbound, from) = (self.0.clone(), Origin::of(&request));
+        let let_in = inbound.let_in(request.metadata(), from.address);
         Box::pin(async move {
             let_in?;
             let answers = inbound.exchange(request.into_inner(), from).await;
@@ -166,7 +167,7 @@ impl UnaryService<MeetRequest> for Cluster {
     type Future = BoxFuture<Response<Hello>, Status>;
 
     fn call(&mut self, request: Request<MeetRequest>) -> Self::Future {
-        let let_in = self.0.let_in(request.metadata(), request.remote_addr());
+        let let_in = self.0.let_in(request.metadata(), Origin::of(&request).address);
         let hello = let_in.map(|()| Response::new(self.0.hello()));
         Box::pin(async move { hello })
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -27,13 +27,14 @@ use crate::peer::{Peer, PeerStatus};
 use crate::rpc::Cluster;
 use crate::said::Said;
 use crate::tls::Tls;
+use crate::watched::{Progress, Watched};
 use crate::wire::Greeting;
 use crate::{CallError, FIRST_LEVEL, Handler, Hello, MeetError, NodeId, PROTOCOL, SendError, Service, dial};
 
 /// What a stream may have on its way before the receiver has read it.
 pub const WINDOW_BYTES: u32 = 8 << 20;
 /// The largest piece that HTTP/2 cuts a stream into.
-const HTTP2_FRAME_BYTES: u32 = 1 << 20;
+const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
 /// How long a peer's stream waits for who takes it. Less than the peer waits for an answer.
 const STARTING: Duration = Duration::from_secs(1);
@@ -283,6 +284,7 @@ impl Transport {
         connections: impl Stream<Item = io::Result<W>>,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
+        let connections = connections.map_ok(|wire| Watched::new(wire, Progress::default()));
         match &self.shared.options.tls {
             Some(tls) => self.converse(tls.accept(connections), stop).await,
             None => self.converse(connections, stop).await,
@@ -384,6 +386,8 @@ impl Transport {
 
     /// One request, one answer. Requests to one peer and service arrive in the order of the calls: a request is handed
     /// over when this is called, not when the future is first polled, and dropping the future does not take it back.
+    ///
+    /// `timeout` limits the time without progress: it restarts while this request, or data before it, is being transferred.
     pub fn call<B: Into<Body>>(
         &self,
         to: NodeId,

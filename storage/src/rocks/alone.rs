@@ -24,6 +24,7 @@ impl Writer {
             Op::Move { moved, .. } => self.relocate(moved),
             _ => Ok(()),
         };
+        self.shared.watermark_changed();
         match &written {
             Ok(()) => self.finish(op),
             Err(error) => refuse(op, error),

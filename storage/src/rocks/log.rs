@@ -16,10 +16,10 @@ use super::recover::Recovered;
 use super::shared::{Shared, keep, wait_for_room};
 use super::wait::patiently;
 use super::writer::Writer;
-use crate::folder::Lock;
+use crate::folder::{Folder, Lock};
 use crate::group::{Found, Group};
 use crate::log::{
-    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, StorageError,
+    Bounds, Cleaned, Done, Entry, GroupId, Kept, LiveEntries, Liveness, LogStore, Note, Room, StorageError,
 };
 use crate::options::Options;
 use crate::pins::Pin;
@@ -30,6 +30,7 @@ use crate::watermark::Watermark;
 const MAX_WAITING: usize = 16 << 10;
 /// What a log is opened with.
 pub struct Parts {
+    pub folder: Folder,
     pub db: LogDb,
     pub options: Options,
     pub space: Space,
@@ -204,6 +205,7 @@ impl RocksLog {
             let _ = writer.join();
         }
         if self.shared.read_only().is_none() {
+            self.shared.note_manifests();
             self.shared.write_watermark();
         }
     }
@@ -235,6 +237,10 @@ impl LogStore for RocksLog {
         let read_only = self.shared.read_only();
         let read_only = read_only.map(|reason| StorageError::ReadOnly(reason.to_string()));
         read_only.or_else(|| self.shared.space.is_full())
+    }
+
+    fn room(&self) -> Room {
+        self.shared.space.room()
     }
 
     fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
@@ -392,6 +398,23 @@ impl LogStore for RocksLog {
         let bytes = group.lock().bytes(range.clone());
         let live = group.liveness().map_or(0, |liveness| liveness.live_bytes(range));
         bytes.saturating_sub(live)
+    }
+
+    fn dead_ranges(&self, group: GroupId, end: u64) -> Vec<Range<u64>> {
+        let Ok(group) = self.group(group) else {
+            return Vec::new();
+        };
+        let Some(liveness) = group.liveness() else {
+            return Vec::new();
+        };
+        let mut ranges: Vec<_> = group
+            .lock()
+            .runs
+            .iter()
+            .map(|run| run.first..end.min(run.last + 1))
+            .collect();
+        ranges.retain(|range| !range.is_empty() && liveness.live_bytes(range.clone()) == 0);
+        ranges
     }
 
     fn set_liveness(&self, group: GroupId, liveness: Arc<dyn Liveness>) {

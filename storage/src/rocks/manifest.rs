@@ -2,10 +2,13 @@
 //!
 //! RocksDB 11 never ends reading a manifest in which the kind of a record was damaged into one of recycled files: it comes back
 //! to the same record for ever (`ReadPhysicalRecord` in db/log_reader.cc). No manifest has such records.
+//!
+//! It also takes a truncated manifest, or a damaged record length, for a torn last write, and deletes the tables that the rest
+//! named. So the watermark records how long each manifest was ([`Mark`]).
 
 use std::fs::File;
-use std::io::{self, Read as _};
-use std::path::Path;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
 
 use crate::log::StorageError;
 
@@ -16,12 +19,72 @@ const HEADER: usize = 4 + 2 + 1;
 /// Where the checksum ends, and what it covers begins.
 const KIND: usize = 6;
 
+/// A manifest's file number, and the length of its complete records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mark {
+    pub number: u64,
+    pub bytes: u64,
+}
+
+impl Mark {
+    /// The database's mark now, made durable. `None` if it is unchanged, or cannot be read at the moment.
+    pub fn advanced(self, folder: &Path) -> Option<Mark> {
+        let (path, number) = current(folder)?;
+        let mut file = File::open(path).ok()?;
+        let bytes = file.metadata().ok()?.len();
+        if self == (Mark { number, bytes }) {
+            return None;
+        }
+        let start = file.seek(SeekFrom::Start(bytes - bytes % BLOCK as u64)).ok()?;
+        let mut block = Vec::new();
+        read_block(&mut file, &mut block).ok()?;
+        file.sync_data().ok()?;
+        Some(Mark {
+            number,
+            bytes: start + valid_bytes(&block) as u64,
+        })
+        .filter(|now| now.number != self.number || now.bytes > self.bytes)
+    }
+
+    /// Checks that the records up to the mark are still there.
+    pub fn check(self, folder: &Path) -> Result<(), StorageError> {
+        let Some((file, _)) = current(folder).filter(|(_, number)| *number == self.number) else {
+            return Ok(());
+        };
+        // RocksDB reports a manifest that cannot be read.
+        let Ok(manifest) = std::fs::read(&file) else {
+            return Ok(());
+        };
+        let mut offset = 0;
+        for valid in manifest.chunks(BLOCK).map(valid_bytes) {
+            offset += valid as u64;
+            if valid < BLOCK {
+                break;
+            }
+        }
+        if offset >= self.bytes {
+            return Ok(());
+        }
+        let what = format!(
+            "its valid records end here, but {} bytes were durable",
+            self.bytes
+        );
+        Err(StorageError::Damaged { file, offset, what })
+    }
+}
+
+/// The manifest in use, and its file number.
+fn current(folder: &Path) -> Option<(PathBuf, u64)> {
+    let current = std::fs::read_to_string(folder.join("CURRENT")).ok()?;
+    let name = current.trim_end();
+    Some((folder.join(name), name.strip_prefix("MANIFEST-")?.parse().ok()?))
+}
+
 /// Finds records that RocksDB would not get past. All other damage is left to RocksDB, and so is what can not be read.
 pub fn check(folder: &Path) -> Result<(), StorageError> {
-    let Ok(current) = std::fs::read_to_string(folder.join("CURRENT")) else {
+    let Some((path, _)) = current(folder) else {
         return Ok(());
     };
-    let path = folder.join(current.trim_end());
     let Ok(mut file) = File::open(&path) else {
         return Ok(());
     };
@@ -47,19 +110,22 @@ fn read_block(file: &mut File, block: &mut Vec<u8>) -> io::Result<usize> {
 
 /// Where a record says that it is of a recycled file. After one that is damaged otherwise, RocksDB leaves the block as well.
 fn find_recycled(block: &[u8]) -> Option<usize> {
+    let at = valid_bytes(block);
+    is_recycled(*block.get(at + KIND)?).then_some(at)
+}
+
+/// The length of the intact records at the start of a block, including the padding of a complete block.
+fn valid_bytes(block: &[u8]) -> usize {
     let mut at = 0;
-    while let Some(&[c0, c1, c2, c3, low, high, kind]) = block.get(at..at + HEADER) {
-        if is_recycled(kind) {
-            return Some(at);
-        }
+    while let Some(&[c0, c1, c2, c3, low, high, _]) = block.get(at..at + HEADER) {
         let end = at + HEADER + usize::from(u16::from_le_bytes([low, high]));
-        let covered = block.get(at + KIND..end)?;
-        if unmask(u32::from_le_bytes([c0, c1, c2, c3])) != crc32c::crc32c(covered) {
-            return None;
+        if block.get(at + KIND..end).map(crc32c::crc32c) != Some(unmask(u32::from_le_bytes([c0, c1, c2, c3])))
+        {
+            return at;
         }
         at = end;
     }
-    None
+    if block.len() == BLOCK { BLOCK } else { at }
 }
 
 /// As db/log_format.h numbers them.
@@ -75,7 +141,6 @@ fn unmask(stored: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::path::PathBuf;
 
     use rocksdb::{DB, Options};
 
@@ -114,6 +179,24 @@ mod tests {
         assert!(records(&fs::read(manifest).unwrap()).len() > 3);
         check(folder.path()).unwrap();
         check(&folder.path().join("none")).unwrap();
+    }
+
+    #[test]
+    fn damage_before_the_mark_is_found_and_a_torn_write_after_it_is_none() {
+        let (folder, manifest) = database();
+        let sound = fs::read(&manifest).unwrap();
+        let mark = Mark::default().advanced(folder.path()).unwrap();
+        let passes = |bytes: &[u8]| {
+            fs::write(&manifest, bytes).unwrap();
+            mark.check(folder.path()).is_ok()
+        };
+        for at in 0..sound.len() {
+            let mut flipped = sound.clone();
+            flipped[at] ^= 0x10;
+            assert!(!passes(&flipped) && !passes(&sound[..at]), "{at}");
+        }
+        assert!(passes(&sound) && passes(&[&sound, &sound[..10]].concat()));
+        assert_eq!(mark.advanced(folder.path()), None);
     }
 
     #[test]

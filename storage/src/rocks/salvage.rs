@@ -55,7 +55,12 @@ pub fn check_ended(folder: &Folder) -> Result<(), StorageError> {
 }
 
 /// Makes the state one that can be read. Says which rows are lost.
-pub fn salvage(folder: &Folder, options: &Options) -> Result<Vec<LostRows>, StorageError> {
+/// `stale` says why its manifest cannot be trusted, even if RocksDB opens it.
+pub fn salvage(
+    folder: &Folder,
+    options: &Options,
+    stale: Option<StorageError>,
+) -> Result<Vec<LostRows>, StorageError> {
     let (state, aside) = (folder.state(), aside(folder));
     // What it lost the first time may not show any more.
     let again = check_ended(folder).err();
@@ -65,11 +70,11 @@ pub fn salvage(folder: &Folder, options: &Options) -> Result<Vec<LostRows>, Stor
     }
     let opened = RocksState::open(&state, Access::Read, options, None);
     match opened.and_then(|opened| opened.verify()) {
-        Ok(_) if again.is_none() => return Ok(Vec::new()),
+        Ok(_) if again.is_none() && stale.is_none() => return Ok(Vec::new()),
         Ok(_) | Err(StorageError::Damaged { .. }) => (),
         Err(error) => return Err(error),
     }
-    let (source, suspect) = open_anyhow(&state, options)?;
+    let (source, suspect) = open_anyhow(&state, options, stale)?;
     let new = folder.path().join("state.new");
     remove(&new)?;
     let target = RocksState::open(&new, Access::Create, options, None)?;
@@ -98,9 +103,10 @@ pub fn forget(folder: &Folder) -> Result<(), StorageError> {
 fn open_anyhow(
     state: &Path,
     options: &Options,
+    stale: Option<StorageError>,
 ) -> Result<(Option<RocksState>, Option<LostRows>), StorageError> {
     let open = || RocksState::open(state, Access::Salvage, options, None);
-    let error = match open() {
+    let error = match stale.map_or_else(open, Err) {
         Err(error @ StorageError::Damaged { .. }) => error,
         opened => return Ok((Some(opened?), None)),
     };
@@ -124,7 +130,7 @@ fn any(error: StorageError) -> LostRows {
 
 fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, StorageError> {
     let (mut lost, mut batch, mut after) = (Vec::new(), Batch::default(), Vec::new());
-    let mut rows = source.rows();
+    let mut rows = source.all_rows();
     let mut moved = rows.seek(&[]);
     loop {
         match moved {
@@ -146,7 +152,7 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
                 });
                 let Some(before) = before else { break };
                 // An iterator may hold on to the error of an earlier place.
-                rows = source.rows();
+                rows = source.all_rows();
                 moved = rows.seek(&before);
             }
             Err(error) => return Err(error),
@@ -159,7 +165,7 @@ fn copy(source: &RocksState, target: &RocksState) -> Result<Vec<LostRows>, Stora
 /// The first row that can be read, where the one behind `after` can not; `None`: none can.
 fn next_readable(source: &RocksState, after: &[u8]) -> Option<Vec<u8>> {
     let look = |key: &[u8]| -> Result<Option<Vec<u8>>, StorageError> {
-        let mut rows = source.rows();
+        let mut rows = source.all_rows();
         rows.seek(key)?;
         Ok(rows.current().map(|(key, _)| key.to_vec()))
     };

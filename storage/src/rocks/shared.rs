@@ -14,7 +14,7 @@ use super::error::{abort, is_stale};
 use super::log::Parts;
 use super::pace::Pace;
 use crate::cache::FrameCache;
-use crate::folder::Lock;
+use crate::folder::{Folder, Lock};
 use crate::group::Group;
 use crate::log::{GroupId, Kept, StorageError};
 use crate::metrics::Metrics;
@@ -44,6 +44,7 @@ pub struct Shared {
     pub closed: AtomicU64,
     /// Of the segment that was closed last.
     pub pace: AtomicCell<Pace>,
+    folder: Folder,
     watermark: Watermark,
     is_watermark_old: AtomicBool,
     /// The thread that writes it.
@@ -55,6 +56,7 @@ pub struct Shared {
 impl Shared {
     pub fn new(parts: Parts) -> Shared {
         let Parts {
+            folder,
             db,
             options,
             space,
@@ -76,6 +78,7 @@ impl Shared {
             active: AtomicU64::new(recovered.active),
             closed: AtomicU64::new(0),
             pace: AtomicCell::default(),
+            folder,
             watermark,
             is_watermark_old: AtomicBool::new(true),
             keeper: OnceLock::new(),
@@ -108,6 +111,22 @@ impl Shared {
 
     pub fn read_only(&self) -> Option<StorageError> {
         self.read_only.load().as_ref().clone()
+    }
+
+    /// A write to the log was synced. Only the writer calls this, so no other write is under way.
+    pub fn note_synced(&self) {
+        self.watermark.databases().sequence = self.db.raw().latest_sequence_number();
+    }
+
+    /// Records how far the manifests have grown. RocksDB appends to them in the background.
+    pub fn note_manifests(&self) {
+        let marks = self.watermark.databases().manifests;
+        for (at, database) in self.folder.databases().iter().enumerate() {
+            if let Some(mark) = marks[at].advanced(database) {
+                self.watermark.databases().manifests[at] = mark;
+                self.watermark_changed();
+            }
+        }
     }
 
     /// Something became durable.
@@ -173,6 +192,7 @@ pub fn keep(shared: &Shared, stop: &AtomicBool) {
         shared.write_watermark();
         if looked.is_none_or(|at| since(at) >= SPACE_EVERY) {
             looked = Some(began);
+            shared.note_manifests();
             shared.space.look();
             shared
                 .metrics

@@ -1,5 +1,6 @@
 //! Rows on RocksDB.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -18,13 +19,15 @@ use super::wait::{Wait, patiently};
 use crate::folder::Lock;
 use crate::log::StorageError;
 use crate::options::Options;
-use crate::state::{Batch, Op, Rows, StateStore};
+use crate::staging::Staging;
+use crate::state::{Batch, Op, Rows, StateStore, delete_existing};
 
 /// The rows' database.
 pub struct RocksState {
     db: DB,
     options: rocksdb::Options,
     folder: PathBuf,
+    staging: Staging,
     unlogged: WriteOptions,
     in_ram: ReadOptions,
     is_read_only: bool,
@@ -53,6 +56,7 @@ impl RocksState {
             db,
             options: base,
             folder: folder.into(),
+            staging: Staging(folder.with_file_name("staging")),
             unlogged,
             in_ram: in_ram(),
             is_read_only,
@@ -79,6 +83,26 @@ impl RocksState {
         rows.status().map(|()| count).map_err(|error| self.error(&error))
     }
 
+    pub fn table_bytes(&self) -> u64 {
+        self.db
+            .live_files()
+            .iter()
+            .flatten()
+            .map(|file| file.size as u64)
+            .sum()
+    }
+
+    pub fn all_rows(&self) -> Box<dyn Rows + '_> {
+        self.iterate(ReadOptions::default())
+    }
+
+    fn iterate(&self, reads: ReadOptions) -> Box<dyn Rows + '_> {
+        Box::new(RocksRows {
+            state: self,
+            rows: self.db.raw_iterator_opt(reads),
+        })
+    }
+
     /// Who is told of damage that is found later.
     pub fn tell(&self, log: Arc<Shared>) {
         // There is one log.
@@ -86,7 +110,10 @@ impl RocksState {
     }
 
     fn error(&self, error: &rocksdb::Error) -> StorageError {
-        let error = storage_error(&self.folder, error);
+        self.found(storage_error(&self.folder, error))
+    }
+
+    fn found(&self, error: StorageError) -> StorageError {
         if let Some(log) = self.told.get() {
             log.found(&error);
         }
@@ -169,11 +196,8 @@ impl StateStore for RocksState {
         self.persist(|| self.db.write_opt(WriteBatch::from_data(data), &self.unlogged))
     }
 
-    fn rows(&self) -> Box<dyn Rows + '_> {
-        Box::new(RocksRows {
-            state: self,
-            rows: self.db.raw_iterator(),
-        })
+    fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        self.iterate(bounded(ReadOptions::default(), keys))
     }
 
     fn get_held(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -182,11 +206,35 @@ impl StateStore for RocksState {
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
-    fn held_rows(&self) -> Box<dyn Rows + '_> {
-        Box::new(RocksRows {
-            state: self,
-            rows: self.db.raw_iterator_opt(in_ram()),
-        })
+    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        self.iterate(bounded(in_ram(), keys))
+    }
+
+    fn stage(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        self.writable()?;
+        if let Some(log) = self.told.get() {
+            log.space.admit_staged(value.len() as u64)?;
+        }
+        self.staging.put(key, value)
+    }
+
+    /// Formats 1 and 2 staged values as rows. Those come first: files beside them were left before a downgrade.
+    fn staged(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        match self.get(key)? {
+            None => self.staging.get(key).map_err(|error| self.found(error)),
+            row => Ok(row),
+        }
+    }
+
+    fn unstage(&self, key: &[u8]) -> Result<(), StorageError> {
+        self.writable()?;
+        self.staging.remove(key)
+    }
+
+    fn unstage_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
+        self.writable()?;
+        self.staging.remove_all(keys.clone())?;
+        delete_existing(self, keys)
     }
 
     fn flush(&self) -> Result<(), StorageError> {
@@ -198,6 +246,11 @@ impl StateStore for RocksState {
             self.db.flush()
         })
     }
+}
+
+fn bounded(mut reads: ReadOptions, keys: Range<&[u8]>) -> ReadOptions {
+    reads.set_iterate_range(keys);
+    reads
 }
 
 /// For whoever does not wait for the disk.

@@ -263,6 +263,7 @@ impl Writer {
         let clock = &self.shared.options.env.clock;
         let start = clock.now_ns();
         self.shared.db.write_synced(batch)?;
+        self.shared.note_synced();
         let elapsed = clock.now_ns().saturating_sub(start);
         self.shared.metrics.sync_ns.record(elapsed);
         Ok(())

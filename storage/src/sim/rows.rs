@@ -1,7 +1,7 @@
 //! Rows on the simulated disk: a journal of batches.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -110,9 +110,10 @@ impl StateStore for SimState {
         Ok(())
     }
 
-    fn rows(&self) -> Box<dyn Rows + '_> {
+    fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         Box::new(SimRows {
             rows: self.lock().clone(),
+            keys: keys.start.to_vec()..keys.end.to_vec(),
             at: None,
         })
     }
@@ -125,12 +126,13 @@ impl StateStore for SimState {
 
 struct SimRows {
     rows: Arc<Map>,
+    keys: Range<Vec<u8>>,
     at: Option<Vec<u8>>,
 }
 
 impl SimRows {
     fn go(&mut self, to: Option<Vec<u8>>) -> Result<(), StorageError> {
-        self.at = to;
+        self.at = to.filter(|key| self.keys.contains(key));
         Ok(())
     }
 }

@@ -89,7 +89,7 @@ fn damaged_reads(storage: &Storage) -> usize {
 #[test]
 fn a_whole_store_is_whole() {
     let folder = filled();
-    let report = doctor::check(folder.path()).unwrap();
+    let report = doctor::check(folder.path(), &options()).unwrap();
     assert!(report.is_whole(), "{report}");
     assert!(
         report.frames > 100 && report.rows == 1000 && report.groups == 2,
@@ -97,7 +97,7 @@ fn a_whole_store_is_whole() {
     );
     let storage = open(folder.path()).unwrap();
     assert!(matches!(
-        doctor::check(folder.path()),
+        doctor::check(folder.path(), &options()),
         Err(StorageError::Locked(_))
     ));
     assert!(matches!(
@@ -112,7 +112,7 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     let folder = filled();
     let file = files(&folder.path().join("log"), |name| name.ends_with(".sst")).swap_remove(2);
     flip(&file, 20_000);
-    let report = doctor::check(folder.path()).unwrap();
+    let report = doctor::check(folder.path(), &options()).unwrap();
     assert!(!report.is_whole());
     assert!(
         report
@@ -219,7 +219,7 @@ fn check_flip_in_written(offset: u64) {
         storage.state.write(Batch::default()).unwrap_err();
     }
     assert_eq!(fs::read(&wal).unwrap(), before);
-    assert!(!doctor::check(copy.path()).unwrap().is_whole());
+    assert!(!doctor::check(copy.path(), &options()).unwrap().is_whole());
 
     let is_lossy = |storage: &Storage| storage.log.note(A, Note::Lossy).unwrap().is_some();
     let storage = accept_loss(copy.path());
@@ -284,7 +284,7 @@ fn any_file_may_be_damaged() {
                 _ if length > 0 => flip(&file, length / 2),
                 _ => continue,
             }
-            let report = doctor::check(folder.path());
+            let report = doctor::check(folder.path(), &options());
             match open(folder.path()) {
                 Ok(storage) => {
                     let lost = damaged_reads(&storage);
@@ -317,11 +317,32 @@ fn any_file_may_be_damaged() {
 fn damage_in_rows_that_is_found_later_makes_the_store_read_only() {
     let folder = filled();
     let files = files(&folder.path().join("state"), |name| name.ends_with(".sst"));
-    flip(&files[0], 100);
     let storage = open(folder.path()).unwrap();
+    flip(&files[0], 100);
     assert!(storage.read_only().is_none());
     let found = (0..1000u32).find_map(|n| storage.state.get(&n.to_be_bytes()).err());
     assert!(matches!(found, Some(StorageError::Damaged { .. })), "{found:?}");
     assert!(storage.read_only().is_some());
     assert!(matches!(storage.log.is_full(), Some(StorageError::ReadOnly(_))));
+}
+
+#[test]
+fn a_lost_vote_is_found_although_no_entry_is_missing() {
+    let folder = filled();
+    let storage = open(folder.path()).unwrap();
+    wait(|done| storage.log.set_note(A, Note::Vote, "the last vote".into(), done)).unwrap();
+    drop(storage);
+    let wal = files(&folder.path().join("log"), |name| name.ends_with(".log"))
+        .pop()
+        .unwrap();
+    let at = fs::read(&wal)
+        .unwrap()
+        .windows(13)
+        .position(|bytes| bytes == b"the last vote");
+    flip(&wal, at.unwrap() as u64);
+    let report = doctor::check(folder.path(), &options()).unwrap();
+    assert!(report.to_string().contains("Raft vote"), "{report}");
+    assert!(open(folder.path()).unwrap().read_only().is_some());
+    drop(accept_loss(folder.path()));
+    assert!(open(folder.path()).unwrap().read_only().is_none());
 }

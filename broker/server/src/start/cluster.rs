@@ -89,6 +89,12 @@ impl Clustered {
         front.set_cluster(&options.cluster.name, look(&options.cluster, &address, &live));
         tracing::info!("Cluster name is {}", options.cluster.name);
         tracing::info!("Listening for route connections on {bound}");
+        if !bound.ip().to_canonical().is_loopback() && tls.is_none() && options.cluster.login.is_none() {
+            tracing::warn!(
+                "the cluster port {bound} has no authentication: anyone who can reach it can read and write all data; \
+                 set `cluster.tls`, or restrict access to the port"
+            );
+        }
         let own = Hello {
             cluster: options.cluster.name.clone(),
             node_id: number.number,

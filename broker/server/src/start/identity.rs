@@ -91,7 +91,7 @@ fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
                 is_new: false,
                 grows: false,
                 is_renamed: of != cluster,
-                starts: count_start(folder)?,
+                starts: next_start(folder),
             }),
             None => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -112,12 +112,13 @@ fn of_folder(folder: &Path, cluster: &str) -> io::Result<Number> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let number = random();
             write(&file, &encode(number, cluster))?;
+            record_start(folder, 1)?;
             Ok(Number {
                 number,
                 is_new: true,
                 grows: false,
                 is_renamed: false,
-                starts: count_start(folder)?,
+                starts: 1,
             })
         }
         Err(error) if mainstem_storage::is_unreadable(&error) => {
@@ -162,7 +163,7 @@ pub(super) fn is_alone(folder: &Path) -> io::Result<()> {
 /// The folder of a node that was alone is one of the cluster's from now on.
 pub(super) fn keep(folder: &Path, cluster: &str) -> io::Result<()> {
     rename(folder, ALONE, cluster)?;
-    count_start(folder).map(drop)
+    record_start(folder, 1)
 }
 
 /// The cluster of the node with this number is called so from now on.
@@ -170,16 +171,20 @@ pub(super) fn rename(folder: &Path, number: u64, cluster: &str) -> io::Result<()
     write(&folder.join(FILE), &encode(number, cluster))
 }
 
-/// Counts this start, in the file `starts`: `[count u64][CRC32C u32]`, little-endian. What can not be read counts as none: then
+/// The number of this start, by the file `starts`: `[count u64][CRC32C u32]`, little-endian. What can not be read counts as none: then
 /// the cluster knows of a later one.
-fn count_start(folder: &Path) -> io::Result<u64> {
-    let file = folder.join(STARTS);
-    let before = fs::read(&file).ok().and_then(|bytes| decode_starts(&bytes));
-    let starts = before.unwrap_or(0).saturating_add(1);
+fn next_start(folder: &Path) -> u64 {
+    let before = fs::read(folder.join(STARTS))
+        .ok()
+        .and_then(|bytes| decode_starts(&bytes));
+    before.unwrap_or(0).saturating_add(1)
+}
+
+/// Call it after the store has passed its checks, so that a refused start changes no file, and before the cluster learns the number.
+pub(super) fn record_start(folder: &Path, starts: u64) -> io::Result<()> {
     let mut bytes = starts.to_le_bytes().to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-    write(&file, &bytes)?;
-    Ok(starts)
+    write(&folder.join(STARTS), &bytes)
 }
 
 fn decode_starts(bytes: &[u8]) -> Option<u64> {

@@ -38,6 +38,10 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
         "mainstem_raft_replication_lag_entries",
         "Lag of the slowest replica in committed entries, for groups that this node leads.",
     );
+    let mut stalled = Family::gauge(
+        "mainstem_raft_commit_stalled",
+        "1 if the group has been unable to commit for 10 seconds.",
+    );
     let mut led = 0_u64;
     let mut without_leader = 0_u64;
     for group in streams.groups() {
@@ -45,6 +49,7 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
         let labels = [("group", number.as_str())];
         lag.add(&labels, group.committed.saturating_sub(group.applied));
         behind.add(&labels, group.last_index.saturating_sub(group.committed));
+        stalled.add(&labels, u64::from(group.is_stalled));
         last.add(&labels, group.last_index);
         without_leader += u64::from(group.leader.is_none());
         if group.leads {
@@ -59,7 +64,7 @@ fn of_groups(streams: &Streams) -> Vec<Family> {
         "Raft groups with a local replica and no known leader.",
     )
     .with(&[], without_leader);
-    vec![lag, behind, last, replicas, led, without]
+    vec![lag, behind, last, replicas, led, without, stalled]
 }
 
 fn of_store(store: &Snapshot, is_read_only: bool) -> Vec<Family> {

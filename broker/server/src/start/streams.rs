@@ -136,6 +136,9 @@ pub(super) async fn start(
             folder,
         });
     }
+    if let Some(cluster) = cluster.filter(|_| damage::of(&store).is_none()) {
+        identity::record_start(&folder, cluster.number.starts).map_err(of_number)?;
+    }
     let recovers = cluster.is_some() && recover::is_ordered(&folder);
     if recovers {
         tracing::warn!("forced recovery: continuing as a single node; data held only by other nodes is lost");
@@ -407,6 +410,7 @@ fn open(options: &StreamsOptions, folder: &Path) -> Result<Storage, StartError> 
         state_cache_bytes: options.index_cache_bytes,
         mark_bytes: options.min_free_bytes.unwrap_or(of_disk.mark_bytes),
         garbage: f64::from(options.max_garbage_percent) / 100.0,
+        check_group: mainstem_streams::check_group,
         ..of_disk
     };
     let store = Storage::open(folder, store_options).map_err(|source| StartError::Store {

@@ -110,6 +110,11 @@ pub(crate) fn behind(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
+/// The smallest key that is greater than `key`.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 fn with_number(mut key: Vec<u8>, number: u64) -> Vec<u8> {
     key.extend_from_slice(&number.to_be_bytes());
     key

@@ -5,10 +5,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use mainstem_storage::StorageError;
 
 use super::{GroupMachine, View};
+use crate::keys;
 
 /// How often a look may miss what it had before, until it waits for the disk after all.
 const MAX_AGAIN: u32 = 16;
@@ -26,10 +28,10 @@ const MOST_ENTRY_BYTES: usize = 256 << 10;
 pub(crate) enum Missed {
     Entry(u64),
     Row(Vec<u8>),
-    /// Rows from a key on.
-    Rows(Vec<u8>),
-    /// Rows from a key back.
-    RowsBefore(Vec<u8>),
+    /// Rows from a key on, up to a bound.
+    Rows(Vec<u8>, Vec<u8>),
+    /// Rows from a key back, down to a bound.
+    RowsBefore(Vec<u8>, Vec<u8>),
 }
 
 /// Whether whoever looks waits for the disk, and else what was missed first.
@@ -115,13 +117,21 @@ impl GroupMachine {
         match missed {
             Missed::Entry(index) => self.fetch_entries(*index, ahead_bytes.min(MOST_ENTRY_BYTES)),
             Missed::Row(key) => self.store.get(key).map(drop),
-            Missed::Rows(key) => self.fetch_rows(key, ahead_bytes, false),
-            Missed::RowsBefore(key) => self.fetch_rows(key, ahead_bytes, true),
+            Missed::Rows(key, end) => self.fetch_rows(key, key..end, ahead_bytes, false),
+            Missed::RowsBefore(key, start) => {
+                self.fetch_rows(key, start..&keys::after(key), ahead_bytes, true)
+            }
         }
     }
 
-    fn fetch_rows(&self, key: &[u8], ahead_bytes: usize, is_back: bool) -> Result<(), StorageError> {
-        let mut rows = self.store.rows();
+    fn fetch_rows(
+        &self,
+        key: &[u8],
+        bounds: Range<&[u8]>,
+        ahead_bytes: usize,
+        is_back: bool,
+    ) -> Result<(), StorageError> {
+        let mut rows = self.store.rows(bounds);
         match is_back {
             true => rows.seek_back(key)?,
             false => rows.seek(key)?,

@@ -1,5 +1,7 @@
 //! Making a state consistent again that lost rows. For `mainstem doctor`: nobody uses the group.
 
+use std::ops::Range;
+
 use mainstem_storage::{Batch, StateStore, StorageError};
 
 use super::GroupMachine;
@@ -26,6 +28,33 @@ impl GroupMachine {
 }
 
 impl View {
+    /// The sequences of a stream's messages that cannot be read any more.
+    pub(crate) fn unreadable(&mut self, id: StreamId) -> Result<Vec<Range<u64>>, StorageError> {
+        let mut lost: Vec<Range<u64>> = Vec::new();
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(lost);
+        };
+        let mut next = stream.first_seq;
+        while let Some(seq) = stream.next_live(&cx.rows, next)? {
+            next = seq + 1;
+            match stream
+                .runs
+                .position(&cx.rows, id, seq)?
+                .map(|position| cx.subject_at(&position))
+            {
+                Some(Ok(_)) => {}
+                None | Some(Err(StorageError::Missing { .. } | StorageError::Damaged { .. })) => {
+                    match lost.last_mut() {
+                        Some(last) if last.end == seq => last.end = next,
+                        _ => lost.push(seq..next),
+                    }
+                }
+                Some(Err(error)) => return Err(error),
+            }
+        }
+        Ok(lost)
+    }
+
     fn mend(
         &mut self,
         state: &dyn StateStore,

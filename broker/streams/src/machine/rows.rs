@@ -1,7 +1,7 @@
 //! Rows that are written back: changes stay here until a checkpoint, and are seen as if they were written.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -76,10 +76,10 @@ impl Rows {
     }
 
     /// What the store has.
-    fn stored(&self) -> Box<dyn mainstem_storage::Rows + '_> {
+    fn stored(&self, keys: Range<&[u8]>) -> Box<dyn mainstem_storage::Rows + '_> {
         match self.patience.is_short() {
-            false => self.store.rows(),
-            true => self.store.held_rows(),
+            false => self.store.rows(keys),
+            true => self.store.held_rows(keys),
         }
     }
 
@@ -137,7 +137,10 @@ impl Rows {
     /// The last row at or before `key` whose key begins with `prefix`.
     pub(crate) fn last_to(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
         let found = self.look_back(key, prefix);
-        found.inspect_err(|error| self.patience.note(error, || Missed::RowsBefore(key.to_vec())))
+        found.inspect_err(|error| {
+            self.patience
+                .note(error, || Missed::RowsBefore(key.to_vec(), prefix.to_vec()))
+        })
     }
 
     fn look_back(&self, key: &[u8], prefix: &[u8]) -> Result<Option<Row>, StorageError> {
@@ -147,7 +150,7 @@ impl Rows {
             .range::<[u8], _>(range)
             .rev()
             .find_map(|(key, value)| value.as_ref().map(|value| (key.clone(), value.clone())));
-        let mut rows = self.stored();
+        let mut rows = self.stored(prefix..&keys::after(key));
         rows.seek_back(key)?;
         while let Some((stored_key, value)) = rows.current() {
             if !stored_key.starts_with(prefix) {
@@ -160,7 +163,7 @@ impl Rows {
                 break;
             }
             if let Some(from) = self.cut_from(stored_key) {
-                let from = from.to_vec();
+                let from = from.max(prefix).to_vec();
                 rows.seek_back(&from)?;
                 if rows.current().is_some_and(|(key, _)| key == from) {
                     rows.prev()?;
@@ -182,7 +185,10 @@ impl Rows {
         show: impl FnMut(&[u8], &Bytes) -> Result<ControlFlow<()>, StorageError>,
     ) -> Result<(), StorageError> {
         let shown = self.walk(from, to, show);
-        shown.inspect_err(|error| self.patience.note(error, || Missed::Rows(from.to_vec())))
+        shown.inspect_err(|error| {
+            self.patience
+                .note(error, || Missed::Rows(from.to_vec(), to.to_vec()))
+        })
     }
 
     fn walk(
@@ -198,10 +204,10 @@ impl Rows {
             .changed
             .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
             .peekable();
-        let mut rows = self.stored();
+        let mut rows = self.stored(from..to);
         rows.seek(from)?;
         loop {
-            let stored = rows.current().filter(|(key, _)| *key < to);
+            let stored = rows.current();
             let flow = match (held.peek(), stored) {
                 (None, None) => return Ok(()),
                 (Some((held_key, _)), stored) if stored.is_none_or(|(key, _)| held_key.as_slice() <= key) => {

@@ -89,12 +89,9 @@ impl State {
             next_id: 1,
             ..State::default()
         };
-        let mut rows = store.rows();
+        let mut rows = store.rows(&rows::first(group)..&(group.0 + 1).to_be_bytes());
         rows.seek(&rows::first(group))?;
         while let Some((key, value)) = rows.current() {
-            if !rows::is_of(group, key) {
-                break;
-            }
             match rows::decode(key, value)? {
                 rows::Row::Next(stream, group) => {
                     state.next_id = state.next_id.max(stream);

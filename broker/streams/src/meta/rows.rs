@@ -69,10 +69,6 @@ pub(super) fn first(group: GroupId) -> Vec<u8> {
     key(group, STREAM)
 }
 
-pub(super) fn is_of(group: GroupId, key: &[u8]) -> bool {
-    key.starts_with(&group.0.to_be_bytes())
-}
-
 pub(super) fn stream_key(group: GroupId, id: StreamId) -> Vec<u8> {
     let mut key = key(group, STREAM);
     key.extend_from_slice(&id.0.to_be_bytes());

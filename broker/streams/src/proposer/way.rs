@@ -65,6 +65,9 @@ const SEARCH: Duration = Duration::from_millis(250);
 /// How long a leader that is no longer one may take to answer.
 const GRACE: Duration = Duration::from_millis(250);
 
+/// A last resort: replication takes as long as the links need, and a lost connection or a new leader ends the wait earlier.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Who leads a group now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
@@ -269,7 +272,7 @@ impl Way {
             return Box::pin(std::future::ready(Err(Failure::Refused(Error::NotAvailable))));
         };
         let (number, peers, replica) = (self.number, Arc::clone(peers), self.replica());
-        let asked = peers.ask(to, question);
+        let asked = peers.ask_within(to, question, FORWARD_TIMEOUT);
         Box::pin(async move {
             let answered = tokio::select! {
                 answered = asked => answered,

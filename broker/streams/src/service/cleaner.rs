@@ -40,8 +40,10 @@ impl Cleaner {
             .name("cleaner".into())
             .spawn(move || {
                 let mut failed = Failed::new();
-                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(parts.every) {
+                let (mut interval, mut applied) = (parts.every, 0);
+                while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(interval) {
                     parts.clean(&runtime, &mut failed);
+                    interval = parts.interval(&mut applied);
                 }
                 drop(parts);
                 // Nobody waits where the service was dropped.
@@ -62,6 +64,17 @@ impl Cleaner {
 }
 
 impl Parts {
+    /// Cleans more often while the log grows on a disk that could fill up between two cleanings.
+    fn interval(&self, applied: &mut u64) -> Duration {
+        let now = (self.groups)().iter().map(|group| group.metrics().applied).sum();
+        let grows = std::mem::replace(applied, now) != now;
+        if grows && self.log.room().is_low() {
+            self.every / 8
+        } else {
+            self.every
+        }
+    }
+
     fn clean(&self, runtime: &Handle, failed: &mut Failed) {
         if let Err(error) = self.keep_failed(failed) {
             tracing::warn!(%error, "log compaction failed; will retry");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use mainstem_record::EntryReader;
-use mainstem_storage::{Batch, GroupId, Kept, LogStore, LostRows, StateStore, StorageError};
+use mainstem_storage::{Batch, GroupId, Kept, LogStore, LostRows, Note, StateStore, Storage, StorageError};
 
 use super::lane;
 use crate::command::{Decoded, StreamId};
@@ -18,34 +18,43 @@ const OF_MESSAGES: [Kind; 4] = [Kind::Runs, Kind::Subject, Kind::Posting, Kind::
 
 /// Gives up what a store lost, so that the service starts on it again: entries of logs, and rows of the state, which are
 /// made good as far as the log has what they said. For `mainstem doctor`: the store is opened to accept loss, and no
-/// service runs on it. Returns what is to be said about the rows, a line each.
+/// service runs on it. Returns a report of the losses, one line each.
 ///
 /// # Errors
 /// The store cannot be read or written.
 #[crate::boxed]
-pub async fn accept_loss(
-    log: &Arc<dyn LogStore>,
-    state: &Arc<dyn StateStore>,
-    lost: &[LostRows],
-) -> Result<Vec<String>, StorageError> {
-    let groups = std::iter::once((lane::META, Kept::Synced)).chain(lane::GROUPS);
-    let durable: Vec<_> = groups.filter(|(_, kept)| *kept != Kept::Memory).collect();
-    for (number, kept) in &durable {
-        log.open_group(GroupId(*number), *kept)?;
-        mainstem_raft::accept_loss(log, state, GroupId(*number)).await?;
-    }
+pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
+    let (log, state, durable) = (&store.log, &store.state, store.durable_at_open());
     let mut said = Vec::new();
-    for (number, _) in durable {
-        let group = GroupId(number);
+    if durable.is_empty() {
+        said.push(
+            "the watermark was lost: if the log also lost its last entries, their sequences will be reused"
+                .into(),
+        );
+    }
+    let fixed = lane::GROUPS
+        .into_iter()
+        .filter(|(_, kept)| *kept != Kept::Memory)
+        .map(|(number, _)| number);
+    let groups: BTreeSet<u32> = fixed
+        .chain([lane::META])
+        .chain(durable.keys().map(|group| group.0))
+        .collect();
+    // The metadata group comes first: it has the names that the report uses.
+    for group in groups.iter().copied().map(GroupId) {
+        log.open_group(group, Kept::Synced)?;
+        if log.note(group, Note::Installing)?.is_some() || log.note(group, Note::Leaving)?.is_some() {
+            continue;
+        }
         let hurt = Hurt {
             log,
             state,
             group,
-            lost,
+            groups: &groups,
+            lost: store.lost_rows(),
         };
-        if hurt.is_any()? {
-            hurt.mend(&mut said).await?;
-        }
+        hurt.repair(durable.get(&group).copied().unwrap_or(0), &mut said)
+            .await?;
     }
     Ok(said)
 }
@@ -55,10 +64,51 @@ struct Hurt<'a> {
     log: &'a Arc<dyn LogStore>,
     state: &'a Arc<dyn StateStore>,
     group: GroupId,
+    /// All groups on disk.
+    groups: &'a BTreeSet<u32>,
     lost: &'a [LostRows],
 }
 
 impl Hurt<'_> {
+    async fn repair(&self, durable: u64, said: &mut Vec<String>) -> Result<(), StorageError> {
+        let (number, end) = (self.group.0, durable.max(self.log.bounds(self.group).next));
+        let is_meta = number == lane::META;
+        mainstem_raft::accept_loss(self.log, self.state, self.group).await?;
+        let next = self.log.bounds(self.group).next;
+        if self.is_any()? {
+            self.mend(said).await?;
+        } else if !is_meta {
+            self.mend_messages(&[], said)?;
+        }
+        // The names of recent streams may be in the log only. A cluster decides itself which entries are committed.
+        if is_meta && self.groups.iter().all(|group| *group < meta::FIRST_GROUP) {
+            self.replay().await?;
+        }
+        if next >= end {
+            return Ok(());
+        }
+        said.push(format!(
+            "group {number}: the last log entries, {next} to {}, are lost with all they contained",
+            end - 1
+        ));
+        self.replay().await?;
+        if is_meta {
+            said.push(
+                "streams created by those entries may be lost; if created again, they reuse their sequences"
+                    .into(),
+            );
+            return self.mend_names(said);
+        }
+        let machine = self.machine()?;
+        for (id, name) in self.names()? {
+            let seq = machine.with(|view| view.stream(id).map_or(0, |stream| stream.last_seq)) + 1;
+            said.push(format!(
+                "{name}: any messages from sequence {seq} on are lost, and their sequences will be reused"
+            ));
+        }
+        Ok(())
+    }
+
     fn is_any(&self) -> Result<bool, StorageError> {
         let is_old = self.log.bounds(self.group).first > 0 && !self.is_joined()?;
         Ok(is_old || self.may_touch(&self.group.0.to_be_bytes()))
@@ -79,7 +129,8 @@ impl Hurt<'_> {
         let is_meta = number == lane::META;
         let is_whole = if is_meta { MetaCommand::is_valid } else { is_entry };
         if mainstem_raft::is_complete(self.log, self.group, |data| is_whole(data)).await? {
-            self.rebuild().await?;
+            self.delete(&[number.to_be_bytes().to_vec()])?;
+            self.replay().await?;
             said.push(format!(
                 "group {number}: rebuilding its state from the log, which is complete"
             ));
@@ -91,8 +142,8 @@ impl Hurt<'_> {
         }
     }
 
-    async fn rebuild(&self) -> Result<(), StorageError> {
-        self.delete(&[self.group.0.to_be_bytes().to_vec()])?;
+    /// Applies the entries that the rows do not have yet.
+    async fn replay(&self) -> Result<(), StorageError> {
         let machine: Arc<dyn mainstem_raft::Machine> = match self.group.0 {
             lane::META => MetaMachine::open(self.group, Arc::clone(self.state))?,
             _ => self.machine()?,
@@ -121,14 +172,12 @@ impl Hurt<'_> {
 
     fn mend_names(&self, said: &mut Vec<String>) -> Result<(), StorageError> {
         let mut streams = Vec::new();
-        for (number, kept) in lane::GROUPS {
-            if kept != Kept::Memory {
-                let rows = stream_rows(&**self.state, number)?;
-                streams.extend(rows.into_iter().map(|(id, row)| (number, id, row)));
-            }
+        for &number in self.groups.iter().filter(|number| **number != lane::META) {
+            let rows = stream_rows(&**self.state, number)?;
+            streams.extend(rows.into_iter().map(|(id, row)| (number, id, row)));
         }
         let added = meta::mend(self.group, self.state, streams)?;
-        if !self.is_joined()? {
+        if !self.is_joined()? && self.log.bounds(self.group).next > 0 {
             self.skip()?;
         }
         said.push(format!(
@@ -144,10 +193,11 @@ impl Hurt<'_> {
         if !self.is_joined()? {
             self.delete(&[number.to_be_bytes().to_vec()])?;
             self.skip()?;
+            said.push(format!(
+                "group {number}: its state is lost, and with it the messages of all its streams"
+            ));
             said.extend(names.values().map(|name| {
-                format!(
-                    "{name}: all messages and consumers are lost; the stream restarts at its first sequence"
-                )
+                format!("{name}: all messages and consumers are lost; its sequences will be reused")
             }));
             return Ok(());
         }
@@ -161,7 +211,7 @@ impl Hurt<'_> {
             if !rows.contains_key(&id) || !has_state {
                 self.delete(&keys::OF_STREAMS.map(|kind| of_stream(number, kind, id)))?;
                 said.push(format!(
-                    "{name}: all messages and consumers are lost; the stream restarts at its first sequence"
+                    "{name}: all messages and consumers are lost; its sequences will be reused"
                 ));
                 continue;
             }
@@ -187,10 +237,39 @@ impl Hurt<'_> {
                 ));
             }
         }
-        for (id, gone) in self.machine()?.mend(&**self.state, &hurt)? {
-            let unnamed = format!("stream ID {}", id.0);
-            let name = names.get(&id).unwrap_or(&unnamed);
-            said.push(format!("{name}: rebuilt from the log, {gone} messages are lost"));
+        self.mend_messages(&hurt, said)
+    }
+
+    /// Rebuilds the streams that lost rows, and those whose messages cannot all be read.
+    fn mend_messages(&self, lost_rows: &[StreamId], said: &mut Vec<String>) -> Result<(), StorageError> {
+        let (machine, names) = (self.machine()?, self.names()?);
+        let name = |id: StreamId| {
+            names
+                .get(&id)
+                .cloned()
+                .unwrap_or_else(|| format!("stream ID {}", id.0))
+        };
+        let mut hurt = lost_rows.to_vec();
+        for id in stream_rows(&**self.state, self.group.0)?.into_keys() {
+            let lost = machine.with(|view| view.unreadable(id))?;
+            said.extend(lost.iter().map(|lost| {
+                format!(
+                    "{}: sequences {} to {} are lost",
+                    name(id),
+                    lost.start,
+                    lost.end - 1
+                )
+            }));
+            hurt.extend(lost.first().map(|_| id));
+        }
+        if hurt.is_empty() && !self.is_any()? {
+            return Ok(());
+        }
+        for (id, gone) in machine.mend(&**self.state, &hurt)? {
+            said.push(format!(
+                "{}: rebuilt from the log, {gone} messages are lost",
+                name(id)
+            ));
         }
         Ok(())
     }
@@ -215,9 +294,9 @@ impl Hurt<'_> {
 fn stream_rows(state: &dyn StateStore, group: u32) -> Result<BTreeMap<StreamId, StreamRow>, StorageError> {
     let prefix = of_kind(group, Kind::Stream);
     let mut found = BTreeMap::new();
-    let mut rows = state.rows();
+    let mut rows = state.rows(&prefix..&behind(&prefix));
     rows.seek(&prefix)?;
-    while let Some((key, value)) = rows.current().filter(|(key, _)| key.starts_with(&prefix)) {
+    while let Some((key, value)) = rows.current() {
         // What is no stream is found by whoever opens the group.
         if let (Some(id), Ok(row)) = (stream::stream_of(key), StreamRow::decode(value)) {
             found.insert(id, row);

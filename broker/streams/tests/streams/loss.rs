@@ -69,7 +69,7 @@ async fn damage_and_mend(folder: &Path, percent: usize) -> Vec<String> {
     };
     let store = Storage::open(folder, options).unwrap();
     assert!(!store.lost_rows().is_empty(), "nothing is lost at {percent}%");
-    let said = mainstem_streams::accept_loss(&store.log, &store.state, store.lost_rows()).await;
+    let said = mainstem_streams::accept_loss(&store).await;
     store.close().unwrap();
     said.unwrap()
 }

@@ -47,7 +47,7 @@ impl Ledger {
 impl Inner {
     fn read(group: GroupId, state: &dyn StateStore) -> Inner {
         let mut inner = Inner::default();
-        let mut rows = state.rows();
+        let mut rows = state.rows(&[]..&[u8::MAX]);
         let prefix = key(group, 0);
         rows.seek(&prefix).unwrap();
         while let Some((key, value)) = rows.current() {

@@ -19,11 +19,12 @@ impl StateStore for Disk {
         Ok(())
     }
 
-    fn rows(&self) -> Box<dyn Rows + '_> {
+    fn rows(&self, keys: std::ops::Range<&[u8]>) -> Box<dyn Rows + '_> {
         let rows = self
             .world()
             .rows
             .iter()
+            .filter(|(key, _)| keys.contains(&key.as_slice()))
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
         Box::new(SimRows { rows, at: None })

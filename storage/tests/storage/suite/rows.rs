@@ -18,7 +18,7 @@ pub fn rows_are_written_and_ranged_over(mut store: Box<dyn Factory>) {
         assert_eq!(state.get(&[1, gone]).unwrap(), None);
     }
     {
-        let mut rows = state.rows();
+        let mut rows = state.rows(&[0]..&[2]);
         rows.seek(&[1, 50]).unwrap();
         assert_eq!(rows.current(), Some((&[1, 51][..], &[51][..])));
         let mut later = Batch::default();
@@ -35,6 +35,17 @@ pub fn rows_are_written_and_ranged_over(mut store: Box<dyn Factory>) {
         assert_eq!(rows.current(), None);
         rows.next().unwrap();
         rows.seek_back(&[0]).unwrap();
+        assert_eq!(rows.current(), None);
+    }
+    for mut rows in [
+        state.rows(&[1, 49]..&[1, 51]),
+        state.held_rows(&[1, 49]..&[1, 51]),
+    ] {
+        rows.seek(&[1, 50]).unwrap();
+        assert_eq!(rows.current(), None);
+        rows.seek_back(&[1, 50]).unwrap();
+        assert_eq!(rows.current().unwrap().0, [1, 49]);
+        rows.prev().unwrap();
         assert_eq!(rows.current(), None);
     }
     state.flush().unwrap();

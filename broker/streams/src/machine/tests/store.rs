@@ -159,8 +159,14 @@ impl StateStore for State {
         Ok(())
     }
 
-    fn rows(&self) -> Box<dyn Rows + '_> {
-        let rows = self.0.lock().unwrap().clone().into_iter().collect();
+    fn rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        let rows = self
+            .0
+            .lock()
+            .unwrap()
+            .range(keys.start.to_vec()..keys.end.to_vec())
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
         Box::new(Snapshot {
             rows,
             at: 0,
@@ -173,8 +179,14 @@ impl StateStore for State {
         self.get(key)
     }
 
-    fn held_rows(&self) -> Box<dyn Rows + '_> {
-        let rows = self.0.lock().unwrap().clone().into_iter().collect();
+    fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
+        let rows = self
+            .0
+            .lock()
+            .unwrap()
+            .range(keys.start.to_vec()..keys.end.to_vec())
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
         Box::new(Snapshot {
             rows,
             at: 0,

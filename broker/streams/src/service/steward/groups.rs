@@ -37,6 +37,8 @@ pub struct GroupInfo {
     pub last_index: u64,
     pub committed: u64,
     pub applied: u64,
+    /// It has been unable to commit for a while.
+    pub is_stalled: bool,
     /// This node among them.
     pub members: Vec<Member>,
 }
@@ -156,6 +158,7 @@ impl Streams {
             last_index: metrics.last_index,
             committed: metrics.committed,
             applied: metrics.applied,
+            is_stalled: metrics.is_stalled,
             members,
         }
     }

@@ -13,7 +13,7 @@ use crate::service::Streams;
 
 /// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
 /// would be an entry that stops the group.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 
 /// Between two tries to raise the level for those who do not wait for that.
 const AGAIN: Duration = Duration::from_secs(1);

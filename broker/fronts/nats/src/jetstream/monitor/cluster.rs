@@ -131,6 +131,9 @@ fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
         return None;
     }
     let groups = streams.groups();
-    let without = groups.iter().find(|group| group.leader.is_none())?;
-    Some(format!("JetStream group {} has no leader", without.name))
+    if let Some(without) = groups.iter().find(|group| group.leader.is_none()) {
+        return Some(format!("JetStream group {} has no leader", without.name));
+    }
+    let stalled = groups.iter().find(|group| group.is_stalled)?;
+    Some(format!("JetStream group {} cannot commit", stalled.name))
 }

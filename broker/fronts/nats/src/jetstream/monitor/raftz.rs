@@ -141,6 +141,7 @@ mod tests {
             last_index: 12,
             committed: 11,
             applied: 10,
+            is_stalled: false,
             members: vec![member(1, None), member(2, Some(0)), member(3, Some(5))],
         }
     }

@@ -19,8 +19,9 @@ use crate::service::lane::Lane;
 const PIECE_BYTES: usize = 60 << 10;
 const PIECES: usize = 4;
 
-/// Messages that may be left when the stream begins to rest, and how often what came meanwhile is copied at most before.
-const NEAR: u64 = 512;
+/// The stream is frozen after a round of copying that was this quick, or after this many rounds. What arrived during a quick round
+/// is quick to copy too, whatever the size of the messages and the rate of the link.
+const QUICK_ROUND: Duration = Duration::from_millis(100);
 const ROUNDS: usize = 16;
 
 /// How long a stream rests at most before its move is given up.
@@ -179,10 +180,11 @@ impl Drive {
             }
             let last_seq =
                 self.look(|view, leaving| view.stream(leaving.stream).map_or(0, |stream| stream.last_seq));
-            if last_seq < next + NEAR {
+            let began = Instant::now();
+            self.copy_messages(door, next, last_seq).await?;
+            if began.elapsed() < QUICK_ROUND {
                 break;
             }
-            self.copy_messages(door, next, last_seq).await?;
         }
         let mark = self.look(|view, leaving| view.id_mark(leaving.stream));
         self.copy_ids(door).await?;

@@ -1,0 +1,139 @@
+//! Replication of one group's entries to one peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, ready};
+use futures_util::{Stream, StreamExt, stream};
+use openraft::LogIdOptionExt;
+use openraft::error::RPCError;
+use openraft::raft::StreamAppendResult;
+use tokio::time::Instant;
+
+use crate::codec::entry_bytes;
+use crate::network::Network;
+use crate::peer::{Peer, ends, outcome, unreachable};
+use crate::types::Types;
+use crate::window::Window;
+use crate::wire::{Append, Appended};
+
+/// Requests of one group in flight to one peer.
+const MAX_IN_FLIGHT: usize = 32;
+/// Time without progress. A peer's disk may stall for seconds, and resending entries only makes it slower.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much later followers may learn the commit index. Only reads on followers wait for it.
+const MOMENT: Duration = Duration::from_millis(2);
+/// From this size on, it pays to ask whether the peer needs a request before sending it.
+const PROBE_BYTES: usize = 128 << 10;
+
+type Outcome = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+struct Pipeline {
+    peer: Peer,
+    network: Arc<Network>,
+    window: Arc<Window>,
+}
+
+/// Sends requests without waiting for earlier responses, until one fails.
+pub fn run<S>(peer: Peer, network: Arc<Network>, input: S) -> impl Stream<Item = Outcome> + Send
+where
+    S: Stream<Item = Append> + Send + Unpin + 'static,
+{
+    let window = network.window(peer.target);
+    let pipeline = Arc::new(Pipeline {
+        peer,
+        network,
+        window,
+    });
+    let sent = together(input)
+        .enumerate()
+        .then(move |(number, append)| pipeline.clone().send(append, number == 0));
+    until_error(sent.buffered(MAX_IN_FLIGHT))
+}
+
+impl Pipeline {
+    /// Returns when the request is sent, with a future for its outcome.
+    async fn send(self: Arc<Self>, append: Append, is_first: bool) -> impl Future<Output = Outcome> + Send {
+        let (ends, bytes) = (ends(&append), append.entries.iter().map(entry_bytes).sum());
+        let known = if self.is_withheld(&append) {
+            Some(Err(unreachable("the replica needs a snapshot").into()))
+        } else if is_first && bytes >= PROBE_BYTES {
+            self.probe(&append).await.transpose()
+        } else {
+            None
+        };
+        if let Some(response) = known {
+            return Either::Left(ready(response.and_then(|response| outcome(response, ends))));
+        }
+        let permit = self.window.acquire(bytes).await;
+        let response = self.peer.append(&self.network, &append, APPEND_TIMEOUT);
+        Either::Right(async move {
+            let response = response.await?;
+            permit.acknowledged();
+            outcome(response, ends)
+        })
+    }
+
+    /// Whether the entries are about to be purged, or would not fit on the peer's disk. Openraft purges nothing that an open
+    /// pipeline has yet to send, so a slow replica could otherwise fill this node's disk.
+    fn is_withheld(&self, append: &Append) -> bool {
+        let (group, next) = (self.peer.group.group, append.prev_log_id.next_index());
+        let members = self.network.members();
+        !append.entries.is_empty()
+            && members.get(&group).is_some_and(|member| {
+                next < member.shared.purge_target()
+                    || self.network.overflows(self.peer.target, group, member, next)
+            })
+    }
+
+    /// The response to a request, if empty requests can tell it: the peer already has the entries, or cannot append them. That
+    /// is common while a new leader searches for the end of a follower's log, and after a lost response.
+    async fn probe(&self, append: &Append) -> Result<Option<Appended>, RPCError<Types>> {
+        let (prev, last) = ends(append);
+        let [has_prev, has_last] = [prev, last].map(|prev_log_id| {
+            let empty = Append {
+                vote: append.vote,
+                prev_log_id,
+                entries: Vec::new(),
+                leader_commit: append.leader_commit,
+            };
+            self.peer.append(&self.network, &empty, APPEND_TIMEOUT)
+        });
+        let has_prev = has_prev.await?;
+        if !has_prev.is_success() {
+            return Ok(Some(has_prev));
+        }
+        Ok(Some(has_last.await?).filter(Appended::is_success))
+    }
+}
+
+/// Leaves out messages that only say what is committed, where entries follow in a moment: those say it as well. Else each entry
+/// would cost two messages.
+fn together<S>(input: S) -> impl Stream<Item = Append> + Send
+where
+    S: Stream<Item = Append> + Send + Unpin,
+{
+    stream::unfold(input.fuse(), |mut input| async {
+        let mut append = input.next().await?;
+        let until = Instant::now() + MOMENT;
+        while append.entries.is_empty()
+            && let Ok(Some(next)) = tokio::time::timeout_at(until, input.next()).await
+        {
+            append = next;
+        }
+        Some((append, input))
+    })
+}
+
+/// A stream that ends behind the first answer after which others would make no sense.
+fn until_error<S>(stream: S) -> impl Stream<Item = S::Item> + Send
+where
+    S: Stream<Item = Outcome> + Send,
+{
+    stream::unfold(Some(Box::pin(stream)), |stream| async {
+        let mut stream = stream?;
+        let item = stream.next().await?;
+        let goes_on = matches!(item, Ok(Ok(_)));
+        Some((item, goes_on.then_some(stream)))
+    })
+}

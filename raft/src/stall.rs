@@ -1,0 +1,69 @@
+//! Detects groups that cannot commit.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mainstem_storage::GroupId;
+use mainstem_transport::Service;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::Instant;
+
+use crate::inbound::Member;
+use crate::network::Network;
+use crate::role;
+
+/// Much longer than an election.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The commit index of each group that is waiting, and since when it has not advanced.
+#[derive(Default)]
+pub struct Stalls(BTreeMap<GroupId, (u64, Instant)>);
+
+impl Stalls {
+    pub fn check(&mut self, network: &Network) {
+        let before = std::mem::take(&mut self.0);
+        for (group, member) in network.members().iter() {
+            let committed = member.shared.committed();
+            let unchanged = before.get(group).filter(|(index, _)| *index == committed);
+            let since = unchanged.map_or_else(Instant::now, |(_, since)| *since);
+            let reason = obstacle(network, *group, member);
+            if reason.is_some() {
+                self.0.insert(*group, (committed, since));
+            }
+            let reason = reason.filter(|_| since.elapsed() >= STALL_TIMEOUT);
+            match (
+                member.shared.is_stalled.swap(reason.is_some(), Ordering::Relaxed),
+                reason,
+            ) {
+                (false, Some(reason)) => {
+                    tracing::warn!(group = group.0, "Raft group cannot commit: {reason}")
+                }
+                (true, None) => tracing::info!(group = group.0, "Raft group is no longer stalled"),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// What the group is waiting for, as far as this replica can tell.
+fn obstacle(network: &Network, group: GroupId, member: &Member) -> Option<&'static str> {
+    let own = *member.raft.node_id();
+    let membership = member
+        .raft
+        .server_metrics()
+        .borrow_watched()
+        .membership_config
+        .clone();
+    membership.voter_ids().find(|id| *id == own)?;
+    let (role, _) = role::look(&member.raft, &member.shared);
+    match role.leader {
+        None => Some("it has no leader"),
+        Some(leader) if leader != own => {
+            (!network.transport.is_connected(leader, Service::Beat)).then_some("its leader is unreachable")
+        }
+        Some(_) if !role.leads => Some("no quorum responds"),
+        Some(_) => (member.log.store().bounds(group).next > member.shared.committed())
+            .then_some("no quorum has stored the latest entries; check the links and disks"),
+    }
+}

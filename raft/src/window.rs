@@ -1,0 +1,114 @@
+//! Flow control for the entries that all groups send to one peer.
+//!
+//! The window holds what the link carries in about a second. That keeps the link busy, and one group's backlog delays the other
+//! groups' entries by no more than that.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+const TARGET_LATENCY: Duration = Duration::from_secs(1);
+const MIN_BYTES: usize = 256 << 10;
+/// A larger request is sent alone.
+const MAX_BYTES: usize = 16 << 20;
+
+#[derive(Default)]
+pub struct Window {
+    /// Senders are admitted in order, so that a large request is not starved.
+    turn: tokio::sync::Mutex<()>,
+    state: Mutex<State>,
+    released: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    size: usize,
+    in_flight: usize,
+}
+
+/// A request's share of the window, until it is dropped.
+pub struct Permit {
+    window: Arc<Window>,
+    bytes: usize,
+    /// Bytes in flight when it was sent, including its own.
+    in_flight: usize,
+    sent_at: Instant,
+}
+
+impl Window {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Forgets the measured rate: a new connection may take another path.
+    pub fn reset(&self) {
+        self.lock().size = 0;
+    }
+
+    pub async fn acquire(self: &Arc<Self>, bytes: usize) -> Permit {
+        let _turn = self.turn.lock().await;
+        loop {
+            if let Some(permit) = self.try_acquire(bytes) {
+                return permit;
+            }
+            self.released.notified().await;
+        }
+    }
+
+    fn try_acquire(self: &Arc<Self>, bytes: usize) -> Option<Permit> {
+        let mut state = self.lock();
+        let fits = state.in_flight < state.size.max(MIN_BYTES) && state.in_flight + bytes <= MAX_BYTES;
+        (fits || state.in_flight == 0).then(|| {
+            state.in_flight += bytes;
+            Permit {
+                window: self.clone(),
+                bytes,
+                in_flight: state.in_flight,
+                sent_at: Instant::now(),
+            }
+        })
+    }
+}
+
+impl Permit {
+    /// The peer has responded. A quick response shows only a lower bound of the link's rate, so it never shrinks the window.
+    pub fn acknowledged(self) {
+        let latency = self.sent_at.elapsed().max(Duration::from_millis(1));
+        let carried = (self.in_flight as f64 * TARGET_LATENCY.div_duration_f64(latency)) as usize;
+        let mut state = self.window.lock();
+        state.size = match latency > TARGET_LATENCY {
+            true => state.size.min(carried),
+            false => state.size.max(carried),
+        };
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.window.lock().in_flight -= self.bytes;
+        self.window.released.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_window_follows_the_rate_of_the_link() {
+        let window = Arc::new(Window::default());
+        for (ms_per_mib, admitted) in [(250, 4), (1, 16), (2_000, 1), (500, 2)] {
+            let permit = window.acquire(MIB).await;
+            tokio::time::advance(Duration::from_millis(ms_per_mib)).await;
+            permit.acknowledged();
+            let permits: Vec<_> = std::iter::from_fn(|| window.try_acquire(MIB)).collect();
+            assert_eq!(permits.len(), admitted);
+        }
+        let _oversized = window.acquire(4 * MAX_BYTES).await;
+        assert!(window.try_acquire(1).is_none());
+    }
+}

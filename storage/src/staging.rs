@@ -1,0 +1,95 @@
+//! Pieces of snapshots that are being received, one file each: `[value][CRC32C u32]`, named by the key in hexadecimal.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use crate::folder::{damaged, failed};
+use crate::log::StorageError;
+
+/// The directory `staging`. It is created when it is first needed.
+pub struct Staging(pub PathBuf);
+
+impl Staging {
+    /// Paths sort like their keys.
+    fn path(&self, key: &[u8]) -> PathBuf {
+        self.0
+            .join(key.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    }
+
+    /// Durable when it returns.
+    pub fn put(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+        let path = self.path(key);
+        let write = || {
+            if !self.0.exists() {
+                fs::create_dir_all(&self.0)?;
+                File::open(self.0.parent().unwrap_or(&self.0))?.sync_all()?;
+            }
+            let mut file = File::create(&path)?;
+            file.write_all(value)?;
+            file.write_all(&crc32c::crc32c(value).to_le_bytes())?;
+            file.sync_all()?;
+            File::open(&self.0)?.sync_all()
+        };
+        write().map_err(|error| failed(&path, &error))
+    }
+
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let path = self.path(key);
+        let Some(file) = optional(&path, fs::read(&path))?.map(Bytes::from) else {
+            return Ok(None);
+        };
+        match file.split_last_chunk() {
+            Some((value, checksum)) if *checksum == crc32c::crc32c(value).to_le_bytes() => {
+                Ok(Some(file.slice_ref(value)))
+            }
+            _ => Err(damaged(&path, "checksum mismatch".into())),
+        }
+    }
+
+    pub fn remove(&self, key: &[u8]) -> Result<(), StorageError> {
+        let path = self.path(key);
+        optional(&path, fs::remove_file(&path)).map(drop)
+    }
+
+    pub fn remove_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
+        let paths = self.path(keys.start)..self.path(keys.end);
+        for entry in optional(&self.0, fs::read_dir(&self.0))?.into_iter().flatten() {
+            let path = entry.map_err(|error| failed(&self.0, &error))?.path();
+            if paths.contains(&path) {
+                optional(&path, fs::remove_file(&path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn optional<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(|error| failed(path, &error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_checked_and_removed_by_range() {
+        let directory = tempfile::tempdir().unwrap();
+        let staging = Staging(directory.path().join("staging"));
+        for key in [[1, 255], [2, 0], [2, 200], [3, 0]] {
+            staging.put(&key, &key).unwrap();
+        }
+        staging.remove_all(&[2]..&[3]).unwrap();
+        assert_eq!(fs::read_dir(&staging.0).unwrap().count(), 2);
+        assert_eq!(staging.get(&[2, 0]).unwrap(), None);
+        assert_eq!(staging.get(&[3, 0]).unwrap().unwrap(), [3, 0][..]);
+        fs::write(staging.path(&[3, 0]), "damaged").unwrap();
+        assert!(matches!(staging.get(&[3, 0]), Err(StorageError::Damaged { .. })));
+    }
+}
