@@ -17,6 +17,9 @@ use crate::types::StreamInfo;
 /// Replicas of what a front makes in a cluster: what is acknowledged stands a node's loss.
 const REPLICAS: i32 = 3;
 
+/// After this long, a group's leader has completed any creation that was interrupted.
+const CREATION_NS: u64 = 30_000_000_000;
+
 /// A stream's name, and whether it was there before.
 enum Named {
     Before(Arc<Placed>),
@@ -119,13 +122,29 @@ impl Streams {
     pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
         match self.look_up(account, &config.name).await {
             Err(Error::StreamNotFound) => {}
-            found => return found,
+            found => return self.when_usable(found?).await,
         }
         let made = self.create_replicated(account, config).await;
         match (self.look_up(account, &config.name).await, made) {
             (Err(Error::StreamNotFound), Err(error)) => Err(error),
             (found, _) => found,
         }
+    }
+
+    /// A stream that another node is still creating is in the metadata before its group has it, and would refuse writes.
+    async fn when_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
+        let id = stream.id();
+        let is_new = |placed: &Arc<Placed>| {
+            self.is_clustered() && self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS
+        };
+        if let Some(placed) = self.meta.with(|names| names.get(id)).filter(is_new)
+            && self
+                .lane_of(&placed)
+                .is_none_or(|lane| lane.machine.with(|view| view.stream(id).is_none()))
+        {
+            self.make_missing(&placed).await?;
+        }
+        Ok(stream)
     }
 
     /// Finds the stream's name, or makes it.
