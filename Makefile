@@ -213,6 +213,10 @@ bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three 
 	bin/mainstem bench compare --cluster 3 --server-a "bin/nats-server -js -sd {dir}" --name-a mainstem \
 	    --server-b "$(NATS_SERVER) -js -sd {dir}" --name-b nats-server $(ARGS)
 
+.PHONY: bench-recovery
+bench-recovery: build clients-python ## measure catch-up over slow links, and the disk use of a replaced node
+	$(CLIENTS)/python/venv/bin/python benches/recovery.py bin/mainstem
+
 RMQTTD := $(CACHE)/rmqttd/0.24.0
 
 # Ours syncs before it acknowledges, mosquitto and rmqttd keep messages in memory, nats-server's adapter syncs every two minutes.

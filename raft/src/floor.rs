@@ -52,6 +52,10 @@ pub struct Follower {
 }
 
 impl Follower {
+    pub fn is_receiving_snapshot(&self) -> bool {
+        self.counts_from == UNDER_WAY
+    }
+
     /// `None`: nothing is kept for it. `matched` is the entry that it will get next, as far as anything was heard of it; `first`
     /// is where the log begins.
     fn new(id: NodeId, matched: Option<u64>, first: u64, rebuilt: Rebuilt) -> Option<Follower> {

@@ -4,13 +4,17 @@
 //! It therefore tells its peers that it is full. A leader then refuses publishes if no quorum has space, and otherwise goes on
 //! without that follower, which catches up from a snapshot.
 //!
-//! The notice is a one-way message on the heartbeat stream: `[version][spare bytes u64]`, little-endian.
+//! A snapshot may fit only without the outdated replica that it replaces. The follower then discards that replica first.
+//!
+//! Both use one-way messages, little-endian: `[version][spare bytes u64]` on the heartbeat stream, and
+//! `[version][group u32][snapshot bytes u64]` on the snapshot stream.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 use mainstem_storage::{GroupId, Kept, LogStore, StorageError};
 use mainstem_transport::Service;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -21,7 +25,7 @@ use crate::inbound::Member;
 use crate::network::Network;
 use crate::types::{NodeId, Raft};
 
-/// The format version that introduced the notice.
+/// The format version that introduced these messages.
 const FORMAT: u32 = 3;
 /// A full node repeats its notice every second.
 const NOTICE_TTL: Duration = Duration::from_millis(2500);
@@ -54,21 +58,67 @@ impl FullPeers {
     }
 }
 
+impl Member {
+    /// A snapshot of the entries below `next`, sent by `leader`, did not fit. Marks this replica to be discarded if that makes room.
+    pub fn make_room_for_snapshot(&self, group: GroupId, leader: NodeId, next: u64) {
+        let log = self.log.store();
+        let end = log.bounds(group).next;
+        let needed = self.incoming.announced_bytes.swap(u64::MAX, Ordering::Relaxed);
+        let available = log.bytes(group, 0..end).saturating_add(log.room().free_bytes);
+        let follows = self
+            .log
+            .vote()
+            .is_some_and(|vote| vote.leader_id.node_id == leader);
+        if follows
+            && group != METADATA
+            && self.log.kept() != Kept::Memory
+            && end > 0
+            && needed.saturating_add(needed / 8) <= available
+        {
+            self.shared.superseded_by.store(next, Ordering::Relaxed);
+        }
+    }
+}
+
 impl Network {
+    fn knows_format(&self) -> bool {
+        let is_older =
+            |id| self.transport.is_connected(id, Service::Beat) && self.transport.level(id) < FORMAT;
+        !self.transport.peers().iter().any(|peer| is_older(peer.id))
+    }
+
+    /// Tells a peer the size of the snapshot that follows.
+    pub fn announce_snapshot(&self, peer: NodeId, group: GroupId, bytes: u64) {
+        if self.knows_format() {
+            let mut notice = versioned(16);
+            notice.put_u32_le(group.0);
+            notice.put_u64_le(bytes);
+            // If this fails, so does the snapshot.
+            let _ = self.transport.send(peer, Service::Snapshot, notice.freeze());
+        }
+    }
+
+    pub fn snapshot_announced(&self, mut notice: &[u8]) {
+        if get_version(&mut notice).is_ok()
+            && let (Ok(group), Ok(bytes)) = (notice.try_get_u32_le(), notice.try_get_u64_le())
+            && let Ok(member) = self.member(GroupId(group))
+        {
+            member.incoming.announced_bytes.store(bytes, Ordering::Relaxed);
+        }
+    }
+
     /// Tells all peers if this node's disk is full.
     pub fn announce_if_full(&self, log: &dyn LogStore) {
         if !matches!(log.is_full(), Some(StorageError::Full { .. })) {
             return;
         }
-        let mut peers = self.transport.peers();
-        peers.retain(|peer| self.transport.is_connected(peer.id, Service::Beat));
-        if peers.iter().any(|peer| self.transport.level(peer.id) < FORMAT) {
+        if !self.knows_format() {
             return;
         }
         let mut notice = versioned(16);
         notice.put_u64_le(log.room().spare_bytes);
         let notice = notice.freeze();
-        for peer in peers {
+        for peer in self.transport.peers() {
             // A peer that misses this notice gets the next one.
             let _ = self.transport.send(peer.id, Service::Beat, notice.clone());
         }

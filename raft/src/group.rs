@@ -137,6 +137,12 @@ impl Group {
         member.is_some_and(|member| member.recall.is_lost())
     }
 
+    /// This replica should be [discarded](crate::Groups::discard) to make room for a snapshot. A quorum without it has committed
+    /// entries beyond its log, so that quorum has everything that it has. Ask again after the shutdown: it may have caught up.
+    pub fn is_superseded(&self) -> bool {
+        self.log.bounds(self.id).next < self.shared.superseded_by.load(Ordering::Relaxed)
+    }
+
     /// What others reach this group by.
     pub(crate) fn as_member(&self, log: &GroupLog, recall: &Arc<Recall>) -> Option<Member> {
         self.running.as_ref().map(|running| Member {

@@ -178,7 +178,10 @@ fn answer_vote(network: &Network, group: GroupId, request: VoteRequest<Types>, i
     tokio::spawn(async move {
         let vote = async {
             let member = member?;
-            if !may_vote_by_log(&member) || !member.recall.may_vote(request.last_log_id.as_ref()) {
+            if !may_vote_by_log(&member)
+                || request.last_log_id < member.log.discarded()
+                || !member.recall.may_vote(request.last_log_id.as_ref())
+            {
                 return Err(Refusal::NoGroup);
             }
             let raft = member.raft;

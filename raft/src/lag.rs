@@ -178,15 +178,18 @@ impl Watch {
     }
 }
 
-/// Followers that have no space for the entries they lack.
+/// Followers that have no space for the entries they lack, and those further behind, who would prevent the purge.
 fn overflowing(network: &Network, members: &BTreeMap<GroupId, Member>) -> Replicas {
     let mut found = Replicas::default();
     for (group, member) in members {
-        for follower in followers(&member.raft, &member.shared).unwrap_or_default() {
-            if network.overflows(follower.id, *group, member, follower.counts_from) {
-                found.insert((*group, Some(follower.id)));
-            }
-        }
+        let mut all = followers(&member.raft, &member.shared).unwrap_or_default();
+        all.retain(|follower| !follower.is_receiving_snapshot());
+        let full = all
+            .iter()
+            .filter(|follower| network.overflows(follower.id, *group, member, follower.next));
+        let last = full.map(|follower| follower.next).max();
+        all.retain(|follower| Some(follower.next) <= last);
+        found.extend(all.iter().map(|follower| (*group, Some(follower.id))));
     }
     found
 }

@@ -116,6 +116,11 @@ impl GroupLog {
         self.shared.set_committed(last.next_index());
     }
 
+    /// The last entry of a log that this replica discarded to make room for a snapshot.
+    pub fn discarded(&self) -> Option<LogId> {
+        codec::decode_log_id(&self.store.note(self.group, Note::Discarded).ok()??).ok()
+    }
+
     pub fn vote(&self) -> Option<Vote> {
         self.notes().vote
     }

@@ -26,8 +26,8 @@ use crate::snapshot;
 use crate::types::{LogId, NodeId, Snapshot, Types, Vote};
 use crate::wire::{self, Answered, Append, Appended, Ask, Beat, Part, Refusal};
 
-/// Between attempts to send a snapshot to a node whose disk is full.
-const FULL_PEER_BACKOFF: Duration = Duration::from_secs(5);
+/// Shortest and longest pause after a peer could not store a snapshot, usually for lack of space.
+const REFUSED_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// How long an answer to a heartbeat or a request for a vote may take at least, whatever openraft says: a little less than what
 /// [`Runtime`](crate::runtime::Runtime) waits.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(550);
@@ -260,9 +260,6 @@ impl RaftNetworkV2<Types> for Peer {
             // Taking a view has its price, and a node may be down for long.
             return Err(unreachable("the node is not connected").into());
         }
-        if network.full_peers.spare_bytes(self.target).is_some() {
-            tokio::time::sleep(FULL_PEER_BACKOFF).await;
-        }
         let group = self.group.group;
         let member = network.member(group).map_err(unreachable)?;
         // The replica counts as one that has this entry, though the view may have later ones.
@@ -277,14 +274,34 @@ impl RaftNetworkV2<Types> for Peer {
             .await;
         let view = view.map_err(unreachable)?.map_err(unreachable)?;
         tracing::info!(group = group.0, to = self.target, "sending snapshot");
-        let way = (&*network.transport, &network.pace);
-        let sent = snapshot::send(way, self.target, group, vote, view);
-        tokio::select! {
-            sent = sent => {
-                let vote = sent.map_err(unreachable)?;
-                rebuilding.installed(member.log.store().bounds(group).next);
-                Ok(SnapshotResponse::new(vote))
+        network.announce_snapshot(self.target, group, view.log_bytes);
+        let transfer = async {
+            let began = tokio::time::Instant::now();
+            match snapshot::send(
+                (&network.transport, &network.pace),
+                self.target,
+                group,
+                vote,
+                view,
+            )
+            .await
+            {
+                Ok(vote) => {
+                    rebuilding.installed(member.log.store().bounds(group).next);
+                    Ok(SnapshotResponse::new(vote))
+                }
+                Err(error) => {
+                    drop(rebuilding);
+                    if matches!(error, snapshot::SendError::Refused(Refusal::Stopped)) {
+                        tokio::time::sleep((4 * began.elapsed()).clamp(REFUSED_BACKOFF.0, REFUSED_BACKOFF.1))
+                            .await;
+                    }
+                    Err(unreachable(error).into())
+                }
             }
+        };
+        tokio::select! {
+            response = transfer => response,
             closed = cancel => Err(closed.into()),
         }
     }

@@ -1,6 +1,7 @@
 //! Replication of one group's entries to one peer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, ready};
@@ -32,6 +33,8 @@ struct Pipeline {
     peer: Peer,
     network: Arc<Network>,
     window: Arc<Window>,
+    /// Later requests could only conflict.
+    has_failed: AtomicBool,
 }
 
 /// Sends requests without waiting for earlier responses, until one fails.
@@ -44,6 +47,7 @@ where
         peer,
         network,
         window,
+        has_failed: AtomicBool::new(false),
     });
     let sent = together(input)
         .enumerate()
@@ -55,14 +59,18 @@ impl Pipeline {
     /// Returns when the request is sent, with a future for its outcome.
     async fn send(self: Arc<Self>, append: Append, is_first: bool) -> impl Future<Output = Outcome> + Send {
         let (ends, bytes) = (ends(&append), append.entries.iter().map(entry_bytes).sum());
-        let known = if self.is_withheld(&append) {
-            Some(Err(unreachable("the replica needs a snapshot").into()))
-        } else if is_first && bytes >= PROBE_BYTES {
-            self.probe(&append).await.transpose()
-        } else {
-            None
+        let is_withheld = self.is_withheld(&append) || self.has_failed.load(Ordering::Relaxed);
+        // A new leader's first request guesses the peer's position, and must get its response even if no entries are sent.
+        let probed = match is_first && (is_withheld || bytes >= PROBE_BYTES) {
+            true => self.probe(&append).await.transpose(),
+            false => None,
         };
-        if let Some(response) = known {
+        let withheld = || is_withheld.then(|| Err(unreachable("the replica needs a snapshot").into()));
+        if let Some(response) = probed.or_else(withheld) {
+            self.has_failed.store(
+                !response.as_ref().is_ok_and(Appended::is_success),
+                Ordering::Relaxed,
+            );
             return Either::Left(ready(response.and_then(|response| outcome(response, ends))));
         }
         let permit = self.window.acquire(bytes).await;

@@ -6,8 +6,15 @@ use mainstem_storage::{Batch, GroupId, Kept, LogStore, Note, StateStore, Storage
 
 use crate::codec;
 use crate::groups::Groups;
+use crate::log_store::GroupLog;
+use crate::shared::Shared;
 use crate::snapshot;
+use crate::sole::finished;
 use crate::types::{LeaderId, LogId};
+
+/// Values of [`Note::Leaving`].
+const REMOVED: &[u8] = &[1];
+const DISCARDED: &[u8] = &[2];
 
 impl Groups {
     /// Something of the group is on disk: this node was part of it when it stopped. Ends a removal that a crash
@@ -29,6 +36,27 @@ impl Groups {
     /// # Errors
     /// The store can not be written: it is ended at the next start.
     pub async fn remove(&self, id: GroupId, kept: Kept) -> Result<(), StorageError> {
+        self.erase(id, kept, REMOVED).await
+    }
+
+    /// Removes the log and rows of a [superseded](crate::Group::is_superseded) replica that was shut down. It stays a member, so it
+    /// keeps its vote, and goes on refusing the candidates that its log would have refused.
+    ///
+    /// # Errors
+    /// The store cannot be read or written.
+    pub async fn discard(&self, id: GroupId, kept: Kept) -> Result<(), StorageError> {
+        let log = GroupLog::open(self.log.clone(), id, kept, Arc::new(Shared::new(id)))?;
+        if let Some(last) = log.last()?.max(log.discarded()) {
+            finished(|done| {
+                self.log
+                    .set_note(id, Note::Discarded, codec::encode_log_id(&last), done)
+            })
+            .await?;
+        }
+        self.erase(id, kept, DISCARDED).await
+    }
+
+    async fn erase(&self, id: GroupId, kept: Kept, mark: &'static [u8]) -> Result<(), StorageError> {
         let (log, state) = (Arc::clone(&self.log), Arc::clone(&self.state));
         #[allow(
             clippy::disallowed_methods,
@@ -36,7 +64,7 @@ impl Groups {
         )]
         let removed = tokio::task::spawn_blocking(move || {
             if kept != Kept::Memory {
-                let mark = bytes::Bytes::from_static(&[1]);
+                let mark = bytes::Bytes::from_static(mark);
                 snapshot::wait(|done| log.set_note(id, Note::Leaving, mark, done))?;
             }
             remove(&log, &state, id, kept)
@@ -77,10 +105,14 @@ fn remove(
         // Rows that come back after a crash would stand on a log that is gone.
         state.flush()?;
     }
+    if log.note(id, Note::Leaving)?.is_none_or(|mark| mark != DISCARDED) {
+        for note in [Note::Vote, Note::Discarded] {
+            snapshot::wait(|done| log.remove_note(id, note, done))?;
+        }
+    }
     for note in [
         Note::Purged,
         Note::Committed,
-        Note::Vote,
         Note::Installing,
         Note::Lossy,
         Note::Leaving,

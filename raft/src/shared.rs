@@ -25,6 +25,8 @@ pub struct Shared {
     /// Openraft was told to purge the entries below this index.
     purge_target: AtomicU64,
     pub is_stalled: AtomicBool,
+    /// The entries below this index are committed, and their snapshot fits only in place of this replica.
+    pub superseded_by: AtomicU64,
     /// For whom the log is kept, where this node leads.
     pub followers: Followers,
     pub rest: Rest,
@@ -46,6 +48,7 @@ impl Shared {
             floor: AtomicU64::new(0),
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
+            superseded_by: AtomicU64::new(0),
             followers: Followers::default(),
             rest: Rest::default(),
             applied_leader: Mutex::new(None),

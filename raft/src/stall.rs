@@ -62,7 +62,7 @@ fn obstacle(network: &Network, group: GroupId, member: &Member) -> Option<&'stat
         Some(leader) if leader != own => {
             (!network.transport.is_connected(leader, Service::Beat)).then_some("its leader is unreachable")
         }
-        Some(_) if !role.leads => Some("no quorum responds"),
+        Some(_) if !role.leads => Some("it has lost its quorum"),
         Some(_) => (member.log.store().bounds(group).next > member.shared.committed())
             .then_some("no quorum has stored the latest entries; check the links and disks"),
     }

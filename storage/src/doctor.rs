@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use crate::folder::Folder;
-use crate::inspect::{check_manifests, mismatches, missing_writes, read_watermark};
+use crate::inspect::{check_manifests, check_staged, mismatches, missing_writes, read_watermark};
 use crate::log::{GroupId, StorageError};
 use crate::options::Options;
 use crate::rocks::db::{Access, LogDb};
@@ -37,7 +37,13 @@ impl Report {
     }
 
     fn add(&mut self, error: StorageError) {
-        self.damage.push(Damage { error, lost: None });
+        if self
+            .damage
+            .iter()
+            .all(|known| known.error.to_string() != error.to_string())
+        {
+            self.damage.push(Damage { error, lost: None });
+        }
     }
 }
 
@@ -84,6 +90,7 @@ pub fn check(folder: &Path, options: &Options) -> Result<Report, StorageError> {
         .unwrap_or_default();
     let rows = RocksState::open(&folder.state(), Access::Read, options, None).and_then(|state| {
         let rows = state.verify()?;
+        check_staged(&state, &recovered)?;
         mismatches(&folder, &state, &recovered, options)
             .into_iter()
             .for_each(|error| report.add(error));

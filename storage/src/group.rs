@@ -14,7 +14,7 @@ use crate::pins::Pins;
 /// Entries in memory that are looked at to tell how many bytes a range of them takes.
 const SAMPLES: u64 = 1024;
 /// Notes a group has at most.
-const NOTES: usize = 7;
+const NOTES: usize = 8;
 
 /// A group.
 pub struct Group {

@@ -42,6 +42,7 @@ pub fn inspect(
     let db = LogDb::open(folder, Access::Read, options)?;
     let state = RocksState::open(&folder.state(), Access::Read, options, None)?;
     let recovered = recover(&db)?;
+    check_staged(&state, &recovered)?;
     let mut damage = missing_writes(folder, &db, &recovered, &(marks, databases));
     if state.table_bytes() <= VERIFIED_STATE_BYTES {
         match state.verify() {
@@ -72,6 +73,22 @@ pub fn check_manifests(folder: &Folder, databases: &Databases) -> Result<(), Sto
         .iter()
         .zip(folder.databases())
         .try_for_each(|(mark, path)| mark.check(&path))
+}
+
+/// Verifies the snapshot pieces that interrupted installations need. Their keys begin with the group.
+pub fn check_staged(state: &RocksState, recovered: &Recovered) -> Result<(), StorageError> {
+    for (group, found) in &recovered.groups {
+        if found
+            .notes
+            .iter()
+            .any(|(note, _)| *note == Note::Installing as u8)
+        {
+            state
+                .staging
+                .verify(&group.0.to_be_bytes()..&(group.0 + 1).to_be_bytes())?;
+        }
+    }
+    Ok(())
 }
 
 /// Durable writes that the log no longer has.

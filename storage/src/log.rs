@@ -44,6 +44,8 @@ pub enum Note {
     Leaving = 5,
     /// The store was opened to go on without what is lost: of what is needed of the log, something may be missing.
     Lossy = 6,
+    /// The last entry of a log that was discarded to make room for a snapshot.
+    Discarded = 7,
 }
 
 /// What a log holds as a log. Entries below `first` may still be readable (see [`LogStore::purge`]).
@@ -97,7 +99,7 @@ pub enum StorageError {
     #[error("the log of group {group} ends at {last}, but was durable up to {watermark}")]
     Truncated { group: u32, last: u64, watermark: u64 },
     /// Free space is below the mark; appends are refused until there is more.
-    #[error("the disk is full: {free_bytes} bytes free, {mark_bytes} required (`streams.min_free`)")]
+    #[error("the disk is full{}", shortfall(*.free_bytes, *.mark_bytes))]
     Full { free_bytes: u64, mark_bytes: u64 },
     /// The store was opened read-only because it is damaged.
     #[error("the store is read-only: {0}")]
@@ -115,6 +117,16 @@ pub enum StorageError {
     Missing { group: u32, index: u64 },
     #[error("{0}")]
     Io(String),
+}
+
+/// A mark of 1 stands for unknown figures: the error came from RocksDB, or concerns a peer's disk.
+fn shortfall(free_bytes: u64, mark_bytes: u64) -> String {
+    match mark_bytes {
+        1 => String::new(),
+        _ => {
+            format!(": {free_bytes} bytes free, {mark_bytes} (`streams.min_free`) plus the ballast required")
+        }
+    }
 }
 
 /// The log of all groups of a node.

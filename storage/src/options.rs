@@ -50,6 +50,9 @@ const MIN_SEGMENT_BYTES: u64 = 512 << 10;
 /// With so many segments a log is long. Each is a file, and RocksDB goes through all of them for each new one.
 const LONG_SEGMENTS: u64 = 4_096;
 
+/// The ballast must also take what a leader has sent before it learns that this node is full.
+const BALLASTS_A_VOLUME: u64 = 16;
+
 /// A message may be larger than a segment, and is written twice.
 const MIN_BALLAST_BYTES: u64 = 4 << 20;
 
@@ -83,7 +86,7 @@ impl Options {
             state_buffer_bytes,
             clean_bytes: part(self.clean_bytes as usize) as u64,
             mark_bytes: segment_bytes,
-            ballast_bytes: (2 * segment_bytes + state_buffer_bytes as u64).max(MIN_BALLAST_BYTES),
+            ballast_bytes: (bytes / BALLASTS_A_VOLUME).clamp(MIN_BALLAST_BYTES, self.ballast_bytes),
             ..self
         }
     }

@@ -18,6 +18,9 @@ use crate::log::{Room, StorageError};
 /// Files that a volume must have room for: flushing, and opening the store again, make some.
 const MIN_FILES: u64 = 48;
 
+/// A snapshot's header and end marker are smaller than this, and may take more of the reserve.
+const SMALL_PIECE_BYTES: u64 = 64 << 10;
+
 /// Watches the free space of a folder.
 pub struct Space {
     folder: PathBuf,
@@ -87,7 +90,8 @@ impl Space {
     /// Checks that a snapshot piece fits. It may take half of the reserve, because a snapshot can be what frees space.
     pub fn admit_staged(&self, bytes: u64) -> Result<(), StorageError> {
         self.look();
-        let fits = self.free_bytes() >= bytes + self.ballast_bytes / 2;
+        let reserve = self.ballast_bytes / if bytes < SMALL_PIECE_BYTES { 8 } else { 2 };
+        let fits = self.free_bytes() >= bytes + reserve;
         self.is_full().filter(|_| !fits).map_or(Ok(()), Err)
     }
 

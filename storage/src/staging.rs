@@ -38,7 +38,14 @@ impl Staging {
     }
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let path = self.path(key);
+        Self::read(self.path(key))
+    }
+
+    pub fn verify(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
+        self.each(keys, |path| Self::read(path).map(drop))
+    }
+
+    fn read(path: PathBuf) -> Result<Option<Bytes>, StorageError> {
         let Some(file) = optional(&path, fs::read(&path))?.map(Bytes::from) else {
             return Ok(None);
         };
@@ -56,11 +63,19 @@ impl Staging {
     }
 
     pub fn remove_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
+        self.each(keys, |path| optional(&path, fs::remove_file(&path)).map(drop))
+    }
+
+    fn each(
+        &self,
+        keys: Range<&[u8]>,
+        visit: impl Fn(PathBuf) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         let paths = self.path(keys.start)..self.path(keys.end);
         for entry in optional(&self.0, fs::read_dir(&self.0))?.into_iter().flatten() {
             let path = entry.map_err(|error| failed(&self.0, &error))?.path();
             if paths.contains(&path) {
-                optional(&path, fs::remove_file(&path))?;
+                visit(path)?;
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use rocksdb::WriteBatch;
 use rocksdb::statistics::Ticker;
 
 use crate::folder::{Folder, Lock};
-use crate::inspect::{inspect, mismatches};
+use crate::inspect::{check_staged, inspect, mismatches};
 use crate::log::{GroupId, LogStore, Note, StorageError};
 use crate::metrics::{Snapshot, Written};
 use crate::options::Options;
@@ -88,6 +88,7 @@ impl Storage {
         }
         let state = Arc::new(state);
         let parts = Parts {
+            unreported: options.accept_loss.then(|| durable.clone()),
             folder: folder.clone(),
             db,
             options,
@@ -173,6 +174,10 @@ impl Storage {
             return Ok(());
         }
         self.state.flush()?;
+        let shared = self.rocks_log.shared();
+        if shared.unreported.swap(None).is_some() {
+            shared.lower_watermark()?;
+        }
         match self.lost_rows.is_empty() {
             true => Ok(()),
             false => forget(&self.folder),
@@ -199,6 +204,9 @@ impl Opened {
     ) -> Result<Opened, StorageError> {
         let db = LogDb::open(folder, access, options)?;
         let state = RocksState::open(&folder.state(), access, options, Some(lock.clone()))?;
+        if options.accept_loss {
+            check_staged(&state, recovered)?;
+        }
         let (watermark, marks) = open_watermark(folder, access, options)?;
         let mut recovered = recovered.clone();
         if !access.is_read() {

@@ -11,7 +11,7 @@ use crate::{secret, units};
 #[derive(Clone, Debug, Args)]
 pub struct Client {
     /// Comma-separated server URLs, tried in order: nats://[user:password@|token@]host[:port].
-    /// Credentials in a URL override --user and --password
+    /// --user and --password override the credentials in a URL
     #[arg(
         long,
         short,

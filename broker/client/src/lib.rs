@@ -95,7 +95,7 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
         | Command::Bridge(Bridge { client, .. })) = &command;
         let server = connect(client)
             .await
-            .map_err(|error| Failure::new(Exit::Unavailable, format!("{error:#}")))?;
+            .map_err(|error| Failure::new(Exit::Unavailable, describe(&error)))?;
         let done = match command {
             Command::Stream(stream) => server.stream(stream).await,
             Command::Kv(kv) => server.kv(kv).await,
@@ -111,7 +111,7 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
         match done {
             Ok(()) => Ok(Exit::Ok),
             Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
-            Err(error) => Err(Failure::new(Exit::General, format!("{error:#}"))),
+            Err(error) => Err(Failure::new(Exit::General, describe(&error))),
         }
     })
 }
@@ -130,7 +130,7 @@ async fn connect(client: &Client) -> Result<Server> {
     for url in server_urls(&client.server)? {
         match connect_to(client, &url).await {
             Ok(server) => return Ok(server),
-            Err(error) => errors.push(format!("{error:#}")),
+            Err(error) => errors.push(describe(&error)),
         }
     }
     errors.dedup();
@@ -160,10 +160,9 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
             .and_then(|text| options.credentials(&text))
             .with_context(|| format!("cannot read {}", file.display()))?;
     }
-    // As in nats.go, credentials in the URL take precedence.
-    let (user, password) = match (&url.user, &url.password) {
-        (None, None) => (&client.user, &client.password),
-        in_url => in_url,
+    let (user, password) = match (&client.user, &client.password) {
+        (None, None) => (&url.user, &url.password),
+        explicit => explicit,
     };
     if password.as_deref().is_some_and(secret::is_padded) {
         eprintln!("the password begins or ends with whitespace or invisible characters");
@@ -231,6 +230,17 @@ fn confirm(forced: bool, what: &str) -> Result<()> {
         "y" | "Y" | "yes" => Ok(()),
         _ => bail!("cancelled"),
     }
+}
+
+/// An error with its causes, leaving out those that an outer message already quotes.
+fn describe(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 #[cfg(test)]

@@ -46,6 +46,13 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
 }
 
 fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
+    if crate::start::remembered::has_any(folder) {
+        return Err(Failure::new(
+            Exit::General,
+            "this node has peers, and a repair would make its replicas diverge from theirs: start it to recover from them, \
+             or run `mainstem cluster recover` first if they are lost",
+        ));
+    }
     let options = Options {
         accept_loss: true,
         ..options
@@ -57,8 +64,8 @@ fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
         .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
     let accepting = mainstem_streams::accept_loss(&store);
     let said = runtime.block_on(accepting).map_err(|error| failure(&error))?;
-    store.close().map_err(|error| failure(&error))?;
     said.iter().for_each(|line| eprintln!("{line}"));
+    store.close().map_err(|error| failure(&error))?;
     eprintln!("{} repaired: lost data was discarded", folder.display());
     Ok(Exit::Ok)
 }

@@ -20,7 +20,7 @@ mod outlet;
 mod readiness;
 pub mod recover;
 mod reload;
-mod remembered;
+pub mod remembered;
 mod rename;
 mod routes;
 mod signals;

@@ -169,7 +169,7 @@ pub fn recover(
         if Progress::decode(note).is_none() {
             // Formats 1 and 2 stage no end marker.
             let mut end = 1;
-            while state.staged(&aside_key(group, end))?.is_some() {
+            while state.get(&aside_key(group, end))?.is_some() {
                 end += 1;
             }
             state.stage(&aside_key(group, end), &[])?;

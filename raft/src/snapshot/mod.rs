@@ -16,7 +16,7 @@ use mainstem_storage::{Entry, GroupId};
 pub use install::{forget, install, interrupted, recover, wait};
 pub use pace::Pace;
 pub use receive::{Incoming, Snapshots};
-pub use send::{View, send, view};
+pub use send::{SendError, View, send, view};
 
 use crate::codec::{
     self, Applied, CUT, Malformed, get_count, get_optional, get_u64, get_version, get_vote, put_count,

@@ -1,5 +1,6 @@
 //! Receiving a group's state.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ pub struct Incoming {
     state: Arc<dyn StateStore>,
     flusher: Flusher,
     session: AsyncMutex<Session>,
+    /// The size of the snapshot; `u64::MAX` if its sender did not say.
+    pub announced_bytes: AtomicU64,
 }
 
 /// What came so far.
@@ -49,6 +52,7 @@ impl Incoming {
             state,
             flusher,
             session: AsyncMutex::default(),
+            announced_bytes: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -76,6 +80,7 @@ impl Incoming {
 
     async fn piece(
         self: &Arc<Self>,
+        member: &Member,
         from: NodeId,
         number: u64,
         piece: (u64, Bytes),
@@ -86,7 +91,16 @@ impl Incoming {
         if !is_next {
             return Ok(None);
         }
-        self.stage(&mut session, piece.0, piece.1).await?;
+        let next = session
+            .applied
+            .as_ref()
+            .and_then(|applied| applied.last)
+            .next_index();
+        let staged = self.stage(&mut session, piece.0, piece.1).await;
+        if matches!(staged, Err(StorageError::Full { .. })) {
+            member.make_room_for_snapshot(self.group, from, next);
+        }
+        staged?;
         session.pieces += 1;
         let expiry = tokio::spawn(expire(Arc::downgrade(self), number));
         if let Some(previous) = session.expiry.replace(expiry.abort_handle()) {
@@ -173,7 +187,11 @@ async fn expire(incoming: Weak<Incoming>, number: u64) {
 pub struct Snapshots(pub Weak<Network>);
 
 impl Handler for Snapshots {
-    fn message(&self, _from: NodeId, _body: Bytes) {}
+    fn message(&self, _from: NodeId, body: Bytes) {
+        if let Some(network) = self.0.upgrade() {
+            network.snapshot_announced(&body);
+        }
+    }
 
     fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
         let Some(network) = self.0.upgrade() else { return };
@@ -214,7 +232,12 @@ impl Handler for Snapshots {
                 } => {
                     let taken = async {
                         let member = network.member(group)?;
-                        said(member.incoming.piece(from, session, (number, piece)).await)
+                        said(
+                            member
+                                .incoming
+                                .piece(&member, from, session, (number, piece))
+                                .await,
+                        )
                     };
                     give(answer, &taken.await);
                 }

@@ -24,6 +24,8 @@ const INSTALL_PATIENCE: Duration = Duration::from_secs(600);
 /// A group's state as it stood at one moment, in pieces.
 pub struct View {
     pub applied: Applied,
+    /// About the size of all its entries, including those that the receiver has.
+    pub log_bytes: u64,
     log: Arc<dyn LogStore>,
     /// Takes the index of the first entry that is wanted. Nothing is read before.
     first: oneshot::Sender<u64>,
@@ -50,8 +52,9 @@ pub async fn view(
         }
     });
     // Dropped without a word: the reason is the first piece.
-    let _ = is_ready.await;
+    let log_bytes = is_ready.await.unwrap_or(u64::MAX);
     Ok(View {
+        log_bytes,
         applied,
         log,
         first,
@@ -62,7 +65,7 @@ pub async fn view(
 fn read(
     (log, state, group): (&dyn LogStore, &dyn StateStore, GroupId),
     end: u64,
-    (ready, first): (oneshot::Sender<()>, oneshot::Receiver<u64>),
+    (ready, first): (oneshot::Sender<u64>, oneshot::Receiver<u64>),
     pieces: &mpsc::Sender<Result<Bytes, StorageError>>,
 ) -> Result<(), StorageError> {
     let _pin = log.pin(group)?;
@@ -70,8 +73,9 @@ fn read(
     let mut rows = state.rows(&keys.start..&keys.end);
     // Nothing is applied until `ready` is sent, so this matches the rows.
     let mut gaps = log.dead_ranges(group, end);
+    let dead_bytes = gaps.iter().map(|gap| log.bytes(group, gap.clone())).sum();
+    let _ = ready.send(log.bytes(group, 0..end).saturating_sub(dead_bytes));
     gaps.push(end..end);
-    let _ = ready.send(());
     let Ok(mut next) = first.blocking_recv() else {
         return Ok(());
     };

@@ -35,6 +35,8 @@ pub struct Cleaner {
     refused: u32,
     /// Files whose room is to be given back in pieces.
     held: Held,
+    /// The estimated live bytes of each cold segment when it was written. Until that falls, another copy would free nothing.
+    copied: BTreeMap<u64, u64>,
 }
 
 /// A run in a segment, and what of it is needed.
@@ -56,6 +58,7 @@ impl Cleaner {
             pace: Pace::default(),
             refused: 0,
             held: Held::default(),
+            copied: BTreeMap::new(),
         }
     }
 
@@ -101,6 +104,8 @@ impl Cleaner {
         }
         if !found.is_empty() {
             let freed = found.keys().copied().collect();
+            let estimates: Vec<u64> = found.values().flatten().map(|piece| piece.live).collect();
+            self.copied.retain(|segment, _| !found.contains_key(segment));
             let pace = shared.pace.load();
             if std::mem::replace(&mut self.pace, pace) != pace {
                 shared.db.set_pace(true, pace);
@@ -110,6 +115,11 @@ impl Cleaner {
             // Also after a failure: what it left in a segment must not be written over.
             self.next_cold = copier.next();
             let moved = moved?;
+            for (moved, live) in moved.iter().zip(estimates) {
+                if let Some(to) = moved.to {
+                    *self.copied.entry(to.segment).or_default() += live;
+                }
+            }
             checkpoint()?;
             relocate(log, moved)?;
             shared
@@ -142,6 +152,8 @@ impl Cleaner {
             true => options.clean_bytes.min(options.segment_bytes),
             false => options.clean_bytes,
         };
+        // Live bytes are an estimate, so there must be space to copy a segment whole.
+        let mut space = shared.space.free_bytes() / 2;
         let mut found = BTreeMap::new();
         let closed = census(log);
         shared.closed.store(closed.len() as u64, Ordering::Relaxed);
@@ -150,8 +162,12 @@ impl Cleaner {
             let live: u64 = pieces.iter().map(|piece| piece.live).sum();
             let dead = bytes.saturating_sub(live);
             let is_worth_it = dead as f64 >= bytes as f64 * garbage && dead > 0;
-            if live > 0 && (!is_worth_it || live > budget) {
-                continue;
+            let is_unchanged = self.copied.get(&segment).is_some_and(|then| live >= *then);
+            if live > 0 {
+                if !is_worth_it || is_unchanged || live > budget || bytes > space {
+                    continue;
+                }
+                space -= bytes;
             }
             budget -= live.min(budget);
             found.insert(segment, pieces);

@@ -24,7 +24,7 @@ use crate::log::{
 use crate::options::Options;
 use crate::pins::Pin;
 use crate::space::Space;
-use crate::watermark::Watermark;
+use crate::watermark::{Marks, Watermark};
 
 /// Operations that wait for the writer at most. Whoever comes then waits, too.
 const MAX_WAITING: usize = 16 << 10;
@@ -35,6 +35,7 @@ pub struct Parts {
     pub options: Options,
     pub space: Space,
     pub watermark: Watermark,
+    pub unreported: Option<Marks>,
     pub recovered: Recovered,
     pub read_only: Option<StorageError>,
     pub lock: Arc<Lock>,

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::atomic::AtomicCell;
 
 use super::db::LogDb;
@@ -46,6 +46,8 @@ pub struct Shared {
     pub pace: AtomicCell<Pace>,
     folder: Folder,
     watermark: Watermark,
+    /// While loss is being accepted, the watermark keeps these marks, so that an interrupted repair finds the same loss again.
+    pub unreported: ArcSwapOption<Marks>,
     is_watermark_old: AtomicBool,
     /// The thread that writes it.
     keeper: OnceLock<Thread>,
@@ -56,6 +58,7 @@ pub struct Shared {
 impl Shared {
     pub fn new(parts: Parts) -> Shared {
         let Parts {
+            unreported,
             folder,
             db,
             options,
@@ -80,6 +83,7 @@ impl Shared {
             pace: AtomicCell::default(),
             folder,
             watermark,
+            unreported: ArcSwapOption::from_pointee(unreported),
             is_watermark_old: AtomicBool::new(true),
             keeper: OnceLock::new(),
             read_only: ArcSwap::new(Arc::new(read_only)),
@@ -160,6 +164,9 @@ impl Shared {
     }
 
     fn marks(&self) -> Marks {
+        if let Some(marks) = self.unreported.load().as_deref() {
+            return marks.clone();
+        }
         let groups = self.groups.load();
         let groups = groups.values().filter(|group| group.kept() != Kept::Memory);
         groups.map(|group| (group.id, group.lock().written)).collect()

@@ -27,7 +27,7 @@ pub struct RocksState {
     db: DB,
     options: rocksdb::Options,
     folder: PathBuf,
-    staging: Staging,
+    pub staging: Staging,
     unlogged: WriteOptions,
     in_ram: ReadOptions,
     is_read_only: bool,
@@ -234,6 +234,9 @@ impl StateStore for RocksState {
     fn unstage_all(&self, keys: Range<&[u8]>) -> Result<(), StorageError> {
         self.writable()?;
         self.staging.remove_all(keys.clone())?;
+        if let Some(log) = self.told.get() {
+            log.space.look();
+        }
         delete_existing(self, keys)
     }
 

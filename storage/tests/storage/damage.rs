@@ -221,13 +221,17 @@ fn check_flip_in_written(offset: u64) {
     assert_eq!(fs::read(&wal).unwrap(), before);
     assert!(!doctor::check(copy.path(), &options()).unwrap().is_whole());
 
+    // An interrupted repair has accepted nothing.
+    drop(accept_loss(copy.path()));
+    assert!(open(copy.path()).unwrap().read_only().is_some());
+
     let is_lossy = |storage: &Storage| storage.log.note(A, Note::Lossy).unwrap().is_some();
     let storage = accept_loss(copy.path());
     assert!(is_lossy(&storage));
     let next = storage.log.bounds(A).next;
     check(&*storage.log, A, 0..next, 200);
     append(&*storage.log, A, next + 5, 200);
-    drop(storage);
+    storage.close().unwrap();
     let storage = open(copy.path()).unwrap();
     assert!(storage.read_only().is_none() && is_lossy(&storage));
     check(&*storage.log, A, 0..next + 5, 200);
@@ -343,6 +347,6 @@ fn a_lost_vote_is_found_although_no_entry_is_missing() {
     let report = doctor::check(folder.path(), &options()).unwrap();
     assert!(report.to_string().contains("Raft vote"), "{report}");
     assert!(open(folder.path()).unwrap().read_only().is_some());
-    drop(accept_loss(folder.path()));
+    accept_loss(folder.path()).close().unwrap();
     assert!(open(folder.path()).unwrap().read_only().is_none());
 }

@@ -79,3 +79,47 @@ async fn two_full_followers_refuse_publishes_and_commit_a_purge() -> Result<()> 
     })
     .await
 }
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn a_returning_node_discards_what_leaves_no_room_for_its_snapshot() -> Result<()> {
+    Cluster::run_on_disks(128, async |cluster, _| {
+        let (mut api, [down, other]) = create(cluster, 70 * 4).await?;
+        await_recovery(cluster, bulk::store(&mut api, "s", 70 * 4, BYTES).await?).await?;
+        cluster.kill(down)?;
+        let last = bulk::store(&mut api, "s", 120 * 4, BYTES).await?;
+        cluster.start_again(down)?;
+        cluster.node(down).await_log("discarding an outdated replica")?;
+        await_recovery(cluster, last).await?;
+        cluster.kill(other)?;
+        let last = bulk::store(&mut api, "s", 1, BYTES).await?;
+        last.await_at(cluster.node(down).nats_address()?).await
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
+async fn three_full_nodes_keep_their_reserve_and_recover_after_a_purge() -> Result<()> {
+    Cluster::run_on_disks(256, async |cluster, disks| {
+        let (mut api, _) = create(cluster, -1).await?;
+        for disk in disks.iter() {
+            disk.shrink(96 << 20)?;
+        }
+        let payload = Random::new(1).bytes(2 * BYTES);
+        for _ in 0..2 {
+            let mut refused = 0;
+            for _ in 0..600 {
+                refused += usize::from(api.put("s.a", &[], &payload).await?["error"]["err_code"] == 10023);
+            }
+            ensure!((300..600).contains(&refused), "{refused} of 600 were refused");
+            api.done("STREAM.PURGE.s", &json!({})).await?;
+            await_recovery(cluster, bulk::store(&mut api, "s", 1, BYTES).await?).await?;
+        }
+        for node in 0..3 {
+            ensure!(!cluster.node(node).log().contains("No space left"));
+        }
+        Ok(())
+    })
+    .await
+}

@@ -65,9 +65,10 @@ async fn refused(mut wire: Wire) -> Result<u8> {
 
 #[tokio::test]
 async fn both_sides_prove_that_they_know_the_password() -> Result<()> {
-    let broker = Broker::start_with(USERS)?;
-    let address = broker.address()?;
     for name in ["plain", "stored"] {
+        // A broker each: a client ID stays with its user until the broker has seen the disconnect.
+        let broker = Broker::start_with(USERS)?;
+        let address = broker.address()?;
         let mut wire = connected(address, &Scram::new(name, "secret")).await?;
         wire.subscribe("a", 1).await?;
         wire.publish(&Publish::new("a", name).qos(1)).await?;

@@ -15,7 +15,7 @@ const MAGIC: &[u8; 8] = b"MSPEERS1";
 pub(super) const FILE: &str = "peers";
 
 /// The node is one of several.
-pub(super) fn has_any(folder: &Path) -> bool {
+pub fn has_any(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 

@@ -42,8 +42,9 @@ impl Live {
         Ok(())
     }
 
-    /// Bytes in the entries `range`: of the buckets that it touches, the part that is its.
-    pub(crate) fn bytes(&self, rows: &Rows, range: Range<u64>) -> Result<u64, StorageError> {
+    /// Bytes in the entries `range`: of the buckets that it touches, the part that is its. The log ends before `end`, so the last
+    /// bucket has fewer entries to share its bytes.
+    pub(crate) fn bytes(&self, rows: &Rows, range: Range<u64>, end: u64) -> Result<u64, StorageError> {
         if range.is_empty() {
             return Ok(0);
         }
@@ -66,12 +67,12 @@ impl Live {
             }
         }
         let share = |(bucket, bytes): (&u64, &u64)| {
-            let entries = bucket * bucket::ENTRIES..(bucket + 1) * bucket::ENTRIES;
+            let entries = bucket * bucket::ENTRIES..((bucket + 1) * bucket::ENTRIES).min(end.max(range.end));
             let common = entries
                 .end
                 .min(range.end)
                 .saturating_sub(entries.start.max(range.start));
-            (u128::from(*bytes) * u128::from(common)).div_ceil(u128::from(bucket::ENTRIES)) as u64
+            (u128::from(*bytes) * u128::from(common)).div_ceil(u128::from(entries.end - entries.start)) as u64
         };
         Ok(buckets.iter().map(share).sum())
     }

@@ -24,7 +24,8 @@ pub(super) struct Look {
 
 impl Liveness for GroupMachine {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
-        let bytes = self.look(|view| view.cx.live.bytes(&view.cx.rows, range.clone()));
+        let end = self.log.bounds(self.group).next;
+        let bytes = self.look(|view| view.cx.live.bytes(&view.cx.rows, range.clone(), end));
         bytes.unwrap_or_else(|error| {
             tracing::error!(group = self.group().0, %error, "cannot determine the live bytes in the log");
             u64::MAX

@@ -13,7 +13,7 @@ pub(crate) mod totals;
 
 pub(crate) use command::{Changed, MetaCommand, MetaOutcome};
 pub(crate) use machine::MetaMachine;
-pub(crate) use members::{FIRST_GROUP, GroupRecord, Members, NodeRecord};
+pub(crate) use members::{GroupRecord, Members, NodeRecord};
 pub use members::{NodeState, Start};
 pub(crate) use mend::mend;
 #[cfg(test)]

@@ -137,11 +137,7 @@ impl Streams {
         let is_new = |placed: &Arc<Placed>| {
             self.is_clustered() && self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS
         };
-        if let Some(placed) = self.meta.with(|names| names.get(id)).filter(is_new)
-            && self
-                .lane_of(&placed)
-                .is_none_or(|lane| lane.machine.with(|view| view.stream(id).is_none()))
-        {
+        if let Some(placed) = self.meta.with(|names| names.get(id)).filter(is_new) {
             self.make_missing(&placed).await?;
         }
         Ok(stream)

@@ -80,8 +80,8 @@ impl Hurt<'_> {
         } else if !is_meta {
             self.mend_messages(&[], said)?;
         }
-        // The names of recent streams may be in the log only. A cluster decides itself which entries are committed.
-        if is_meta && self.groups.iter().all(|group| *group < meta::FIRST_GROUP) {
+        // The names of recent streams may be in the log only.
+        if is_meta {
             self.replay().await?;
         }
         if next >= end {

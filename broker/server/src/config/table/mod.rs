@@ -227,7 +227,7 @@ static ADMIN: &[Key<AdminConfig>] = &[
         Kind::Port,
         at!(AdminConfig, metrics_port),
         "/metrics is served only on the monitoring port",
-        "Additional port that serves only Prometheus metrics. `--metrics` without a port keeps the configured ports, or \
+        "Additional port that serves only /metrics and /healthz. `--metrics` without a port keeps the configured ports, or \
          serves metrics on 8222 if both are off.",
     )
     .flag("metrics"),

@@ -486,13 +486,13 @@ fn files_that_are_not_there() {
         (
             "nats:\n  tls:\n    cert_file: $DIR/cert.pem\n    key_file: $DIR/other.pem\n",
             &[
-                "4:15: nats.tls.key_file: the certificate in 'cert.pem' does not belong to the private key in 'other.pem'",
+                "4:15: nats.tls.key_file: the certificate in 'cert.pem' does not match the private key in 'other.pem'",
             ],
         ),
         (
             "cluster:\n  tls:\n    cert_file: $DIR/cert.pem\n    key_file: $DIR/other.pem\n    ca_file: $DIR/cert.pem\n",
             &[
-                "4:15: cluster.tls.key_file: the certificate in 'cert.pem' does not belong to the private key in 'other.pem'",
+                "4:15: cluster.tls.key_file: the certificate in 'cert.pem' does not match the private key in 'other.pem'",
             ],
         ),
         (
@@ -617,7 +617,7 @@ fn users_and_accounts() {
         (
             "auth: {users: [{name: a, password: 'SCRAM-SHA-256$4096:s3cret'}]}\n",
             &[
-                "1:36: auth.users[0].password: it begins as a SCRAM credential and is not of the form \
+                "1:36: auth.users[0].password: malformed SCRAM credential: not of the form \
              SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey",
             ],
         ),
@@ -705,11 +705,11 @@ fn bridges() {
         ),
         (
             &bridge("password_variable: NOT_THERE"),
-            &["1:75: bridges[0].password_variable: there is no password in variable NOT_THERE"],
+            &["1:75: bridges[0].password_variable: no password found in variable NOT_THERE"],
         ),
         (
             &bridge("tls: {ca_file: $DIR/key.pem}"),
-            &["1:71: bridges[0].tls.ca_file: no certificate in PEM form in key.pem"],
+            &["1:71: bridges[0].tls.ca_file: no PEM-encoded certificate found in key.pem"],
         ),
         (
             &bridge("tls: {cert_file: $DIR/cert.pem}"),

@@ -261,7 +261,7 @@ fn files_of_tls_are_loaded_before_the_start_and_by_a_test_of_the_file() {
             assert!(good.is_ok(), "{place}: {good:?}");
             let bad = parse_config(folder.path(), &config(&other), flags).unwrap_err();
             assert!(
-                bad.message.contains("does not belong to the private key"),
+                bad.message.contains("does not match the private key"),
                 "{place}: {bad:?}"
             );
         }

@@ -73,8 +73,14 @@ impl Streams {
     }
 
     /// Memory groups that no replica has any more begin anew when all of their replicas have forgotten them.
+    /// A superseded replica is also reopened empty.
     async fn forget_lost(self: &Arc<Self>) {
-        for lane in self.lanes.all().iter().filter(|lane| lane.group.is_lost()) {
+        for lane in self
+            .lanes
+            .all()
+            .iter()
+            .filter(|lane| lane.group.is_lost() || lane.group.is_superseded())
+        {
             let record = self
                 .meta
                 .with_members(|members| members.group(lane.number()).cloned());
@@ -88,7 +94,15 @@ impl Streams {
     async fn begin_again(self: &Arc<Self>, lane: &Arc<Lane>, record: &GroupRecord) -> Result<(), StartError> {
         self.lanes.remove(lane).await;
         self.end(lane).await;
-        self.groups.remove(GroupId(record.id), record.kept).await?;
+        if record.kept == Kept::Memory {
+            self.groups.remove(GroupId(record.id), record.kept).await?;
+        } else if lane.group.is_superseded() {
+            tracing::warn!(
+                group = record.id,
+                "discarding an outdated replica to make room for its snapshot"
+            );
+            self.groups.discard(GroupId(record.id), record.kept).await?;
+        }
         self.open_group(record).await
     }
 
