@@ -49,7 +49,21 @@ restart: build ## build, then do a rolling restart of `make cluster`
 
 ##@ Check
 .PHONY: test
-test: tests test-manual loom ## install what the tests need, then run all of them
+test: test-programs clients ## install what the tests need, then run all of them
+	@echo "running the tests in two lanes: each part prints its results when it ends"
+	@$(MAKE) $(BUILT) --jobs=2 --output-sync=recurse --keep-going tests/torture tests/black-box tests/crates test-manual loom
+
+# Test programs are selected by name: selecting packages would rebuild them with other features.
+BUILT := --no-print-directory --assume-old=build --assume-old=clients
+programs = $(sort $(basename $(notdir $(patsubst %/main.rs,%,$(wildcard $(1:=/tests/*.rs) $(1:=/tests/*/main.rs))))))
+CRATES := $(patsubst %/Cargo.toml,%,$(wildcard */Cargo.toml */*/Cargo.toml */*/*/Cargo.toml))
+PART_torture := --test torture
+PART_black-box := $(addprefix --test ,$(filter-out torture,$(call programs,tests)))
+PART_crates := --lib --bins $(addprefix --test ,$(filter-out $(call programs,tests),$(call programs,$(CRATES))))
+
+.PHONY: tests/torture tests/black-box tests/crates
+tests/torture tests/black-box tests/crates:
+	@MAKEFLAGS= $(MAKE) $(BUILT) tests TESTS="$(WORKSPACE) $(PART_$(@F))" 2>&1
 
 # Without micro benches: what they need of other crates has half of the workspace compiled once more.
 WORKSPACE := --workspace --exclude mainstem-micro

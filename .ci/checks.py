@@ -93,7 +93,7 @@ def main() -> int:
     make(report, "build", "clients")
     with meanwhile(report, "test-programs", "lint"):
         make(report, "test-chart", *BUILT)
-    make(report, "test", *BUILT, "--keep-going")
+    make(report, "test", *BUILT)
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]
     flaky = [failure for failure in suspects if passes_alone(failure)] if len(suspects) <= MAX_AGAIN else []
