@@ -32,7 +32,10 @@ const NOTICE_TTL: Duration = Duration::from_millis(2500);
 /// The metadata group is small, and deleting any stream needs it: it is always replicated.
 const METADATA: GroupId = GroupId(0);
 /// How far behind the commit index a follower may be and still count as keeping up.
-const CURRENT_BYTES: u64 = 1 << 20;
+pub const CURRENT_BYTES: u64 = 1 << 20;
+
+/// Deletions and acknowledgements are smaller than this, and are not deferred.
+const SMALL_BYTES: u64 = 32 << 10;
 
 /// The latest notice of each peer.
 #[derive(Default)]
@@ -59,6 +62,21 @@ impl FullPeers {
 }
 
 impl Member {
+    /// Whether to refuse an append of the entries from `first` on, which brings the data that waits for the disk to `bytes`.
+    ///
+    /// A whole window may have been sent before the leader knew that space is short. Refusing a request voids those behind it, and
+    /// has the leader decide again. If it sends the same entries again, they are needed, and accepted.
+    pub fn defers(&self, group: GroupId, first: u64, bytes: u64) -> bool {
+        let (log, deferred) = (self.log.store(), self.shared.deferred.load(Ordering::Relaxed));
+        let defers = bytes > log.room().spare_bytes.max(SMALL_BYTES)
+            && first > deferred
+            && self.log.kept() != Kept::Memory;
+        if defers && deferred < log.bounds(group).next {
+            self.shared.deferred.store(first, Ordering::Relaxed);
+        }
+        defers
+    }
+
     /// A snapshot of the entries below `next`, sent by `leader`, did not fit. Marks this replica to be discarded if that makes room.
     pub fn make_room_for_snapshot(&self, group: GroupId, leader: NodeId, next: u64) {
         let log = self.log.store();

@@ -19,6 +19,7 @@ use tokio::sync::{oneshot, watch};
 use crate::apply::Applier;
 use crate::error::ProposeError;
 use crate::floor;
+use crate::full::CURRENT_BYTES;
 use crate::inbound::Member;
 use crate::log_store::GroupLog;
 use crate::machine::Reply;
@@ -141,6 +142,19 @@ impl Group {
     /// entries beyond its log, so that quorum has everything that it has. Ask again after the shutdown: it may have caught up.
     pub fn is_superseded(&self) -> bool {
         self.log.bounds(self.id).next < self.shared.superseded_by.load(Ordering::Relaxed)
+    }
+
+    /// Whether a replica has disk space, and lacks so few bytes that a leadership transfer would be quick even on a slow link.
+    pub fn can_take_over(&self, id: NodeId) -> bool {
+        let network = self
+            .running
+            .as_ref()
+            .and_then(|running| running.network.network.as_ref());
+        let end = self.log.bounds(self.id).next;
+        let is_current =
+            |lag: u64| lag == 0 || self.log.bytes(self.id, end.saturating_sub(lag)..end) <= CURRENT_BYTES;
+        network.is_some_and(|network| network.full_peers.spare_bytes(id).is_none())
+            && self.lag().get(&id).copied().flatten().is_some_and(is_current)
     }
 
     /// What others reach this group by.

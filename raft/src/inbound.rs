@@ -1,5 +1,6 @@
 //! What other replicas say.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use mainstem_storage::GroupId;
 use mainstem_transport::{Answer, Handler, NodeId, Service, Transport};
+use openraft::LogIdOptionExt;
 use openraft::error::RaftError;
 use openraft::raft::{TransferLeaderRequest, VoteRequest};
 
@@ -106,7 +108,18 @@ impl Handler for Entries {
         match network.member(group) {
             Ok(member) => {
                 network.announce_if_full(&*member.log.store());
-                member.append(append).then(move |appended| send(&appended));
+                let bytes = body.len() as u64;
+                let unstored = network.unstored_bytes.load(Ordering::Relaxed) + bytes;
+                if !append.entries.is_empty()
+                    && member.defers(group, append.prev_log_id.next_index(), unstored)
+                {
+                    return send(&Err(Refusal::Late));
+                }
+                network.unstored_bytes.fetch_add(bytes, Ordering::Relaxed);
+                member.append(append).then(move |appended| {
+                    network.unstored_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                    send(&appended);
+                });
             }
             Err(refusal) => send(&Err(refusal)),
         }

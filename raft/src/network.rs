@@ -1,6 +1,7 @@
 //! All groups' way to other nodes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub struct Network {
     beats: Mutex<BTreeMap<NodeId, Arc<Beats>>>,
     windows: Mutex<BTreeMap<NodeId, Arc<Window>>>,
     pub full_peers: FullPeers,
+    /// Bytes of entries that were received and are not stored yet.
+    pub unstored_bytes: AtomicU64,
 }
 
 impl Network {
@@ -36,6 +39,7 @@ impl Network {
             beats: Mutex::default(),
             windows: Mutex::default(),
             full_peers: FullPeers::default(),
+            unstored_bytes: AtomicU64::new(0),
         })
     }
 

@@ -27,6 +27,8 @@ pub struct Shared {
     pub is_stalled: AtomicBool,
     /// The entries below this index are committed, and their snapshot fits only in place of this replica.
     pub superseded_by: AtomicU64,
+    /// The first index of the append that was last deferred for lack of space.
+    pub deferred: AtomicU64,
     /// For whom the log is kept, where this node leads.
     pub followers: Followers,
     pub rest: Rest,
@@ -49,6 +51,7 @@ impl Shared {
             purge_target: AtomicU64::new(0),
             is_stalled: AtomicBool::new(false),
             superseded_by: AtomicU64::new(0),
+            deferred: AtomicU64::new(0),
             followers: Followers::default(),
             rest: Rest::default(),
             applied_leader: Mutex::new(None),

@@ -97,7 +97,7 @@ impl Space {
 
     /// Bytes that may be written before the disk is to be looked at again.
     pub fn until_next_look(&self) -> u64 {
-        self.free_bytes().saturating_sub(self.mark_bytes) / 4
+        self.room().free_bytes / 4
     }
 
     /// Before the store is opened: that may take what the ballast holds.

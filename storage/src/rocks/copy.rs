@@ -8,6 +8,7 @@ use rocksdb::WriteBatch;
 use super::clean::Piece;
 use super::draft::Draft;
 use super::op::Moved;
+use super::reader::Reader;
 use super::recover::Frames;
 use super::shared::Shared;
 use crate::directory::{COLD, Run};
@@ -27,6 +28,8 @@ pub struct Copier<'a> {
 struct Target {
     draft: Draft,
     run: Option<Run>,
+    /// The first entry that has not been looked at.
+    next: u64,
 }
 
 impl<'a> Copier<'a> {
@@ -52,29 +55,37 @@ impl<'a> Copier<'a> {
         let target = |piece: &Piece| Target {
             draft: Draft::new(piece.group.id),
             run: None,
+            next: piece.run.first,
         };
         let mut targets: Vec<(Stripper, Target)> = pieces
             .iter()
             .map(|piece| (Stripper::of(piece), target(piece)))
             .collect();
-        while let Some((found, id, frame)) = frames.next()? {
-            if found != segment {
-                break;
-            }
+        let is_damaged = loop {
+            let (id, frame) = match frames.next() {
+                Ok(Some((found, id, frame))) if found == segment => (id, frame),
+                Ok(_) => break false,
+                Err(StorageError::Damaged { .. }) => break true,
+                Err(error) => return Err(error),
+            };
             for (piece, (stripper, target)) in pieces.iter().zip(&mut targets) {
                 if piece.group.id != id {
                     continue;
                 }
                 let range = frame.first().max(piece.run.first)..frame.next().min(piece.run.last + 1);
                 for index in range {
+                    target.next = index + 1;
                     if let Some(data) = frame.get(index).and_then(|data| stripper.strip(index, data)) {
                         self.add(target, index, data)?;
                     }
                 }
             }
-        }
+        };
         let mut moved = Vec::new();
-        for (piece, (_, mut target)) in pieces.iter().zip(targets) {
+        for (piece, (stripper, mut target)) in pieces.iter().zip(targets) {
+            if is_damaged {
+                self.copy_rest(piece, &stripper, &mut target)?;
+            }
             self.put(&mut target)?;
             moved.push(Moved {
                 group: piece.group.clone(),
@@ -84,6 +95,29 @@ impl<'a> Copier<'a> {
             });
         }
         Ok(moved)
+    }
+
+    /// Reads entry by entry, around a damaged block that a repair has given up. Damage to the run itself is still an error.
+    fn copy_rest(
+        &mut self,
+        piece: &Piece,
+        stripper: &Stripper,
+        target: &mut Target,
+    ) -> Result<(), StorageError> {
+        let Shared {
+            db, cache, metrics, ..
+        } = &**self.shared;
+        let reader = Reader { db, cache, metrics };
+        for index in target.next..=piece.run.last {
+            let data = match reader.get(&piece.group, index) {
+                Err(StorageError::Missing { .. }) => continue,
+                data => data?,
+            };
+            if let Some(data) = stripper.strip(index, data) {
+                self.add(target, index, data)?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes everything durable.

@@ -57,12 +57,30 @@ impl Reader<'_> {
                 Some((index, Place::Here(data))) => piece.push(index, data),
                 Some((index, Place::In(run, _))) => {
                     piece.skip_to(index);
-                    self.read_run(group, run, &mut piece)?;
+                    match self.read_run(group, run, &mut piece) {
+                        Err(StorageError::Damaged { .. }) => self.read_one(group, &mut piece)?,
+                        read => read?,
+                    }
                 }
                 Some((_, Place::Nowhere)) | None => piece.skip_to(piece.end),
             }
         }
         Ok(piece.found)
+    }
+
+    /// A scan also touches neighbouring blocks, which a repair may have given up. This fails only if the entry itself is damaged.
+    fn read_one(&self, group: &Group, piece: &mut Piece) -> Result<(), StorageError> {
+        let index = piece.found.next;
+        if index < piece.end {
+            match self.get(group, index) {
+                Err(StorageError::Missing { .. }) => {
+                    self.check_gap(group, index..index + 1)?;
+                    piece.skip_to(index + 1);
+                }
+                data => piece.push(index, data?),
+            }
+        }
+        Ok(())
     }
 
     /// Adds what is in a run from the piece's next index on.

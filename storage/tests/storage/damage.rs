@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use mainstem_storage::{Batch, Kept, Note, Options, Storage, StorageError, doctor};
 
 use crate::suite::{A, B, append, check, data, wait};
+use crate::suite::{Needs, check_kept, clean};
 
 fn options() -> Options {
     Options {
@@ -140,6 +141,15 @@ fn a_flipped_byte_in_a_segment_is_never_served() {
     ));
     append(&*storage.log, A, 2010, 200);
     check(&*storage.log, A, 2000..2010, 200);
+
+    // The damaged block is still in its file: snapshots and cleaning must not stumble over it.
+    let log = &*storage.log;
+    wait(|done| log.purge(A, 2010, "p".into(), done)).unwrap();
+    let left = log.live_entries(A, 0..2010, usize::MAX).unwrap().entries;
+    let needed = || left.iter().map(|entry| entry.index).step_by(10);
+    log.set_liveness(A, Needs::new(needed(), 200));
+    assert!(clean(log).bytes_copied > 0);
+    needed().for_each(|index| check_kept(log, index, 200));
 }
 
 /// In the file where all entries begin: its first block, and what follows its blocks, by which they are found.

@@ -79,4 +79,27 @@ impl Cluster {
         })
         .await
     }
+
+    /// The same, once the preferred node leads. A new group transfers leadership to it, and then leadership stays there.
+    ///
+    /// # Errors
+    /// That never happens.
+    pub async fn await_settled(&self, stream: &str) -> Result<[usize; 3]> {
+        let mut by_id = Vec::new();
+        for node in 0..3 {
+            let identity = std::fs::read(self.node(node).folder().join("store/jetstream/node"))?;
+            by_id.push((u64::from_le_bytes(identity[8..16].try_into()?), node));
+        }
+        by_id.sort_unstable();
+        until("the preferred node leads", async || {
+            let info = Api::open(self.node(0))
+                .await?
+                .done(&format!("STREAM.INFO.{stream}"), &Value::Null)
+                .await?;
+            let name = info["cluster"]["raft_group"].as_str().context("no group")?;
+            let group: usize = name.trim_start_matches("R3F-").parse()?;
+            Ok(Some(self.await_replicas(stream).await?).filter(|nodes| nodes[0] == by_id[group % 3].1))
+        })
+        .await
+    }
 }

@@ -17,7 +17,7 @@ async fn a_large_message_crosses_each_slow_link_once() -> Result<()> {
     const BYTES: u64 = 7 * RATE;
     Cluster::run_on_links(async |cluster, links| {
         cluster.create_stream(0, "s", bulk::config(3, -1)).await?;
-        let [_, follower, _] = cluster.await_replicas("s").await?;
+        let [_, follower, _] = cluster.await_settled("s").await?;
         let mut api = Api::open(cluster.node(follower)).await?;
         bulk::store(&mut api, "s", 1, 1).await?;
         links.iter().for_each(|link| link.limit(RATE));
@@ -67,7 +67,7 @@ async fn a_stream_of_large_messages_moves_over_slow_links() -> Result<()> {
 async fn a_group_that_cannot_commit_is_reported_and_recovers() -> Result<()> {
     Cluster::run_on_links(async |cluster, links| {
         cluster.create_stream(0, "s", bulk::config(3, -1)).await?;
-        let leader = cluster.node(cluster.await_replicas("s").await?[0]);
+        let leader = cluster.node(cluster.await_settled("s").await?[0]);
         let is_stalled = || -> Result<bool> {
             let is_set =
                 |line: &str| line.starts_with("mainstem_raft_commit_stalled{") && line.ends_with(" 1");

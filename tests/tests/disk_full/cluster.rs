@@ -14,7 +14,7 @@ const BYTES: usize = 256 << 10;
 /// Returns a client of the new stream's leader, and the followers.
 async fn create(cluster: &Cluster, max_msgs: i64) -> Result<(Api, [usize; 2])> {
     cluster.create_stream(0, "s", bulk::config(3, max_msgs)).await?;
-    let [leader, followers @ ..] = cluster.await_replicas("s").await?;
+    let [leader, followers @ ..] = cluster.await_settled("s").await?;
     Ok((Api::open(cluster.node(leader)).await?, followers))
 }
 
@@ -24,7 +24,10 @@ async fn await_recovery(cluster: &Cluster, last: Stored) -> Result<()> {
         last.await_at(cluster.node(node).nats_address()?).await?;
         until(&format!("n{node} has disk space"), async || {
             let log = cluster.node(node).log();
-            Ok((log.rfind("the disk is full") <= log.rfind("disk space recovered")).then_some(()))
+            Ok(
+                (log.rfind("required; rejecting new writes") <= log.rfind("disk space recovered"))
+                    .then_some(()),
+            )
         })
         .await?;
     }

@@ -237,7 +237,7 @@ impl Streams {
             let lag = lane.group.lag().get(preferred).copied().flatten();
             let is_near = lag.is_some_and(|lag| lag <= NEAR_ENTRIES);
             // One that is slow to reach could not lead, and was replaced for that.
-            let is_able = is_near && lane.group.is_heard(*preferred);
+            let is_able = is_near && lane.group.is_heard(*preferred) && lane.group.can_take_over(*preferred);
             if *preferred == peers.node_id() || !peers.is_connected(*preferred) || !is_able {
                 continue;
             }
