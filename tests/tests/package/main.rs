@@ -123,7 +123,11 @@ fn debug_information_is_beside_the_program() -> Result<()> {
 #[test]
 #[ignore = "needs packages: make test-package"]
 fn rocksdb_has_the_processor_make_its_checksums() -> Result<()> {
-    let symbols = output(Command::new("nm").arg(packages()?.join("../mainstem")))?;
+    let symbols = output(
+        Command::new("sh")
+            .args(["-c", "nm ./*.debug"])
+            .current_dir(packages()?),
+    )?;
     // Nobody calls RocksDB's own any more, so the linker left it out.
     ensure!(
         symbols.contains("__wrap__ZN7rocksdb6crc32c6ExtendEjPKcm"),

@@ -1,0 +1,33 @@
+//! How `make build` links RocksDB.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::binaries;
+
+#[test]
+fn a_copy_of_bin_runs_and_replaces_the_checksum_of_a_shared_rocksdb() -> Result<()> {
+    let (binary, copy) = (binaries::broker()?.canonicalize()?, tempfile::tempdir()?);
+    let bin = binary.parent().context("no directory")?;
+    ensure!(
+        Command::new("cp")
+            .arg("-aT")
+            .args([bin, copy.path()])
+            .status()?
+            .success()
+    );
+    let output = Command::new(copy.path().join("mainstem"))
+        .arg("version")
+        .env_clear()
+        .envs([("LD_BIND_NOW", "1"), ("LD_DEBUG", "bindings")])
+        .output()?;
+    let bindings = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{:?}", bindings.lines().last());
+    let expected = format!(
+        "{0}/lib/librocksdb.so.11 [0] to {0}/mainstem",
+        copy.path().display()
+    );
+    let is_replaced = |line: &str| line.contains("rocksdb6crc32c6Extend") && line.contains(&expected);
+    ensure!(bindings.contains("librocksdb.so") == bindings.lines().any(is_replaced));
+    Ok(())
+}
