@@ -43,9 +43,13 @@ impl Returning {
 
     /// Waits until what was on its way to readers that have ended is back in the queue, or has had its time.
     pub(crate) async fn wait(&self, store: &Store, queue: &StreamRef) {
-        let until = Instant::now() + RETURNING;
-        while self.is_one(queue)
-            && Instant::now() < until
+        if !self.is_one(queue) {
+            return;
+        }
+        // A publish that is still committing may yet be delivered to the reader that has ended.
+        store.streams.settle(queue.account(), queue.name()).await;
+        let until = Instant::now() + PATIENCE;
+        while Instant::now() < until
             && store
                 .queues
                 .counts(queue)
