@@ -1,6 +1,6 @@
 //! Accounts: every subject belongs to one, and nothing crosses from one to another.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -33,20 +33,23 @@ pub struct Account {
 
 impl Account {
     /// Takes a place for one more connection, if the account has one left.
-    pub fn try_connect(&self) -> bool {
+    pub(crate) fn try_connect(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
         try_add(&self.connections, limit)
     }
 
     /// Gives a connection's place back.
-    pub fn disconnect(&self) {
+    pub(crate) fn disconnect(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Connections beyond the limit, which may be lower than when they came.
-    pub fn surplus(&self) -> u32 {
+    /// Releases one connection if the account exceeds its limit, which a reload may have lowered.
+    pub(crate) fn try_evict(&self) -> bool {
         let limit = self.limits.load().max_connections.unwrap_or(u32::MAX);
-        self.connections().saturating_sub(limit)
+        let evict = |count: u32| (count > limit).then(|| count - 1);
+        self.connections
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, evict)
+            .is_ok()
     }
 
     /// Takes a place for one more subscription, if the account has one left.
@@ -232,6 +235,14 @@ impl Accounts {
 
     /// Creates what is missing and sets the limits of the rest.
     pub fn configure(&self, configs: &[AccountConfig]) {
+        let configured: HashSet<&str> = configs.iter().map(|config| &*config.name).collect();
+        for account in self
+            .all()
+            .iter()
+            .filter(|account| !configured.contains(&*account.name))
+        {
+            account.limits.store(Arc::default());
+        }
         for config in configs {
             self.get_or_create(&config.name)
                 .limits

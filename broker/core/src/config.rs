@@ -24,6 +24,8 @@ pub struct CoreLimits {
     pub peer_queue_bytes: usize,
     /// Distinct subjects whose fan-out a worker remembers. Default 65,536 (about 4 MiB), minimum 64.
     pub route_cache_entries: usize,
+    /// Memory for large requests in flight, over all connections. Default 256 MiB, minimum 1 MiB.
+    pub request_budget_bytes: usize,
 }
 
 impl Default for CoreLimits {
@@ -34,6 +36,7 @@ impl Default for CoreLimits {
             worker_queue_bytes: 16 << 20,
             peer_queue_bytes: 16 << 20,
             route_cache_entries: 65_536,
+            request_budget_bytes: 256 << 20,
         }
     }
 }
@@ -106,6 +109,16 @@ pub struct UserConfig {
     pub permissions: Option<Arc<Permissions>>,
     /// Kinds of connection the user may use (`STANDARD`, `WEBSOCKET`, ...); `None`: all.
     pub allowed_connection_types: Option<Vec<String>>,
+    /// Further accounts that the user can select, as an AMQP or STOMP virtual host.
+    pub virtual_hosts: Vec<VirtualHost>,
+}
+
+/// A user's access to an account other than its default one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VirtualHost {
+    pub account: String,
+    /// `None`: full access.
+    pub permissions: Option<Arc<Permissions>>,
 }
 
 /// What a user may publish and subscribe to.
@@ -113,6 +126,8 @@ pub struct UserConfig {
 pub struct Permissions {
     pub publish: SubjectPermission,
     pub subscribe: SubjectPermission,
+    /// Further restricts which queues and exchanges the user can declare, change and delete.
+    pub configure: SubjectPermission,
     /// Lets the user answer requests it was sent, without a publish permission for the reply subject.
     pub allow_responses: Option<ResponsePermission>,
 }

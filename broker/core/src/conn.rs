@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::account::AccountId;
+use crate::auth::{Guards, Principal};
 use crate::config::ResponsePermission;
 use crate::message::{Entry, Run};
 use crate::outbound::{BufferPool, Outbound};
 use crate::permissions::Permissions;
+use crate::subject;
 use crate::subscription::{ById, Subscription};
 use crate::tap::Tap;
 
@@ -123,6 +125,7 @@ pub struct Conn {
 
 /// Restrictions of one connection, and what it may do beyond them for a while.
 struct Rights {
+    principal: Principal,
     permissions: Arc<Permissions>,
     /// Reply subjects of requests it was sent (`allow_responses`): answers so far, and since when.
     replies: HashMap<Box<[u8]>, (i64, Instant), foldhash::fast::RandomState>,
@@ -159,15 +162,6 @@ impl Conn {
 
     pub fn account(&self) -> AccountId {
         self.account.get()
-    }
-
-    /// Moves the connection, which must have no subscriptions, to another account.
-    pub fn set_account(&self, account: AccountId) {
-        debug_assert!(
-            self.subscriptions.borrow().is_empty(),
-            "subscriptions stay behind"
-        );
-        self.account.set(account);
     }
 
     pub fn encoder(&self) -> &'static dyn Encoder {
@@ -229,21 +223,47 @@ impl Conn {
             .collect()
     }
 
-    pub fn set_permissions(&self, permissions: Option<Arc<Permissions>>) {
-        *self.rights.borrow_mut() = permissions.map(|permissions| {
+    pub(crate) fn set_principal(&self, principal: &Principal) {
+        self.account.set(principal.account().id);
+        let mut rights = self.rights.borrow_mut();
+        // A reload does not cancel the responses that a service still owes.
+        let before = rights
+            .take()
+            .filter(|before| before.principal.user() == principal.user());
+        *rights = principal.permissions.clone().map(|permissions| {
             Box::new(Rights {
+                principal: principal.clone(),
                 permissions,
-                replies: HashMap::default(),
-                last_publish: (Vec::new(), true),
+                replies: before.map(|before| before.replies).unwrap_or_default(),
+                last_publish: (Vec::new(), false),
             })
         });
     }
 
-    pub fn permissions(&self) -> Option<Arc<Permissions>> {
-        self.rights
-            .borrow()
+    /// As [`Principal::may_subscribe`].
+    pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+        match &*self.rights.borrow() {
+            Some(rights) => rights.principal.may_subscribe(filter, queue),
+            None => !subject::is_internal(filter),
+        }
+    }
+
+    pub(crate) fn may_request(&self, guards: &Guards, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
+        let rights = self.rights.borrow();
+        rights
             .as_ref()
-            .map(|rights| Arc::clone(&rights.permissions))
+            .is_none_or(|rights| guards.permit(&rights.principal, subject, reply, payload))
+    }
+
+    /// Whether a deny rule matches the subject of a stored message that the broker delivers to the inbox `route`.
+    /// Frontends authorize their internal inboxes themselves.
+    pub(crate) fn denies_stored(&self, route: &[u8], subject: &[u8]) -> bool {
+        let rights = self.rights.borrow();
+        rights.as_ref().is_some_and(|rights| {
+            route != subject
+                && !subject::is_internal(route)
+                && rights.permissions.denies_delivery(subject, None)
+        })
     }
 
     /// What it may publish depends on the subject.
@@ -255,8 +275,13 @@ impl Conn {
             .is_some_and(|rights| rights.permissions.restricts_publish())
     }
 
-    /// It may publish one message to `subject`. An answer to a request that it was sent is used up by asking.
+    /// Whether it may publish to `subject` now, by its permissions or as a response to a request.
     pub fn may_publish(&self, subject: &[u8]) -> bool {
+        !subject::is_reserved(subject) && self.authorize_publish(subject, 0)
+    }
+
+    /// Checks the permissions, and counts `messages` against `allow_responses`.
+    pub(crate) fn authorize_publish(&self, subject: &[u8], messages: i64) -> bool {
         let mut rights = self.rights.borrow_mut();
         let Some(rights) = rights.as_deref_mut() else {
             return true;
@@ -267,7 +292,7 @@ impl Conn {
         if rights.last_publish.0 != subject {
             rights.last_publish = (subject.to_vec(), rights.permissions.may_publish(subject));
         }
-        rights.last_publish.1 || rights.use_reply(subject)
+        rights.last_publish.1 || rights.use_reply(subject, messages)
     }
 
     /// Remembers the reply subjects of requests that were just delivered, where the user may answer them.
@@ -303,6 +328,7 @@ impl Conn {
             rights
                 .permissions
                 .needs_delivery_check(subscription.filter(), subscription.queue())
+                && !subject::is_internal(subject)
                 && rights.permissions.denies_delivery(subject, subscription.queue())
         })
     }
@@ -340,15 +366,15 @@ impl Conn {
 }
 
 impl Rights {
-    fn use_reply(&mut self, subject: &[u8]) -> bool {
+    fn use_reply(&mut self, subject: &[u8], messages: i64) -> bool {
         let Some(bounds) = self.permissions.responses() else {
             return false;
         };
         let Some((answers, since)) = self.replies.get_mut(subject) else {
             return false;
         };
-        *answers += 1;
-        let used_up = bounds.max_messages > 0 && *answers > bounds.max_messages;
+        let used_up = bounds.max_messages > 0 && *answers >= bounds.max_messages;
+        *answers += messages;
         if used_up || is_expired(*since, bounds) {
             self.replies.remove(subject);
             return false;

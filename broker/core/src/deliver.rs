@@ -111,7 +111,7 @@ impl Worker {
                 true
             }
             Some(Pick::Member(first)) => {
-                if self.deliver_to_member(queue, run, first, publisher) {
+                if self.deliver_to_member(queue, (run.subject, run), first, publisher) {
                     return true;
                 }
                 // The members of this worker would not take it (own messages without echo, used up): another's may.
@@ -128,12 +128,12 @@ impl Worker {
     fn deliver_to_member(
         &self,
         queue: &QueueRoute,
-        run: &Run<'_>,
+        (route, run): (&[u8], &Run<'_>),
         first: usize,
         publisher: Option<&Rc<Conn>>,
     ) -> bool {
         let members = queue.members[first..].iter().chain(&queue.members[..first]);
-        for member in members {
+        for member in members.filter(|member| !member.conn().denies_stored(route, run.subject)) {
             if self.deliver_plain(std::slice::from_ref(member), run, publisher) > 0 {
                 return true;
             }
@@ -249,7 +249,11 @@ impl Worker {
             match batch.queue(batch_run) {
                 Some(name) => self.deliver_sent_to_queue(&local, name, &run, batch, batch_run),
                 None if batch_run.origin.is_none() => {
-                    self.deliver_plain(matched.targets(&local, batch.route(batch_run)), &run, None);
+                    self.deliver_plain(
+                        matched.targets(&local, batch.route(batch_run), run.subject),
+                        &run,
+                        None,
+                    );
                 }
                 None => {
                     let route = self.route(&local, run.subject);
@@ -279,7 +283,9 @@ impl Worker {
         let queue = route.queues.iter().find(|queue| *queue.name == *name);
         if let Some(queue) = queue {
             let members = queue.members.len() as u64;
-            if members > 0 && self.deliver_to_member(queue, run, (self.random() % members) as usize, None) {
+            if members > 0
+                && self.deliver_to_member(queue, (subject, run), (self.random() % members) as usize, None)
+            {
                 return;
             }
             if let Some(place) = queue.elsewhere(!batch_run.from_peer)

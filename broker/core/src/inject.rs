@@ -301,6 +301,8 @@ pub(crate) struct Matched<'a> {
     worker: &'a Worker,
     account: AccountId,
     route: Option<&'a [u8]>,
+    /// The subject that `targets` were filtered for, if any of them has permissions.
+    filtered_for: Option<&'a [u8]>,
     targets: Vec<Rc<Subscription>>,
 }
 
@@ -310,18 +312,30 @@ impl<'a> Matched<'a> {
             worker,
             account: AccountId(0),
             route: None,
+            filtered_for: None,
             targets: worker.targets.take(),
         }
     }
 
     /// This worker's plain subscriptions that match `route`.
-    pub(crate) fn targets(&mut self, local: &LocalAccount, route: &'a [u8]) -> &[Rc<Subscription>] {
-        if self.route != Some(route) || self.account != local.account.id {
+    pub(crate) fn targets(
+        &mut self,
+        local: &LocalAccount,
+        route: &'a [u8],
+        subject: &'a [u8],
+    ) -> &[Rc<Subscription>] {
+        let is_stale = self.filtered_for.is_some_and(|before| before != subject);
+        if is_stale || self.route != Some(route) || self.account != local.account.id {
+            self.filtered_for = None;
             (self.route, self.account) = (Some(route), local.account.id);
             let targets = &mut self.targets;
             targets.clear();
             local.interest.borrow().visit_plain(route, |target| {
-                if !target.conn().denies_delivery(target, route) {
+                let conn = target.conn();
+                if conn.has_rights() {
+                    self.filtered_for = Some(subject);
+                }
+                if !conn.denies_delivery(target, route) && !conn.denies_stored(route, subject) {
                     targets.push(Rc::clone(target));
                 }
             });

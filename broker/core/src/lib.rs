@@ -9,7 +9,9 @@
 //! (`tests/no_allocation.rs` counts).
 
 pub mod account;
+pub mod address;
 pub mod auth;
+pub mod budget;
 pub mod config;
 mod conn;
 mod deliver;
@@ -40,7 +42,7 @@ pub use outbound::{BufferPool, MAX_SLICES, Outbound};
 pub use peers::{
     Arrival, ForwardError, Forwarded, Peer, PeerError, PeerMessage, PeerOrigin, PeerRun, PeerTraffic, Wanted,
 };
-pub use permissions::Permissions;
+
 pub use subscription::Subscription;
 pub use tap::{Collector, Source, Tap, TapId, TapInterest};
 pub use witness::{Missed, Witness};

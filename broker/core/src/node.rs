@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
 use crate::account::Accounts;
+use crate::auth::Guards;
+use crate::budget::Budget;
 use crate::config::CoreLimits;
 use crate::inbox::Inbox;
 use crate::interest::MAX_WORKERS;
@@ -30,6 +32,8 @@ pub(crate) enum WorkerMessage {
 pub struct Node {
     pub accounts: Accounts,
     pub limits: CoreLimits,
+    pub guards: Guards,
+    pub budget: Arc<Budget>,
     workers: Box<[Seat]>,
     pub(crate) peers: Arc<Peers>,
     next_conn: AtomicU64,
@@ -56,7 +60,9 @@ impl Node {
         let peers = Arc::new(Peers::new(limits.peer_queue_bytes));
         Arc::new(Self {
             accounts: Accounts::new(Arc::clone(&peers)),
+            budget: Budget::new(limits.request_budget_bytes),
             limits,
+            guards: Guards::default(),
             workers: (0..count).map(|_| Seat::default()).collect(),
             peers,
             next_conn: AtomicU64::new(1),

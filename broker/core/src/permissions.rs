@@ -10,6 +10,8 @@ pub struct Permissions {
     publish_deny: Option<SubjectSet>,
     subscribe_allow: Option<SubjectSet>,
     subscribe_deny: Option<SubjectSet>,
+    configure_allow: Option<SubjectSet>,
+    configure_deny: Option<SubjectSet>,
     deny_filters: Vec<String>,
     responses: Option<ResponsePermission>,
 }
@@ -29,6 +31,8 @@ impl Permissions {
             publish_deny: SubjectSet::unless_empty(&config.publish.deny),
             subscribe_allow: config.subscribe.allow.as_deref().map(SubjectSet::new),
             subscribe_deny: SubjectSet::unless_empty(&config.subscribe.deny),
+            configure_allow: config.configure.allow.as_deref().map(SubjectSet::new),
+            configure_deny: SubjectSet::unless_empty(&config.configure.deny),
             deny_filters: config
                 .subscribe
                 .deny
@@ -49,7 +53,44 @@ impl Permissions {
         self.publish_allow
             .as_ref()
             .is_none_or(|allow| allow.holds(subject))
-            && !self.publish_deny.as_ref().is_some_and(|deny| deny.holds(subject))
+            && !self.denies_publish(subject)
+    }
+
+    /// Whether a publish deny rule matches. A NUL counts as a match: a reader in C would see a different subject.
+    pub fn denies_publish(&self, subject: &[u8]) -> bool {
+        self.publish_deny.as_ref().is_some_and(|deny| {
+            let queue = subject::split_at_queue(subject);
+            deny.holds(subject) || subject.contains(&0) || queue.is_some_and(|(queue, _)| deny.holds(queue))
+        })
+    }
+
+    /// Whether the user may publish to every subject that `filter` matches.
+    pub fn may_publish_all(&self, filter: &[u8], reach: Reach) -> bool {
+        self.publish_allow
+            .as_ref()
+            .is_none_or(|allow| allow.covering(filter).plain)
+            && !self
+                .publish_deny
+                .as_ref()
+                .is_some_and(|deny| deny.overlaps(filter, reach))
+    }
+
+    /// Whether a subscribe deny rule matches any subject that `filter` matches.
+    pub fn denies_any(&self, filter: &[u8], reach: Reach) -> bool {
+        self.subscribe_deny
+            .as_ref()
+            .is_some_and(|deny| deny.overlaps(filter, reach))
+    }
+
+    /// Whether the `configure` rules allow the subject, or every subject of a filter.
+    pub fn may_configure(&self, filter: &[u8]) -> bool {
+        self.configure_allow
+            .as_ref()
+            .is_none_or(|allow| allow.covering(filter).plain)
+            && !self
+                .configure_deny
+                .as_ref()
+                .is_some_and(|deny| deny.overlaps(filter, Reach::All))
     }
 
     /// The user may subscribe to `filter`, as a member of `queue` if there is one.
@@ -78,7 +119,7 @@ impl Permissions {
             && self
                 .deny_filters
                 .iter()
-                .any(|deny| subject::collide(deny.as_bytes(), filter))
+                .any(|deny| subject::collide(deny.as_bytes(), filter) || is_below_queue(filter, deny))
     }
 
     /// Bounds of `allow_responses`, where the user has it.
@@ -90,10 +131,27 @@ impl Permissions {
         let Some(deny) = &self.subscribe_deny else {
             return false;
         };
+        if subject::split_at_queue(subject).is_some_and(|(queue, _)| deny.holds(queue)) {
+            return true;
+        }
         let found = deny.lookup(subject);
         found.plain
             || queue.is_some_and(|queue| !found.queues.is_empty() && matches_queue(queue, &found.queues))
     }
+}
+
+/// Which subjects a filter's leading wildcard matches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// All subjects, as in NATS.
+    All,
+    /// Those that do not start with `$`, as in MQTT, AMQP and STOMP.
+    Topics,
+}
+
+/// Whether `filter` can match a subject below a queue that `rule` names.
+fn is_below_queue(filter: &[u8], rule: &str) -> bool {
+    subject::collide(rule.as_bytes(), b"$QUEUE.*") && subject::collide(filter, b"$QUEUE.*.>")
 }
 
 /// The subject and the queue of a permission entry; `None`: it names more than two things, or nothing.
@@ -159,6 +217,15 @@ impl SubjectSet {
     fn unless_empty(entries: impl AsRef<[String]>) -> Option<Self> {
         let entries = entries.as_ref();
         (!entries.is_empty()).then(|| Self::new(entries))
+    }
+
+    fn overlaps(&self, filter: &[u8], reach: Reach) -> bool {
+        let skips_system = reach == Reach::Topics && !filter.starts_with(b"$");
+        self.filters.iter().any(|(rule, queue)| {
+            queue.is_none()
+                && !(skips_system && rule.starts_with('$'))
+                && subject::collide(rule.as_bytes(), filter)
+        })
     }
 
     fn holds(&self, subject: &[u8]) -> bool {

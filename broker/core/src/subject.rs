@@ -43,6 +43,35 @@ pub fn is_valid_literal(subject: &[u8]) -> bool {
     is_valid_filter(subject) && is_literal(subject)
 }
 
+/// Whether the subject or filter is in a namespace that carries the broker's own state and deliveries. Clients can neither
+/// publish nor subscribe there, and a leading wildcard does not match it.
+#[inline]
+pub fn is_internal(subject: &[u8]) -> bool {
+    subject.first() == Some(&b'$')
+        && matches!(
+            tokens(subject).next(),
+            Some(b"$MQTT" | b"$AMQP" | b"$STOMP" | b"$KAFKA" | b"$EXCHANGES" | b"$POLICIES" | b"$MAINSTEM")
+        )
+}
+
+/// Splits a subject below a queue, such as `$QUEUE.jobs.priority.2`, into the queue's subject and the rest.
+pub(crate) fn split_at_queue(subject: &[u8]) -> Option<(&[u8], &[u8])> {
+    const PREFIX: &[u8] = b"$QUEUE.";
+    let name = subject
+        .strip_prefix(PREFIX)?
+        .iter()
+        .position(|&byte| byte == SEPARATOR)?;
+    Some(subject.split_at(PREFIX.len() + name))
+}
+
+/// Whether only the broker publishes to the subject. That includes a queue's copies of topic messages.
+#[inline]
+pub fn is_reserved(subject: &[u8]) -> bool {
+    subject.first() == Some(&b'$')
+        && (is_internal(subject)
+            || split_at_queue(subject).is_some_and(|(_, rest)| rest.starts_with(b".topic.")))
+}
+
 /// No token is a wildcard.
 pub fn is_literal(subject: &[u8]) -> bool {
     tokens(subject).all(|token| token != b"*" && token != b">")

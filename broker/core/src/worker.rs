@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::account::{Account, AccountId};
+use crate::auth::Principal;
 use crate::conn::{Conn, Cut, STALL, Stall, Traffic};
 use crate::interest::{LocalInterest, places};
 use crate::message::{Batch, Entry, Origin};
@@ -62,6 +63,8 @@ pub struct Worker {
 pub enum SubscribeError {
     /// The filter cannot match anything.
     BadSubject,
+    /// The connection's principal may not subscribe to the filter.
+    Forbidden,
     /// The account has no place for one more.
     AccountLimit,
     /// The filter has too many queue groups.
@@ -138,13 +141,39 @@ impl Worker {
         sum
     }
 
+    /// Gives a connection the account and permissions of `principal`. A change of account ends its subscriptions. After a
+    /// reload, the frontend ends those that are no longer allowed, and [invalidates routes](Self::invalidate_routes).
+    pub fn set_principal(&self, conn: &Rc<Conn>, principal: &Principal) {
+        if conn.account() != principal.account().id {
+            self.unsubscribe_all(conn);
+        }
+        conn.set_principal(principal);
+    }
+
     /// Makes a subscription. It is visible to every worker when this returns, and peers hear of it before anything that
     /// is published from now on. An id that the connection uses
     /// already stands for what it stood for.
     ///
     /// # Errors
-    /// The filter is malformed, or the account is full.
+    /// The filter is malformed or forbidden, or the account is full.
     pub fn subscribe(
+        &self,
+        conn: &Rc<Conn>,
+        filter: &[u8],
+        queue: Option<&[u8]>,
+        id: &[u8],
+    ) -> Result<(), SubscribeError> {
+        match conn.may_subscribe(filter, queue) {
+            true => self.subscribe_internal(conn, filter, queue, id),
+            false => Err(SubscribeError::Forbidden),
+        }
+    }
+
+    /// Subscribes to an inbox that the frontend has chosen, without checking permissions. Never pass a client's filter.
+    ///
+    /// # Errors
+    /// The filter is malformed, or the account is full.
+    pub fn subscribe_internal(
         &self,
         conn: &Rc<Conn>,
         filter: &[u8],

@@ -11,6 +11,8 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant, SystemTime};
 
 use mainstem_core::Conn;
+use mainstem_core::auth::Principal;
+use mainstem_core::budget::Charge;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
 use mainstem_net::{Accepted, Place, Transport, linger};
@@ -49,6 +51,7 @@ pub struct Connection<S: Session> {
     pub session: RefCell<S>,
     transport: RefCell<Transport>,
     input: RefCell<Input>,
+    charge: RefCell<Charge>,
     /// A pause began before all of `input` was handled. It may end unseen, by an answer from outside.
     has_rest: Cell<bool>,
     waker: RefCell<Option<Waker>>,
@@ -104,6 +107,7 @@ impl<S: Session> Connection<S> {
             } else {
                 Input::Small(accepted.early)
             }),
+            charge: RefCell::new(node.budget.charge()),
             has_rest: Cell::new(false),
             waker: RefCell::default(),
             blocked_since: Cell::new(None),
@@ -114,12 +118,15 @@ impl<S: Session> Connection<S> {
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
         });
-        let account = node.accounts.global().id;
+        let account = node.accounts.global();
         let io = Box::new(Io(Rc::downgrade(&connection)));
-        let conn = Conn::new(id, account, S::encoder(), io);
+        let conn = Conn::new(id, account.id, S::encoder(), io);
         // Only set here.
         let _ = connection.conn.set(Rc::downgrade(&conn));
         local.worker.add(&conn);
+        local
+            .worker
+            .set_principal(&conn, &Principal::unauthenticated(account));
         local.insert(Pair {
             conn: Rc::clone(&conn),
             connection: Rc::clone(&connection),
@@ -303,6 +310,7 @@ impl<S: Session> Connection<S> {
         self.local.front.open().one_less();
         self.waker.take();
         self.input.take();
+        self.charge.borrow_mut().set(0);
     }
 }
 

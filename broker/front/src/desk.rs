@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::account::{Account, AccountId};
+use mainstem_core::auth::{Guard, Principal};
 use mainstem_core::{Injection, Node, Run, Source, Tap};
 use serde::Serialize;
 use serde_json::Value;
@@ -46,6 +47,10 @@ pub trait Clerk: Sized + Send + Sync + 'static {
     const ASKS_ALL: bool;
     /// How long an answer may take.
     const PATIENCE: Duration;
+
+    /// Whether a restricted principal may make this request: it must not read or change through the API what its
+    /// permissions deny.
+    fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool;
 
     /// `None`: there is nothing to say.
     fn answer(
@@ -115,6 +120,16 @@ impl<C: Clerk> Tap for DeskTap<C> {
     }
 }
 
+struct DeskGuard<C>(std::marker::PhantomData<fn(C)>);
+
+impl<C: Clerk> Guard for DeskGuard<C> {
+    fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {
+        let verb = subject.strip_prefix(C::PREFIX.as_bytes());
+        let verb = verb.and_then(|verb| C::VERBS.iter().find(|known| known.as_bytes() == verb));
+        verb.is_none_or(|verb| payload.len() <= MAX_QUESTION_BYTES && C::permits(principal, verb, payload))
+    }
+}
+
 impl<C: Clerk> Desk<C> {
     /// Answers from now on, on the runtime on which this is called.
     pub fn open(node: &Arc<Node>, operator: Operator, process: u64, clerk: C) -> Arc<Self> {
@@ -127,6 +142,8 @@ impl<C: Clerk> Desk<C> {
             queue,
             attended: Mutex::default(),
         });
+        node.guards
+            .add(Arc::new(DeskGuard::<C>(std::marker::PhantomData)));
         desk.attend();
         tokio::spawn(work(Arc::clone(&desk), waiting));
         desk

@@ -5,11 +5,12 @@
 //! crate must never know a protocol, a disk, or how messages find their recipients.
 
 pub mod accept;
-pub mod address;
+
 pub mod capturing;
 mod connection;
 pub mod desk;
 mod local;
+pub mod login;
 pub mod ports;
 pub mod publishing;
 pub mod serving;
@@ -19,5 +20,6 @@ mod timers;
 pub use accept::Accepting;
 pub use connection::{Connection, Facts};
 pub use local::{Local, Pair};
+pub use mainstem_core::address;
 pub use session::{Close, Ended, Front, Hearing, Open, Progress, Session};
 pub use timers::Timers;

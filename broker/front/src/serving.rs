@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Authenticator;
 use tokio::sync::Semaphore;
 
 use crate::ports::{Bound, Listening, OpenPorts, Ports, Securities, StartError};
@@ -18,9 +17,9 @@ pub trait Served: Send + Sync + 'static {
     /// Accepts connections.
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts;
 
-    /// Puts a new configuration in force, and the users that took the place of `old`. Clients whose user is gone or changed are cut;
+    /// Puts a new configuration in force, and re-checks connections. Clients whose user is gone or changed are cut;
     /// the others get their new permissions.
-    fn reload(&self, config: Self::Config, old: &Arc<Authenticator>) -> impl Future<Output = ()>;
+    fn reload(&self, config: Self::Config) -> impl Future<Output = ()>;
 
     /// Tells clients to go, and waits until they have, for `timeout` at most.
     fn end_clients(self: &Arc<Self>, timeout: Duration) -> impl Future<Output = ()>;
@@ -32,6 +31,8 @@ pub struct Serving<F> {
     bound: Option<Bound>,
     open: Option<OpenPorts>,
     listening: Listening,
+    /// The connection limit that its listeners share with all others.
+    places: Option<Arc<Semaphore>>,
 }
 
 /// A new configuration whose certificates are loaded.
@@ -47,6 +48,7 @@ impl<F: Served> Serving<F> {
             bound: None,
             open: None,
             listening: Listening::default(),
+            places: None,
         }
     }
 
@@ -62,6 +64,7 @@ impl<F: Served> Serving<F> {
     ) -> Result<(), StartError> {
         if let Some(ports) = F::ports(config) {
             self.bound = ports.bind(is_public, places)?;
+            self.places = Some(Arc::clone(places));
         }
         Ok(())
     }
@@ -92,11 +95,48 @@ impl<F: Served> Serving<F> {
     }
 
     /// Shows the new certificates, and has the front [reload](Served::reload).
-    pub async fn reload(&self, renewed: Renewed<F>, old: &Arc<Authenticator>) {
+    pub async fn reload(&self, renewed: Renewed<F>) {
         if let (Some(open), Some(securities)) = (&self.open, renewed.securities) {
             open.renew(securities);
         }
-        self.front.reload(renewed.config, old).await;
+        self.front.reload(renewed.config).await;
+    }
+
+    /// Moves a listener without a configured host to loopback, or to all interfaces. Open connections are not affected.
+    pub async fn rebind(&mut self, config: &F::Config, loopback: bool) {
+        let ports = F::ports(config).filter(|ports| ports.host.is_none());
+        let before = self
+            .listening
+            .client
+            .filter(|addr| addr.ip().is_loopback() != loopback);
+        let (Some(ports), Some(before), Some(open), Some(places)) =
+            (ports, before, &mut self.open, self.places.clone())
+        else {
+            return;
+        };
+        open.stop().await;
+        // Ports that the system chose stay the same.
+        let mut websocket = ports.websocket.cloned();
+        if let (Some(websocket), Some(addr)) = (&mut websocket, self.listening.websocket) {
+            websocket.listen.port = addr.port();
+        }
+        let ports = Ports {
+            port: Some(before.port()),
+            websocket: websocket.as_ref(),
+            ..ports
+        };
+        for loopback in [loopback, !loopback] {
+            match ports.bind(loopback, &places) {
+                Ok(bound) => {
+                    self.bound = bound;
+                    if let Some(addr) = self.open().client {
+                        tracing::info!("{} now listens on {addr}", ports.protocol);
+                    }
+                    return;
+                }
+                Err(error) => tracing::error!("{error}; reload or restart to try again"),
+            }
+        }
     }
 
     /// Takes no new clients, and [ends](Served::end_clients) those that it has.

@@ -138,6 +138,11 @@ pub trait Session: Sized + 'static {
         shared: Option<&Bytes>,
     ) -> Result<Progress, Self::Close>;
 
+    /// Bytes of incomplete messages and open transactions, which count against the node's request budget.
+    fn buffered_bytes(&self) -> usize {
+        0
+    }
+
     /// Commands have to wait.
     fn is_paused(&self) -> bool;
 

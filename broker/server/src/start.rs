@@ -35,12 +35,11 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use front_nats::jetstream::GuestFront;
 use front_nats::{Front, Local, Serving};
 use mainstem_bridge::Bridges;
 use mainstem_core::Node;
-use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_core::auth::Access;
 use mainstem_net::tls::ServerConfig;
 use tokio::sync::watch;
 
@@ -183,15 +182,12 @@ impl Broker {
         let open_files = OpenFiles::raise(&options);
         open_files.bound(&mut options.nats);
         let node = Node::new(options.limits.clone());
-        let auth = Authenticator::new(&options.auth, &node.accounts);
-        let auth = Arc::new(ArcSwap::from_pointee(auth));
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let hash_pool = HashPool::start(HASH_THREADS.max(cores / 2))?;
+        let access = Access::start(&options.auth, &node.accounts, HASH_THREADS.max(cores / 2))?;
         let front = Arc::new(Front::new(
             Arc::clone(&node),
             options.nats.clone(),
-            Arc::clone(&auth),
-            hash_pool,
+            Arc::clone(&access),
             options.auth.system_account.clone(),
         ));
         let mut others = Others::new(&options, &front);
@@ -216,7 +212,7 @@ impl Broker {
             None => streams::hand_over(cluster.as_ref(), &front),
         };
         let bound = early.map_or_else(bind, Ok)?;
-        let is_public = !auth.load().is_required() || options.auth.no_auth_user.is_some();
+        let is_public = access.users().admits_anonymous();
         others.bind(&options, is_public, &places)?;
         let (stop_workers, stopping) = watch::channel(false);
         let workers = {
@@ -267,6 +263,7 @@ impl Broker {
             readiness,
         };
         broker.files = files::write(&broker.options, &broker.listening())?;
+        announce::exposure(&broker);
         announce::ready();
         Ok(broker)
     }

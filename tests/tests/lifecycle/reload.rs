@@ -292,3 +292,23 @@ async fn secrets_that_change_are_read_again_without_a_signal() -> Result<()> {
     Wire::login(address, r#""user":"a","pass":"new""#).await?;
     Ok(())
 }
+
+#[test]
+fn listeners_follow_the_first_and_the_last_user() -> Result<()> {
+    const PORTS: &str = "mqtt: {port: 0}\namqp: {port: 0}\nstomp: {port: 0}\nkafka: {port: 0}\n";
+    let server = serve(PORTS)?;
+    let users = "auth: {users: [{name: u, password: p}]}";
+    for (auth, host, is_reachable) in [(users, "0.0.0.0", true), ("", "127.0.0.1", false)] {
+        std::fs::write(server.folder().join("mainstem.yaml"), format!("{PORTS}{auth}"))?;
+        server.signal(Signal::HUP)?;
+        for protocol in ["MQTT", "AMQP", "STOMP", "Kafka"] {
+            let port = server.address(&protocol.to_lowercase())?.port();
+            server.await_log(&format!("{protocol} now listens on {host}:{port}"))?;
+            std::net::TcpStream::connect(("127.0.0.1", port))?;
+            let other_address = std::net::TcpStream::connect(("127.0.0.2", port));
+            assert_eq!(other_address.is_ok(), is_reachable, "{protocol} on {host}");
+        }
+    }
+    server.await_log("clients can now connect without credentials")?;
+    Ok(())
+}

@@ -1,7 +1,10 @@
 //! Who a connection is: users, tokens, keys and certificates, and the account each belongs to.
 
+mod access;
+mod guard;
 mod hash_pool;
 mod password;
+mod principal;
 pub mod scram;
 mod scram_login;
 
@@ -15,8 +18,15 @@ use crate::permissions::Permissions;
 use self::password::{Known, is_equal};
 use self::scram_login::ScramUsers;
 
-pub use hash_pool::HashPool;
-pub use password::{BadHash, HashCheck, MAX_PASSWORD_BYTES, check_stored, is_hashed};
+use self::hash_pool::HashPool;
+use self::password::HashCheck;
+use self::principal::Proof;
+pub use crate::permissions::Reach;
+pub use access::{Access, AuthError, Login, Pending};
+pub(crate) use guard::API_PREFIX;
+pub use guard::{Guard, Guards};
+pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed};
+pub use principal::{Connected, Principal, TooLarge};
 pub use scram_login::ScramLogin;
 
 /// What a connection shows. Absent fields are empty.
@@ -35,6 +45,30 @@ pub struct Credentials<'a> {
     pub connection_type: &'a str,
     /// Wins over the configured `no_auth_user` (a WebSocket listener has its own).
     pub no_auth_user: Option<&'a str>,
+    /// The protocol has no field for a token, so the password may be one.
+    pub password_may_be_token: bool,
+    /// The client is on another machine, and the listener admits anonymous clients only from this one.
+    pub refuses_anonymous: bool,
+}
+
+impl<'a> Credentials<'a> {
+    /// A user name and a password, or any name and the shared token.
+    pub fn password(user: &'a str, password: &'a str) -> Self {
+        Self {
+            user,
+            password,
+            password_may_be_token: true,
+            ..Self::default()
+        }
+    }
+
+    fn logged_name(&self) -> &'a str {
+        match (self.nkey, self.user, self.token) {
+            ("", "", "") => "",
+            ("", "", _) => "[REDACTED]",
+            ("", name, _) | (name, ..) => name,
+        }
+    }
 }
 
 /// What a client's verified certificate says about the user.
@@ -48,23 +82,14 @@ pub enum Certificate<'a> {
     User(&'a str),
 }
 
-/// Who a connection turned out to be.
-#[derive(Clone)]
-pub struct Identity {
-    /// User name or public key; `None` when there are no users.
-    pub user: Option<Arc<str>>,
-    pub account: Arc<Account>,
-    pub permissions: Option<Arc<Permissions>>,
-}
-
 /// The answer to credentials.
-pub enum Verdict {
-    Accepted(Identity),
+enum Verdict {
+    Accepted(Principal),
     Refused,
     /// Accepted if the check says so, which is slow: for the [`HashPool`], never for a worker.
     NeedsHash {
         check: HashCheck,
-        identity: Identity,
+        identity: Principal,
     },
 }
 
@@ -85,24 +110,26 @@ pub struct Authenticator {
 
 struct User {
     config: Arc<UserConfig>,
-    identity: Identity,
+    /// In its default account, and in its virtual hosts. Placeholders are not expanded yet.
+    identity: Principal,
+    virtual_hosts: Vec<Principal>,
     /// Where the password is stored as a hash.
     known: Option<Known>,
 }
 
 impl User {
     /// Every kind of connection that could be this user before still may.
-    fn takes_all_of(&self, before: &Self) -> bool {
-        let kinds = |user: &Self| user.config.allowed_connection_types.clone();
-        kinds(self).is_none_or(|now| {
-            kinds(before).is_some_and(|before| before.iter().all(|kind| now.contains(kind)))
+    fn takes_all_of(&self, before: &UserConfig) -> bool {
+        self.config.allowed_connection_types.as_ref().is_none_or(|now| {
+            let before = before.allowed_connection_types.as_ref();
+            before.is_some_and(|before| before.iter().all(|kind| now.contains(kind)))
         })
     }
 }
 
 impl Authenticator {
     /// Accounts that are named and missing are created.
-    pub fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
+    fn new(config: &AuthConfig, accounts: &Accounts) -> Self {
         accounts.configure(&config.accounts);
         let own = config.users.iter().cloned().map(Arc::new);
         let all: Vec<Arc<UserConfig>> = own.chain(config.listed.iter().cloned()).collect();
@@ -110,15 +137,23 @@ impl Authenticator {
         let mut compiled = HashMap::new();
         let user = |config: &Arc<UserConfig>| {
             let name: Arc<str> = Arc::from(config.name.as_str());
-            let permissions = config.permissions.as_ref().map(|permissions| {
-                let compiled = compiled.entry(Arc::as_ptr(permissions));
-                Arc::clone(compiled.or_insert_with(|| Arc::new(Permissions::compile(permissions))))
-            });
-            let identity = Identity {
-                user: Some(Arc::clone(&name)),
-                account: accounts.get_or_create(&config.account),
-                permissions,
+            let mut grant = |account: &str, permissions: &Option<Arc<crate::config::Permissions>>| {
+                let permissions = permissions.as_ref().map(|permissions| {
+                    let compiled = compiled.entry(Arc::as_ptr(permissions));
+                    Arc::clone(compiled.or_insert_with(|| Arc::new(Permissions::compile(permissions))))
+                });
+                Principal::new(
+                    Proof::User(Arc::clone(config)),
+                    accounts.get_or_create(account),
+                    permissions,
+                )
             };
+            let identity = grant(&config.account, &config.permissions);
+            let virtual_hosts = config
+                .virtual_hosts
+                .iter()
+                .map(|host| grant(&host.account, &host.permissions))
+                .collect();
             let known = match &config.credential {
                 Credential::Password(stored) => known_of(stored),
                 _ => None,
@@ -126,6 +161,7 @@ impl Authenticator {
             let user = User {
                 config: Arc::clone(config),
                 identity,
+                virtual_hosts,
                 known,
             };
             (name, user)
@@ -150,7 +186,7 @@ impl Authenticator {
 
     /// The same, with the passwords that `old` has found right, of all whose stored hash is still the same.
     #[must_use]
-    pub fn after(mut self, old: &Self) -> Self {
+    fn after(mut self, old: &Self) -> Self {
         for (name, user) in self.users.iter_mut().filter(|(_, user)| user.known.is_some()) {
             if let Some(before) = old.users.get(name)
                 && before.config.credential == user.config.credential
@@ -191,77 +227,58 @@ impl Authenticator {
         self.no_auth_user.is_some() && !self.asks_everyone
     }
 
-    /// Whether a connection with the identity of `user` would still get it: after a reload the others are cut.
-    pub fn still_holds(&self, identity: &Identity, old: &Self) -> bool {
-        match &identity.user {
-            None => !self.is_required() || (self.token.is_some() && self.token() == old.token()),
-            Some(user) => match (self.users.get(&**user), old.users.get(&**user)) {
-                (Some(now), Some(before)) => {
-                    now.config.credential == before.config.credential
-                        && now.config.account == before.config.account
-                        && now.takes_all_of(before)
-                }
-                _ => false,
-            },
-        }
+    /// Clients can connect without credentials.
+    pub fn admits_anonymous(&self) -> bool {
+        !self.is_required() || self.no_auth_user.is_some()
     }
 
-    fn token(&self) -> Option<&str> {
-        self.token.as_ref().map(|(token, _)| token.as_str())
+    fn renew(&self, principal: &Principal) -> Result<Principal, AuthError> {
+        let (renewed, is_valid) = match &principal.proof {
+            Proof::Service(_) => (principal.clone(), true),
+            Proof::Anonymous => (principal.clone(), !self.is_required()),
+            Proof::Token(before) => {
+                let is_same = self.token.as_ref().is_some_and(|(token, _)| **token == **before);
+                (principal.clone(), is_same || !self.is_required())
+            }
+            Proof::User(before) => {
+                let renewed =
+                    self.principal(&before.name, &principal.account.name, principal.client_id.clone());
+                let now = self.users.get(&*before.name);
+                let is_same = now.is_some_and(|now| {
+                    now.config.credential == before.credential && now.takes_all_of(before)
+                });
+                (renewed.ok_or(AuthError::NoAccess)?, is_same)
+            }
+        };
+        is_valid.then_some(renewed).ok_or(AuthError::Credentials)
     }
 
-    /// Who a connection is that `old` has let in as `identity`; `None`: it would not get that any more.
-    pub fn renewed(&self, identity: &Identity, old: &Self) -> Option<Identity> {
-        let holds = self.still_holds(identity, old);
-        let now = identity.user.as_deref().and_then(|user| self.identity(user));
-        holds.then(|| now.unwrap_or_else(|| identity.clone()))
-    }
-
-    /// The user is gone, or has another account.
-    pub fn has_moved(&self, identity: &Identity) -> bool {
-        let user = identity.user.as_deref();
-        user.is_some_and(|user| {
-            let now = self.users.get(user);
-            now.is_none_or(|now| now.identity.account.id != identity.account.id)
+    /// A user in one of its accounts, with placeholders expanded.
+    fn principal(&self, name: &str, account: &str, client_id: Option<Arc<str>>) -> Option<Principal> {
+        let user = self.users.get(name)?;
+        let rules = user.config.virtual_hosts.iter().map(|host| &host.permissions);
+        let (granted, rules) = std::iter::once((&user.identity, &user.config.permissions))
+            .chain(user.virtual_hosts.iter().zip(rules))
+            .find(|(granted, _)| granted.account.name == account)?;
+        let expanded = rules
+            .as_ref()
+            .and_then(|rules| principal::expand(rules, name, client_id.as_deref()));
+        let granted = granted.clone();
+        Some(Principal {
+            permissions: expanded.map(Arc::new).or(granted.permissions),
+            client_id,
+            ..granted
         })
     }
 
-    /// The user's identity as configured now.
-    pub fn identity(&self, user: &str) -> Option<Identity> {
-        self.users.get(user).map(|user| user.identity.clone())
-    }
-
-    /// What a user may do, after `fill` has put in what subjects leave open; `None`: they leave nothing open, and the
-    /// identity's own permissions hold.
-    pub fn filled_permissions(
-        &self,
-        user: &str,
-        fill: impl Fn(&str) -> Option<String>,
-    ) -> Option<Arc<Permissions>> {
-        let config = self.users.get(user)?.config.permissions.as_deref()?;
-        let mut filled = config.clone();
-        let mut is_open = false;
-        let sides = [&mut filled.publish, &mut filled.subscribe];
-        let subjects = sides
-            .into_iter()
-            .flat_map(|side| side.allow.iter_mut().flatten().chain(&mut side.deny));
-        for subject in subjects {
-            if let Some(whole) = fill(subject) {
-                *subject = whole;
-                is_open = true;
-            }
-        }
-        is_open.then(|| Arc::new(Permissions::compile(&filled)))
-    }
-
     /// Checks credentials.
-    pub fn check(&self, shown: &Credentials<'_>) -> Verdict {
+    fn check(&self, shown: &Credentials<'_>) -> Verdict {
+        let global = |proof| Principal::new(proof, Arc::clone(&self.global), None);
         if !self.is_required() {
-            return Verdict::Accepted(Identity {
-                user: None,
-                account: Arc::clone(&self.global),
-                permissions: None,
-            });
+            return match shown.refuses_anonymous {
+                true => Verdict::Refused,
+                false => Verdict::Accepted(global(Proof::Anonymous)),
+            };
         }
         match shown.certificate {
             Certificate::Irrelevant => {}
@@ -278,22 +295,30 @@ impl Authenticator {
         }
         let anonymous = shown.user.is_empty() && shown.password.is_empty() && shown.token.is_empty();
         if anonymous {
-            let name = shown.no_auth_user.or(self.no_auth_user.as_deref());
+            let name = shown
+                .no_auth_user
+                .or(self.no_auth_user.as_deref())
+                .filter(|_| !shown.refuses_anonymous);
             return match name.and_then(|name| self.allowed(name, shown)) {
                 Some(user) => Verdict::Accepted(user.identity.clone()),
                 None => Verdict::Refused,
             };
         }
-        match &self.token {
-            Some((token, known)) if shown.user.is_empty() => {
-                let identity = Identity {
-                    user: None,
-                    account: Arc::clone(&self.global),
-                    permissions: None,
-                };
-                compare((token, known.as_ref()), shown.token, identity)
+        let secret = match shown.password_may_be_token {
+            true => shown.password,
+            false => shown.token,
+        };
+        match (self.check_password(shown), &self.token) {
+            (Verdict::Refused, Some((token, known)))
+                if shown.user.is_empty() || shown.password_may_be_token =>
+            {
+                compare(
+                    (token, known.as_ref()),
+                    secret,
+                    global(Proof::Token(token.as_str().into())),
+                )
             }
-            _ => self.check_password(shown),
+            (verdict, _) => verdict,
         }
     }
 
@@ -345,7 +370,7 @@ fn known_of(stored: &str) -> Option<Known> {
     is_hashed(stored).then(Known::default)
 }
 
-fn compare((stored, known): (&str, Option<&Known>), shown: &str, identity: Identity) -> Verdict {
+fn compare((stored, known): (&str, Option<&Known>), shown: &str, identity: Principal) -> Verdict {
     let is_right = match known {
         None => is_equal(stored, shown),
         Some(known) if known.is(shown) => true,

@@ -1,21 +1,31 @@
 //! Passwords and tokens as they are stored, and whether one that is shown is the same.
 
+mod imported;
+
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use hmac::Hmac;
 use sha2::Sha256;
 use subtle::ConstantTimeEq as _;
 
-use super::scram::{NoVerifier, Verifier, keyed_hash};
+use self::imported::ImportedHash;
+use super::scram::{MAX_ITERATIONS, NoVerifier, Verifier, keyed_hash};
 
 /// bcrypt looks at no more.
 const BCRYPT_BYTES: usize = 72;
 /// Longer ones are no passwords: what waits for a check is kept in memory.
 pub const MAX_PASSWORD_BYTES: usize = 1_024;
 
-/// Whether nobody can log in with what is stored: it is a bcrypt hash or a SCRAM credential.
+const SCRAM_PREFIX: &str = "SCRAM-SHA-";
+
+/// Whether the stored text is a hash. Malformed and unsupported hashes count: they match no password.
 pub fn is_hashed(stored: &str) -> bool {
-    is_bcrypt(stored) || stored.parse::<Verifier>().is_ok()
+    is_bcrypt(stored) || stored.starts_with(SCRAM_PREFIX) || !matches!(ImportedHash::parse(stored), Ok(None))
+}
+
+/// Whether a SCRAM proof can be checked against the stored text.
+pub(super) fn supports_scram(stored: &str) -> bool {
+    !stored.is_empty() && (!is_hashed(stored) || stored.parse::<Verifier>().is_ok())
 }
 
 /// Why a stored password is the one of nobody.
@@ -25,6 +35,23 @@ pub enum BadHash {
     Bcrypt,
     #[error("malformed SCRAM credential: {0}")]
     Scram(#[from] NoVerifier),
+    #[error(
+        "malformed mosquitto hash; allowed: $6$ or $7$ as mosquitto_passwd writes them, with at most {max} iterations \
+         (crypt(3) hashes are not supported)",
+        max = MAX_ITERATIONS
+    )]
+    Mosquitto,
+    #[error(
+        "malformed RabbitMQ hash; allowed: RABBITMQ-SHA-256$ or RABBITMQ-SHA-512$, followed by the password_hash"
+    )]
+    Rabbit,
+    #[error("RabbitMQ's MD5 password hashes are not supported; set a new password")]
+    RabbitMd5,
+    #[error(
+        "unsupported password hash format; allowed: bcrypt, SCRAM, mosquitto ($6$, $7$) or RabbitMQ (SHA-256, SHA-512). \
+         If this is a plaintext password, store its hash instead (mainstem user set)"
+    )]
+    Unsupported,
 }
 
 /// Looks whether a stored password that looks like a hash is one, whole.
@@ -36,13 +63,13 @@ pub fn check_stored(stored: &str) -> Result<(), BadHash> {
         let hash: Result<bcrypt::HashParts, _> = stored.parse();
         return hash.map(drop).map_err(|_| BadHash::Bcrypt);
     }
-    if stored.starts_with("SCRAM-SHA-") {
+    if stored.starts_with(SCRAM_PREFIX) {
         stored.parse::<Verifier>()?;
     }
-    Ok(())
+    ImportedHash::parse(stored).map(drop)
 }
 
-pub(super) fn is_bcrypt(stored: &str) -> bool {
+fn is_bcrypt(stored: &str) -> bool {
     ["$2a$", "$2b$", "$2x$", "$2y$"]
         .iter()
         .any(|prefix| stored.starts_with(prefix))
@@ -105,7 +132,8 @@ impl HashCheck {
         }
         let is_right = match self.stored.parse::<Verifier>() {
             Ok(verifier) => verifier.is_of(&self.shown),
-            Err(_) => bcrypt::verify(&self.shown, &self.stored).unwrap_or(false),
+            Err(_) if is_bcrypt(&self.stored) => bcrypt::verify(&self.shown, &self.stored).unwrap_or(false),
+            Err(_) => matches!(ImportedHash::parse(&self.stored), Ok(Some(hash)) if hash.verify(&self.shown)),
         };
         if is_right {
             // Another spelling of it may be known already, which is as good.
@@ -133,6 +161,76 @@ mod tests {
             assert!(check("secret") && !check("wrong"));
         }
         assert!(!is_hashed("secret") && !is_hashed(""));
+    }
+
+    /// Written by mosquitto_passwd for the password `tulip`.
+    const MOSQUITTO_6: &str = "$6$bAuZOx1Gs1rQZh5L$qaMCiAkK/oHIDb20/LIbbkwGvbVrr+6fCKIIdiKgQ4/fdh8RFz1enjDckeM4F/Jgn9y6xrAxVo+NI74LS32z+A==";
+    const MOSQUITTO_7: &str = "$7$101$kBS4g031meKYpScD$zI4Omx2C88Y8lJmwgSwXx6+N5tEHVWxLUBoWKf6fmTjkSZ8GNWgsGp1aLTd31Vb+WfZqtbViAKd4ybbQWTkGvg==";
+
+    fn accepts(stored: &str, shown: &str) -> bool {
+        HashCheck::new(stored, shown, &Known::default())
+            .unwrap()
+            .is_right()
+    }
+
+    #[test]
+    fn imported_hashes_accept_only_their_password() {
+        for (stored, password) in [
+            (MOSQUITTO_6, "tulip"),
+            (MOSQUITTO_7, "tulip"),
+            (
+                "RABBITMQ-SHA-256$kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR",
+                "test12",
+            ),
+            (
+                "RABBITMQ-SHA-512$kI3GChuNuIYf8lRbCCxZjgjKwsY19ns6+uFO0zcXRBGA/XGJPYD8OWMy7EB8TaOmAzjP2azv84GbINYwX2cDWb4DHnc=",
+                "test12",
+            ),
+        ] {
+            assert_eq!(check_stored(stored), Ok(()));
+            assert!(is_hashed(stored) && !supports_scram(stored), "{stored}");
+            assert!(accepts(stored, password), "{stored}");
+            assert!(!accepts(stored, "wrong") && !accepts(stored, stored), "{stored}");
+        }
+        let of_empty_password = "RABBITMQ-SHA-256$kI3GCrTX798KLXnBt/mFM97t8TbDJzaewEU/2YfqeB4xLGFr";
+        assert!(!accepts(of_empty_password, ""));
+    }
+
+    #[test]
+    fn unusable_hashes_are_refused_and_never_plaintext() {
+        let crypt = "$6$bAuZOx1Gs1rQZh5L$kbnOYOysmdyezksJh0s2ZKuaVg2znfqL/6EhW1RsbSddoEg8n/CYzrOZKzrXIwvVEhc67Hh9aVUqYjT6/qqxn1";
+        for (stored, error) in [
+            (crypt, BadHash::Mosquitto),
+            (&MOSQUITTO_7[..60], BadHash::Mosquitto),
+            (MOSQUITTO_7.replace("$101$", "$0$").as_str(), BadHash::Mosquitto),
+            (
+                MOSQUITTO_7.replace("$101$", "$10000001$").as_str(),
+                BadHash::Mosquitto,
+            ),
+            ("RABBITMQ-SHA-256$YQ==", BadHash::Rabbit),
+            ("RABBITMQ-MD5$YQ==", BadHash::RabbitMd5),
+            ("$argon2id$v=19$m=65536,t=3,p=4$YQ$YQ", BadHash::Unsupported),
+            ("$5$salt$digest", BadHash::Unsupported),
+            ("PBKDF2$sha512$1000$YQ==$YQ==", BadHash::Unsupported),
+            ("{SSHA512}YQ==", BadHash::Unsupported),
+            ("$future$salt$0123456789abcdefghijkl", BadHash::Unsupported),
+        ] {
+            assert_eq!(check_stored(stored), Err(error), "{stored}");
+            assert!(
+                is_hashed(stored) && !supports_scram(stored) && !accepts(stored, stored),
+                "{stored}"
+            );
+        }
+    }
+
+    #[test]
+    fn plaintext_can_contain_dollars_and_braces() {
+        for stored in [
+            "pa$$word", "$ecret$", "$a$b$c", "$6", "$70$", "$$$", "{shark}1", "{SHA",
+        ] {
+            assert_eq!(check_stored(stored), Ok(()), "{stored}");
+            assert!(!is_hashed(stored) && supports_scram(stored), "{stored}");
+        }
     }
 
     #[test]

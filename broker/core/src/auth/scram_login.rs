@@ -7,9 +7,9 @@ use rand::Rng as _;
 use rand::distr::Alphanumeric;
 use sha2::Sha512;
 
-use super::password::is_bcrypt;
+use super::password::supports_scram;
 use super::scram::{Exchange, MIN_ITERATIONS, Mechanism, Opening, ScramError, Verifier, keyed_hash};
-use super::{Authenticator, Credentials, Identity, User};
+use super::{Authenticator, Credentials, Principal, User};
 use crate::config::Credential;
 
 const NONCE_BYTES: usize = 24;
@@ -36,11 +36,13 @@ enum Secret {
 
 /// A login that waits for the client's proof.
 pub struct ScramLogin {
+    /// The user that the client claims to be.
+    pub(super) name: String,
     mechanism: Mechanism,
     exchange: Exchange,
     secret: Secret,
     /// `None`: there is no such user.
-    identity: Option<Identity>,
+    identity: Option<Principal>,
 }
 
 impl ScramUsers {
@@ -70,7 +72,7 @@ impl User {
     /// The stored password, if a client can prove by SCRAM that it knows it.
     fn provable(&self) -> Option<&str> {
         match &self.config.credential {
-            Credential::Password(stored) if !stored.is_empty() && !is_bcrypt(stored) => Some(stored),
+            Credential::Password(stored) if supports_scram(stored) => Some(stored),
             _ => None,
         }
     }
@@ -86,7 +88,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// It is no such message, or nobody can log in by this mechanism.
-    pub fn begin_scram(
+    pub(super) fn begin_scram(
         &self,
         mechanism: Mechanism,
         message: &[u8],
@@ -110,8 +112,10 @@ impl Authenticator {
         };
         let nonce = rand::rng().sample_iter(Alphanumeric).take(NONCE_BYTES);
         let nonce: String = nonce.map(char::from).collect();
+        let name = opening.user.to_string();
         let (exchange, challenge) = Exchange::begin(opening, &nonce, salt, iterations);
         let login = ScramLogin {
+            name,
             mechanism,
             exchange,
             secret,
@@ -152,7 +156,7 @@ impl Authenticator {
 
 impl ScramLogin {
     /// The proof takes a millisecond to check: that is for the [`HashPool`](super::HashPool), not for a worker.
-    pub fn is_slow(&self) -> bool {
+    pub(super) fn is_slow(&self) -> bool {
         matches!(self.secret, Secret::Plain { .. })
     }
 
@@ -160,7 +164,7 @@ impl ScramLogin {
     ///
     /// # Errors
     /// It is wrong, or no proof.
-    pub fn finish(self, message: &[u8]) -> Result<(Identity, String), ScramError> {
+    pub(super) fn finish(self, message: &[u8]) -> Result<(Principal, String), ScramError> {
         let verifier = match self.secret {
             Secret::Stored(verifier) => verifier,
             Secret::Plain { password, salt } => {

@@ -11,6 +11,7 @@ fn user(name: &str, credential: Credential, account: &str) -> UserConfig {
         account: account.into(),
         permissions: None,
         allowed_connection_types: None,
+        virtual_hosts: Vec::new(),
     }
 }
 
@@ -222,9 +223,102 @@ fn who_was_let_in_before_a_reload_is_looked_at_again() {
         ..Default::default()
     }));
     let after = Authenticator::new(&config, &accounts);
-    let renewed = |user: &str| after.renewed(&before.identity(user)?, &before);
+    let renewed = |user: &str| after.renew(&before.principal(user, "A", None)?).ok();
     let rights = renewed("a").and_then(|identity| identity.permissions);
     assert!(rights.is_some_and(|rights| !rights.may_publish(b"secret")));
     // Another password, and no user any more.
     assert!(renewed("b").is_none() && renewed("c").is_none());
+}
+
+fn restricted(name: &str, allow: &[&str], deny: &[&str]) -> Authenticator {
+    let list = |rules: &[&str]| rules.iter().map(|rule| (*rule).to_owned()).collect();
+    let rules = SubjectPermission {
+        allow: Some(list(allow)),
+        deny: list(deny),
+    };
+    let mut config = with_passwords(&[(name, "p")]);
+    config.users[0].permissions = Some(Arc::new(crate::config::Permissions {
+        publish: rules.clone(),
+        subscribe: rules,
+        ..Default::default()
+    }));
+    Authenticator::new(&config, &Accounts::default())
+}
+
+#[test]
+fn placeholders_expand_to_one_token() {
+    let users = restricted(
+        "a.b",
+        &["u.%u.>", "c.%c", "d.>", "$QUEUE.%u"],
+        &["u.%u.config", "d.%c.key"],
+    );
+    for (client_id, subject, is_allowed) in [
+        (None, "u.a%2Eb.x", true),
+        (None, "u.a.b.x", false),
+        (None, "u.a%2Eb.config", false),
+        (None, "$QUEUE.a%2Eb", true),
+        (None, "c.%c", false),
+        (None, "d.any.key", false),
+        (Some("id"), "c.id", true),
+        (Some("id"), "d.id.key", false),
+        (Some(">"), "c.id", false),
+    ] {
+        let principal = users
+            .principal("a.b", "A", client_id.map(Arc::from))
+            .expect("a user");
+        assert_eq!(
+            principal.may_publish(subject.as_bytes()),
+            is_allowed,
+            "{client_id:?} {subject}"
+        );
+    }
+}
+
+#[test]
+fn deny_rules_and_internal_subjects_have_no_aliases() {
+    let users = restricted("a", &[">"], &["door.open", "$QUEUE.pay"]);
+    let principal = users.principal("a", "A", None).expect("a user");
+    for subject in [
+        "door.open\0",
+        "$QUEUE.pay.priority.2",
+        "$QUEUE.jobs.topic.door.open",
+        "$MQTT.msgs.x",
+        "$POLICIES",
+    ] {
+        assert!(!principal.may_publish(subject.as_bytes()), "{subject}");
+    }
+    assert!(
+        principal.may_publish(b"$QUEUE.jobs.priority.2") && !principal.may_receive(b"$QUEUE.pay.priority.2")
+    );
+    assert!(principal.may_subscribe(b"door.*", None) && !principal.may_receive_all(b"door.*", Reach::Topics));
+    assert!(
+        principal.may_receive_all(b"*.pay", Reach::Topics)
+            && !principal.may_receive_all(b"*.pay", Reach::All)
+    );
+}
+
+#[test]
+fn a_lowered_limit_evicts_exactly_the_surplus() {
+    let (accounts, mut config) = (Accounts::default(), with_passwords(&[("a", "p")]));
+    let access = Access::start(&config, &accounts, 1).expect("threads");
+    let connect = || {
+        access
+            .implicit(&Credentials::password("a", "p"))
+            .expect("a user")
+            .connect()
+    };
+    let mut open: Vec<_> = (0..5).flat_map(|_| connect()).collect();
+    config.accounts.push(crate::config::AccountConfig {
+        name: "A".into(),
+        max_connections: Some(2),
+        ..Default::default()
+    });
+    access.reload(&config, &accounts);
+    open.retain_mut(|connected| access.recheck(connected).is_ok());
+    assert_eq!(
+        (open.len(), connect().err()),
+        (2, Some(AuthError::ConnectionLimit))
+    );
+    open.clear();
+    assert_eq!(accounts.get_or_create("A").connections(), 0);
 }

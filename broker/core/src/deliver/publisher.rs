@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::auth::API_PREFIX;
 use crate::conn::Conn;
 use crate::message::{Entry, Run, Span};
+use crate::subject;
 use crate::witness::{Watched, Witness};
 use crate::worker::{LocalAccount, Worker};
 
@@ -46,7 +48,7 @@ impl<'a> Publisher<'a> {
             subject: b"",
             entries: worker.entries.take(),
             bytes: 0,
-            restricted: conn.restricts_publish(),
+            restricted: conn.has_rights(),
             is_stored_apart: false,
         }
     }
@@ -62,7 +64,7 @@ impl<'a> Publisher<'a> {
     pub fn identity_changed(&mut self) {
         self.end_run();
         self.local = self.worker.account(self.conn.account());
-        self.restricted = self.conn.restricts_publish();
+        self.restricted = self.conn.has_rights();
     }
 
     /// Publishes one message. All slices are of the publisher's buffer.
@@ -78,7 +80,7 @@ impl<'a> Publisher<'a> {
         body: &[u8],
     ) -> Result<(), Forbidden> {
         self.bytes += body.len() as u64;
-        if self.restricted && !self.conn.may_publish(subject) {
+        if self.needs_check(subject, reply) && !self.authorize(subject, reply, &body[header_len..]) {
             self.conn.count_in(1, body.len() as u64);
             self.bytes -= body.len() as u64;
             return Err(Forbidden);
@@ -113,7 +115,7 @@ impl<'a> Publisher<'a> {
     ) -> Result<(), Forbidden> {
         self.end_run();
         self.conn.count_in(1, body.len() as u64);
-        if self.restricted && !self.conn.may_publish(subject) {
+        if self.needs_check(subject, reply) && !self.authorize(subject, reply, &body[header_len..]) {
             return Err(Forbidden);
         }
         let entry = Entry {
@@ -139,6 +141,21 @@ impl<'a> Publisher<'a> {
             watched.publish();
         }
         Ok(())
+    }
+
+    #[inline]
+    fn needs_check(&self, subject: &[u8], reply: &[u8]) -> bool {
+        self.restricted || subject.first() == Some(&b'$') || reply.first() == Some(&b'$')
+    }
+
+    fn authorize(&self, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
+        !subject::is_reserved(subject)
+            && !subject::is_reserved(reply)
+            && self.conn.authorize_publish(subject, 1)
+            && (!subject.starts_with(API_PREFIX)
+                || self
+                    .conn
+                    .may_request(&self.worker.node.guards, subject, reply, payload))
     }
 
     /// Delivers what was collected.

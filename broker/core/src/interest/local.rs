@@ -7,6 +7,7 @@ use super::members::Members;
 use super::trie::{Trie, Value};
 use super::{SHARDS, WILDCARD_SHARD, shard_of};
 use crate::account::Account;
+use crate::subject::is_internal;
 use crate::subscription::Subscription;
 
 /// One worker's subscriptions of one account.
@@ -136,7 +137,7 @@ impl LocalInterest {
         let mut visit = |here: &'t Here| here.plain.iter().for_each(&mut visit);
         let shard = shard_of(subject);
         self.shards[shard].0.visit(subject, &mut visit);
-        if shard != WILDCARD_SHARD {
+        if shard != WILDCARD_SHARD && !is_internal(subject) {
             self.shards[WILDCARD_SHARD].0.visit(subject, &mut visit);
         }
     }
@@ -157,7 +158,7 @@ impl LocalInterest {
         };
         let shard = shard_of(subject);
         let mut decisive = self.shards[shard].0.visit(subject, &mut collect);
-        if shard != WILDCARD_SHARD {
+        if shard != WILDCARD_SHARD && !is_internal(subject) {
             decisive = decisive.max(self.shards[WILDCARD_SHARD].0.visit(subject, &mut collect));
         }
         found.decisive = decisive;

@@ -9,6 +9,7 @@ use super::members::Members;
 use super::places::{self, Places};
 use super::trie::{Trie, Value};
 use super::{SHARDS, WILDCARD_SHARD, shard_of};
+use crate::subject::is_internal;
 use crate::tap::TapInterest;
 
 /// What is wanted at one filter.
@@ -124,7 +125,7 @@ impl NodeInterest {
     pub fn visit(&self, subject: &[u8], mut visit: impl FnMut(&Interest)) -> usize {
         let shard = shard_of(subject);
         let decisive = self.shards[shard].trie.load().visit(subject, &mut visit);
-        if shard == WILDCARD_SHARD {
+        if shard == WILDCARD_SHARD || is_internal(subject) {
             return decisive;
         }
         let wild = self.shards[WILDCARD_SHARD].trie.load().visit(subject, &mut visit);
@@ -147,7 +148,7 @@ impl NodeInterest {
     ) -> usize {
         let shard = shard_of(subject);
         let decisive = self.shards[shard].visit_others(worker, subject, &mut visit);
-        if shard == WILDCARD_SHARD {
+        if shard == WILDCARD_SHARD || is_internal(subject) {
             return decisive;
         }
         decisive.max(self.shards[WILDCARD_SHARD].visit_others(worker, subject, &mut visit))

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +12,9 @@ use mainstem_net::Decoded;
 use super::Connection;
 use crate::local::READ_BYTES;
 use crate::session::{Ended, Progress, Session};
+
+/// The most that is allocated on a client's word. A larger command's buffer grows as its bytes arrive.
+const ANNOUNCED_BYTES: usize = 2 << 20;
 
 /// Bytes of a command whose end has not come yet.
 #[derive(Default)]
@@ -31,6 +34,7 @@ impl<S: Session> Connection<S> {
             self.handle_rest(conn);
             return Poll::Ready(Ok(()));
         }
+        ready!(self.poll_budget(conn, cx))?;
         if self.transport.borrow().is_wrapped() {
             return self.poll_read_wrapped(conn, cx);
         }
@@ -39,6 +43,20 @@ impl<S: Session> Connection<S> {
             Input::Large { buffer, needs } => self.poll_read_large(buffer, needs, conn, cx),
             input => self.poll_read_small(input, conn, cx),
         }
+    }
+
+    fn poll_budget(&self, conn: &Conn, cx: &mut Context<'_>) -> Poll<Result<(), S::Close>> {
+        let input = match &*self.input.borrow() {
+            Input::Empty => 0,
+            Input::Small(bytes) => bytes.len(),
+            Input::Large { buffer, .. } => buffer.len(),
+        };
+        let mut charge = self.charge.borrow_mut();
+        charge.set(input + self.session.borrow().buffered_bytes());
+        charge.poll_ready(cx).map_err(|error| {
+            tracing::warn!("{} - {error}", self.label(conn));
+            Ended::Read(error.to_string()).into()
+        })
     }
 
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
@@ -91,6 +109,9 @@ impl<S: Session> Connection<S> {
         conn: &Rc<Conn>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), S::Close>> {
+        if buffer.len() == buffer.capacity() {
+            buffer.reserve(READ_BYTES);
+        }
         let read = self.transport.borrow_mut().poll_read_buf(cx, &mut buffer);
         let Poll::Ready(read) = read else {
             *self.input.borrow_mut() = Input::Large { buffer, needs };
@@ -178,7 +199,7 @@ impl<S: Session> Connection<S> {
             return;
         }
         if progress.needs > READ_BYTES && !self.transport.borrow().is_wrapped() {
-            let mut buffer = BytesMut::with_capacity(progress.needs.max(2 * rest.len()));
+            let mut buffer = BytesMut::with_capacity(progress.needs.min(ANNOUNCED_BYTES).max(2 * rest.len()));
             buffer.extend_from_slice(rest);
             *self.input.borrow_mut() = Input::Large {
                 buffer,

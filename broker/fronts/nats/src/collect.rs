@@ -214,7 +214,7 @@ fn snapshot(connection: &Connection, conn: &Rc<Conn>, subscriptions: bool) -> Co
     let account = session
         .identity
         .as_ref()
-        .map(|identity| identity.account.name.clone());
+        .map(|identity| identity.account().name.clone());
     let subscriptions = if subscriptions {
         let name = account.as_deref().unwrap_or_default();
         conn.all_subscriptions()

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
-use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_front::Open;
 
@@ -29,8 +29,7 @@ pub struct Front {
     pub(crate) open: Open,
     pub config: ArcSwap<NatsConfig>,
     /// Users, as all fronts know them.
-    pub auth: Arc<ArcSwap<Authenticator>>,
-    pub hash_pool: HashPool,
+    pub access: Arc<Access>,
     /// Public key of this process, new with each start.
     pub server_id: String,
     pub start: SystemTime,
@@ -75,8 +74,7 @@ impl Front {
     pub fn new(
         node: Arc<Node>,
         config: NatsConfig,
-        auth: Arc<ArcSwap<Authenticator>>,
-        hash_pool: HashPool,
+        access: Arc<Access>,
         system_account: Option<String>,
     ) -> Self {
         Self {
@@ -86,8 +84,7 @@ impl Front {
                 encoder::set_max_line(config.max_control_line_bytes);
                 ArcSwap::from_pointee(config)
             },
-            auth,
-            hash_pool,
+            access,
             server_id: nkeys::KeyPair::new_server().public_key(),
             start: SystemTime::now(),
             system_account: system_account.unwrap_or_else(|| SYSTEM_ACCOUNT.to_owned()),
@@ -207,7 +204,7 @@ impl Front {
             host,
             port,
             headers: !config.no_header_support,
-            auth_required: self.auth.load().is_required(),
+            auth_required: self.access.users().is_required(),
             tls_required: tls.is_some() && !tls_optional,
             tls_verify: tls.is_some_and(|tls| tls.verify || tls.verify_and_map) && !websocket,
             tls_available: tls.is_some() && (tls_optional || websocket),

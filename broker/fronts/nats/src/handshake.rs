@@ -6,11 +6,13 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use mainstem_core::auth::{Authenticator, Certificate, Credentials, Verdict};
+use mainstem_core::auth::{Credentials, Login};
 use mainstem_front::Facts;
+use mainstem_front::login::Endpoint;
 use mainstem_net::Greeter;
 use wire_nats::encode;
 
+use crate::config::NatsConfig;
 use crate::front::Front;
 use crate::info::Info;
 use crate::session::Session;
@@ -58,31 +60,33 @@ pub fn client_info(front: &Front, id: u64, nonce: &str, peer: SocketAddr, websoc
     let mut info = front.info(websocket);
     info.client_id = id;
     info.client_ip = peer.ip().to_canonical().to_string();
-    if front.auth.load().needs_nonce() {
+    if front.access.users().needs_nonce() {
         info.nonce = nonce.to_owned();
     }
     info
 }
 
+pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a Facts) -> Endpoint<'a> {
+    let (connection_type, config) = match (&facts.ws, &config.websocket) {
+        (Some(_), Some(websocket)) => ("WEBSOCKET", websocket.tls.as_ref()),
+        _ => ("STANDARD", config.tls.as_ref()),
+    };
+    Endpoint {
+        connection_type,
+        config,
+        tls: facts.tls.as_deref(),
+        refuses_anonymous: false,
+    }
+}
+
 /// Checks what CONNECT (or nothing at all) showed.
-pub fn check(front: &Front, auth: &Authenticator, facts: &Facts, session: &Session) -> Verdict {
+pub fn check(front: &Front, label: &str, facts: &Facts, session: &Session) -> Login {
     let options = &session.options;
     let signature = URL_SAFE_NO_PAD
         .decode(&options.sig)
         .or_else(|_| STANDARD.decode(&options.sig))
         .unwrap_or_default();
     let config = front.config.load();
-    let tls = match (&facts.ws, &config.websocket) {
-        (Some(_), Some(websocket)) => websocket.tls.as_ref(),
-        _ => config.tls.as_ref(),
-    };
-    let certificate = if tls.is_some_and(|tls| tls.verify_and_map) {
-        let peer = facts.tls.as_ref().and_then(|tls| tls.peer.as_ref());
-        peer.and_then(|peer| peer.user(|name| auth.find(name), auth.distinguished_names()))
-            .map_or(Certificate::Nobody, Certificate::User)
-    } else {
-        Certificate::Irrelevant
-    };
     let no_auth_user = match (&facts.ws, &config.websocket) {
         (Some(_), Some(websocket)) => websocket.no_auth_user.as_deref(),
         _ => None,
@@ -94,13 +98,8 @@ pub fn check(front: &Front, auth: &Authenticator, facts: &Facts, session: &Sessi
         nkey: &options.nkey,
         signature: &signature,
         nonce: session.nonce.as_bytes(),
-        certificate,
-        connection_type: if facts.ws.is_some() {
-            "WEBSOCKET"
-        } else {
-            "STANDARD"
-        },
         no_auth_user,
+        ..Credentials::default()
     };
-    auth.check(&credentials)
+    endpoint(&config, facts).authenticate(&front.access, label, credentials)
 }

@@ -1,12 +1,10 @@
 //! Opens the front's listeners, and closes the front: at once, or as a lame duck.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mainstem_core::auth::Authenticator;
+use mainstem_core::auth::{AuthError, Principal};
 use mainstem_front::Accepting;
 use mainstem_front::accept::{close_all, close_some, gone, open_pairs};
 use mainstem_net::config::ListenAddr;
@@ -14,11 +12,12 @@ use mainstem_net::{Listener, Security, SharedSecurity};
 use tokio::sync::Semaphore;
 
 use crate::config::NatsConfig;
-use crate::connection::{Connection, Local};
+use crate::connection::Local;
 use crate::encoder;
 use crate::error::CloseReason;
 use crate::front::{Front, Listening};
-use crate::handshake::NatsGreeter;
+use crate::handshake::{NatsGreeter, endpoint};
+use crate::jetstream::ApiGuard;
 use crate::ops;
 use crate::session::Session;
 
@@ -110,6 +109,7 @@ impl Bound {
 
     /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
+        front.node.guards.add(Arc::new(ApiGuard(Arc::downgrade(&front))));
         front.set_listening(Listening {
             client: self.client_addr(),
             websocket: self.websocket_addr(),
@@ -188,18 +188,16 @@ impl Serving {
     }
 
     /// Puts a new configuration in force, as far as it can be changed while running: limits, timers, TLS files,
-    /// users, of whom `old` were known before. Clients whose user is gone or changed are cut; the others get their new
+    /// users. Clients whose user is gone or changed are cut; the others get their new
     /// permissions.
-    pub async fn reload(&self, renewed: Renewed, old: &Arc<Authenticator>) {
+    pub async fn reload(&self, renewed: Renewed) {
         self.security.store(Arc::new(renewed.security));
         if let (Some(shared), Some(websocket)) = (&self.websocket_security, renewed.websocket) {
             shared.store(Arc::new(websocket));
         }
         encoder::set_max_line(renewed.config.max_control_line_bytes);
         self.front.config.store(Arc::new(renewed.config));
-        let old = Arc::clone(old);
-        self.front.node.ask_all(move |_| reload_worker(&old)).await;
-        self.close_surplus_of_accounts().await;
+        self.front.node.ask_all(|_| reload_worker()).await;
         self.close_surplus().await;
         self.front.broadcast_info().await;
     }
@@ -214,35 +212,6 @@ impl Serving {
         }
         close_some::<Session>(&self.front, surplus, &CloseReason::MaxConnections).await;
         tracing::info!("Closed {surplus} connections to fall within max_connections");
-    }
-
-    /// Closes as many connections of each account as it has beyond its own limit.
-    async fn close_surplus_of_accounts(&self) {
-        let accounts = self.front.node.accounts.all();
-        let surplus = accounts.iter().map(|account| (account.id, account.surplus()));
-        let left: HashMap<_, _> = surplus
-            .filter(|(_, surplus)| *surplus > 0)
-            .map(|(account, surplus)| (account, AtomicU32::new(surplus)))
-            .collect();
-        if left.is_empty() {
-            return;
-        }
-        let close = move |_: &_| {
-            for pair in open_pairs::<Session>() {
-                let session = pair.connection.session.borrow();
-                let account = session.identity.as_ref().map(|identity| identity.account.id);
-                let Some(left) = account.and_then(|account| left.get(&account)) else {
-                    continue;
-                };
-                drop(session);
-                let taken =
-                    left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-                if taken.is_ok() {
-                    pair.connection.close(CloseReason::MaxAccountConnections);
-                }
-            }
-        };
-        self.front.node.ask_all(close).await;
     }
 }
 
@@ -279,44 +248,33 @@ impl Front {
     }
 }
 
-/// Whether the certificate that a connection showed is still one of those that may come in.
-fn is_pinned(connection: &Connection, config: &NatsConfig) -> bool {
-    let Some(shown) = &connection.facts.tls else {
-        return true;
-    };
-    let tls = match (&connection.facts.ws, &config.websocket) {
-        (Some(_), Some(websocket)) => &websocket.tls,
-        _ => &config.tls,
-    };
-    let pins = tls.as_ref().map_or(&[][..], |tls| &tls.pinned_certs);
-    let peer = shown.peer.as_ref();
-    pins.is_empty() || peer.is_some_and(|peer| pins.contains(&peer.spki_sha256))
-}
-
-fn reload_worker(old: &Authenticator) {
+fn reload_worker() {
     let Some(local) = Local::current() else { return };
-    let (auth, config) = (local.front.auth.load(), local.front.config.load());
+    let config = local.front.config.load();
     for pair in local.pairs() {
-        if !is_pinned(&pair.connection, &config) {
+        if !endpoint(&config, &pair.connection.facts).is_pinned() {
             pair.connection.close(CloseReason::CredentialsChanged);
             continue;
         }
         let mut session = pair.connection.session.borrow_mut();
         session.take_limits(&config);
-        let Some(identity) = &session.identity else {
+        let has_surplus = pair.conn.subscription_count() > session.max_subscriptions();
+        let Some(connected) = &mut session.identity else {
             continue;
         };
-        if !auth.still_holds(identity, old) {
+        let renewed = local
+            .front
+            .access
+            .recheck(connected)
+            .map(|()| Principal::clone(connected));
+        drop(session);
+        match renewed {
             // As nats-server: clients that are told of an error may take it for final, and these only have to come back.
-            pair.connection.close(match auth.has_moved(identity) {
-                true => CloseReason::ClientClosed,
-                false => CloseReason::CredentialsChanged,
-            });
-        } else if pair.conn.subscription_count() > session.max_subscriptions() {
-            pair.connection.close(CloseReason::MaxSubscriptions);
-        } else if let Some(identity) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
-            drop(session);
-            ops::sub::apply_permissions(&pair.connection, &pair.conn, &identity);
+            Err(AuthError::NoAccess) => pair.connection.close(CloseReason::ClientClosed),
+            Err(AuthError::ConnectionLimit) => pair.connection.close(CloseReason::MaxAccountConnections),
+            Err(_) => pair.connection.close(CloseReason::CredentialsChanged),
+            Ok(_) if has_surplus => pair.connection.close(CloseReason::MaxSubscriptions),
+            Ok(principal) => ops::sub::apply_permissions(&pair.connection, &pair.conn, &principal),
         }
     }
     local.worker.invalidate_routes();

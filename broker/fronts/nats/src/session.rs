@@ -1,16 +1,14 @@
 //! The protocol of one connection: commands in, effects out. No IO.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mainstem_core::auth::{Authenticator, Identity};
+use mainstem_core::auth::{Connected, Pending};
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_front::Progress;
-use tokio::sync::oneshot;
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, encode, parse};
 
 use crate::config::NatsConfig;
@@ -30,10 +28,10 @@ pub struct Session {
     pub(crate) connected: bool,
     /// It may do nothing but CONNECT yet.
     pub(crate) awaits_auth: bool,
-    pub(crate) identity: Option<Identity>,
+    pub(crate) identity: Option<Connected>,
     pub(crate) nonce: String,
     /// A password is being checked elsewhere; commands wait.
-    pub(crate) verifying: Option<Box<Verifying>>,
+    pub(crate) verifying: Option<Pending>,
     pub(crate) pings_out: u32,
     pub(crate) last_ping: Option<Instant>,
     pub(crate) next_ping: Instant,
@@ -41,14 +39,6 @@ pub struct Session {
     pub(crate) rtt: Option<Duration>,
     pub(crate) first_pong_sent: bool,
     pub(crate) info_sent: bool,
-}
-
-/// A password that is being checked.
-pub(crate) struct Verifying {
-    pub(crate) answer: oneshot::Receiver<bool>,
-    pub(crate) identity: Identity,
-    /// Who said so: users may be others when the answer comes.
-    pub(crate) auth: Arc<Authenticator>,
 }
 
 impl Session {
@@ -63,12 +53,12 @@ impl Session {
                 headers: false,
             },
             connected: false,
-            awaits_auth: front.auth.load().is_required(),
+            awaits_auth: front.access.users().is_required(),
             identity: None,
             info_sent: nonce.is_some(),
             nonce: match nonce {
                 Some(nonce) => nonce,
-                None if front.auth.load().needs_nonce() => crate::handshake::nonce(),
+                None if front.access.users().needs_nonce() => crate::handshake::nonce(),
                 None => String::new(),
             },
             verifying: None,
@@ -87,7 +77,7 @@ impl Session {
         let account = self
             .identity
             .as_ref()
-            .and_then(|identity| identity.account.max_payload_bytes())
+            .and_then(|identity| identity.account().max_payload_bytes())
             .map_or(usize::MAX, |limit| limit as usize);
         self.limits.max_payload = config.max_payload_bytes.min(account);
     }
@@ -96,7 +86,7 @@ impl Session {
     pub(crate) fn max_subscriptions(&self) -> usize {
         self.identity
             .as_ref()
-            .and_then(|identity| identity.account.max_subscriptions_per_connection())
+            .and_then(|identity| identity.account().max_subscriptions_per_connection())
             .map_or(usize::MAX, |limit| limit as usize)
     }
 }
@@ -300,23 +290,12 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
         let Some(verifying) = &mut session.verifying else {
             return Poll::Ready(());
         };
-        ready!(Pin::new(&mut verifying.answer).poll(cx))
+        ready!(verifying.as_mut().poll(cx))
     };
-    let verifying = connection.session.borrow_mut().verifying.take();
-    let outcome = match (verifying, answer) {
-        (Some(verifying), Ok(true)) => {
-            let now = connection.local.front.auth.load();
-            match now.renewed(&verifying.identity, &verifying.auth) {
-                Some(identity) => ops::connect::accepted(connection, conn, identity),
-                None => Err(ops::connect::violation(connection, conn)),
-            }
-        }
-        (_, Err(_)) => {
-            tracing::error!("{} - too many pending password checks", connection.label(conn));
-            Err(CloseReason::AuthenticationTimeout)
-        }
-        _ => Err(ops::connect::violation(connection, conn)),
-    };
+    connection.session.borrow_mut().verifying = None;
+    let outcome = answer
+        .map_err(CloseReason::from)
+        .and_then(|principal| ops::connect::accepted(connection, conn, principal));
     if let Err(reason) = outcome {
         connection.close(reason);
     }
@@ -362,10 +341,5 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
     }
     tracing::debug!("{label} - Client connection closed: {}", reason.name());
     front.remember_closed(crate::collect::closed(connection, conn, reason));
-    if let Some(identity) = connection.session.borrow_mut().identity.take() {
-        identity.account.disconnect();
-    }
+    connection.session.borrow_mut().identity = None;
 }
-
-use std::future::Future;
-use std::pin::Pin;

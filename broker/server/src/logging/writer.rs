@@ -3,6 +3,7 @@
 //! What waits to be written is bounded. Past the bound lines are dropped and counted; the count is logged as
 //! soon as there is room again.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -91,10 +92,31 @@ impl Writer {
     }
 }
 
+/// Escapes control characters inside an event, so that a client's text cannot start a line. The formatter has already escaped
+/// ESC in messages, and uses it for colors.
+fn single_line(event: &str) -> Cow<'_, str> {
+    let is_unsafe =
+        |c: char| (c.is_control() && !matches!(c, '\t' | '\x1b')) || matches!(c, '\u{2028}' | '\u{2029}');
+    let text = event.strip_suffix('\n').unwrap_or(event);
+    if !text.contains(is_unsafe) {
+        return event.into();
+    }
+    let mut line = String::with_capacity(event.len());
+    for c in text.chars() {
+        match c {
+            '\n' | '\r' => line.extend(c.escape_default()),
+            // This form is also valid in a JSON string.
+            c if is_unsafe(c) => line.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => line.push(c),
+        }
+    }
+    (line + "\n").into()
+}
+
 impl Write for &Writer {
     /// Takes one whole line: the formatter writes an event at once.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.line(line);
+        self.line(single_line(&String::from_utf8_lossy(line)).as_bytes());
         Ok(line.len())
     }
 
@@ -184,6 +206,12 @@ mod tests {
     use super::*;
     use std::io::Read;
     use std::os::fd::OwnedFd;
+
+    #[test]
+    fn an_event_is_one_line() {
+        assert_eq!(single_line("plain\n"), "plain\n");
+        assert_eq!(single_line("a\r\nb\u{85}c\0\n"), "a\\r\\nb\\u0085c\\u0000\n");
+    }
 
     /// A sink whose reader decides when a write goes on.
     fn blocked_sink() -> (std::io::PipeReader, Sink) {

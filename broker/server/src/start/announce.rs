@@ -88,3 +88,21 @@ pub(super) fn monitoring_address(options: &Options) -> MonitoringAddress {
         base_path: options.admin.base_path.clone(),
     }
 }
+
+/// Warns if anonymous NATS clients on other machines can reach the data of listeners that are on loopback.
+pub(super) fn exposure(broker: &super::Broker) {
+    let all = broker.listening();
+    let mut nats = all.front.client.into_iter().chain(all.front.websocket);
+    let mut others = [all.mqtt, all.stomp, all.amqp, all.kafka]
+        .into_iter()
+        .filter_map(|other| other.client);
+    if let Some(addr) = nats.find(|addr| !addr.ip().is_loopback())
+        && broker.serving.front.access.users().admits_anonymous()
+        && others.any(|addr| addr.ip().is_loopback())
+    {
+        tracing::warn!(
+            "NATS accepts anonymous clients on {addr}, so other machines can read and write the data of all protocols, \
+             including those on loopback; configure users, or pass --nats-host 127.0.0.1"
+        );
+    }
+}

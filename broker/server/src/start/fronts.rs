@@ -6,7 +6,6 @@ use std::sync::Arc;
 use front_nats::Front;
 use mainstem_admin::Registry;
 use mainstem_core::Worker;
-use mainstem_core::auth::Authenticator;
 use mainstem_front::ports::StartError;
 use mainstem_front::serving::{Renewed, Serving};
 use tokio::sync::Semaphore;
@@ -33,12 +32,11 @@ impl Others {
     /// They share workers and users with the front of NATS.
     pub(super) fn new(options: &Options, nats: &Front) -> Self {
         let node = || Arc::clone(&nats.node);
-        let auth = || Arc::clone(&nats.auth);
-        let pool = || nats.hash_pool.clone();
-        let mqtt = front_mqtt::Front::new(node(), options.mqtt.clone(), auth(), pool());
-        let stomp = front_stomp::Front::new(node(), options.stomp.clone(), auth(), pool());
-        let amqp = front_amqp::Front::new(node(), options.amqp.clone(), auth(), pool());
-        let kafka = front_kafka::Front::new(options.kafka.clone(), auth(), pool());
+        let access = || Arc::clone(&nats.access);
+        let mqtt = front_mqtt::Front::new(node(), options.mqtt.clone(), access());
+        let stomp = front_stomp::Front::new(node(), options.stomp.clone(), access());
+        let amqp = front_amqp::Front::new(node(), options.amqp.clone(), access());
+        let kafka = front_kafka::Front::new(node(), options.kafka.clone(), access());
         Self {
             mqtt: Serving::new(mqtt),
             stomp: Serving::new(stomp),
@@ -104,11 +102,19 @@ impl Others {
         })
     }
 
-    pub(super) async fn reload(&self, renewed: AllRenewed, old: &Arc<Authenticator>) {
-        self.mqtt.reload(renewed.mqtt, old).await;
-        self.stomp.reload(renewed.stomp, old).await;
-        self.amqp.reload(renewed.amqp, old).await;
-        self.kafka.reload(renewed.kafka, old).await;
+    pub(super) async fn reload(&self, renewed: AllRenewed) {
+        self.mqtt.reload(renewed.mqtt).await;
+        self.stomp.reload(renewed.stomp).await;
+        self.amqp.reload(renewed.amqp).await;
+        self.kafka.reload(renewed.kafka).await;
+    }
+
+    /// Moves listeners without a configured host to where a restart would put them.
+    pub(super) async fn rebind(&mut self, options: &Options, loopback: bool) {
+        self.mqtt.rebind(&options.mqtt, loopback).await;
+        self.stomp.rebind(&options.stomp, loopback).await;
+        self.amqp.rebind(&options.amqp, loopback).await;
+        self.kafka.rebind(&options.kafka, loopback).await;
     }
 
     /// Their clients are told to go, and come back elsewhere by themselves: they have no word for "soon".

@@ -1,11 +1,8 @@
 //! Reading the configuration again: what can change while the broker runs changes, and what can not is named.
 
-use std::sync::Arc;
-
-use mainstem_core::auth::Authenticator;
 use tokio::time::timeout;
 
-use super::{Broker, Reload, TELLING, bridges, cluster, files, monitoring, streams, systemd};
+use super::{Broker, Reload, TELLING, announce, bridges, cluster, files, monitoring, streams, systemd};
 use crate::logging::LogHandle;
 use crate::options::Options;
 
@@ -34,10 +31,16 @@ impl Broker {
         let nats = nats.map_err(|error| error.to_string())?;
         let others = self.others.renew(&new).map_err(|error| error.to_string())?;
         let front = &self.serving.front;
-        let auth = Authenticator::new(&new.auth, &front.node.accounts).after(&front.auth.load());
-        let before = front.auth.swap(Arc::new(auth));
-        self.serving.reload(nats, &before).await;
-        self.others.reload(others, &before).await;
+        let was_open = front.access.users().admits_anonymous();
+        front.access.reload(&new.auth, &front.node.accounts);
+        self.serving.reload(nats).await;
+        self.others.reload(others).await;
+        let is_open = front.access.users().admits_anonymous();
+        self.others.rebind(&new, is_open).await;
+        if is_open && !was_open {
+            tracing::warn!("clients can now connect without credentials");
+            announce::exposure(self);
+        }
         for setting in &kept {
             tracing::warn!("{setting} changed in the configuration: the change takes effect after a restart");
         }

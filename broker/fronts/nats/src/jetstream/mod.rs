@@ -29,6 +29,7 @@ mod direct;
 mod duration;
 mod elsewhere;
 mod error;
+mod guard;
 mod guest;
 mod hold;
 mod json;
@@ -60,6 +61,7 @@ use json::info::ApiStats;
 use tap::{AckTap, HandedOver};
 
 pub use config::{Enabled, JetStreamConfig, RequestLimits};
+pub(crate) use guard::ApiGuard;
 pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub(crate) use monitor::NOT_LEADER;

@@ -347,7 +347,7 @@ impl Tap for AckTap {
 }
 
 /// The stream that an acknowledgement, or an answer to a flow control request, is about.
-fn stream_of(subject: &[u8]) -> Option<&str> {
+pub(super) fn stream_of(subject: &[u8]) -> Option<&str> {
     match AckSubject::parse(subject) {
         Some(subject) => Some(subject.stream),
         None => flow_control_parts(subject).map(|(stream, ..)| stream),

@@ -43,7 +43,8 @@ pub(crate) fn publish(
         return is_done;
     }
     let dest = request.dest.as_bytes();
-    let may_tell = conn.permissions().is_none_or(|rights| rights.may_publish(dest));
+    // The broker publishes the report, so the API would not check it against this user.
+    let may_tell = conn.may_publish(dest) && !dest.starts_with(b"$JS.");
     if !may_tell || ops::publish::is_reserved(dest) {
         publisher.end_run();
         ops::publish::forbidden(connection, conn, dest);

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_core::auth::{Identity, Verdict};
+use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
 use wire_nats::encode;
 
 use crate::connect::ConnectOptions;
@@ -13,7 +13,6 @@ use crate::error::CloseReason;
 use crate::handshake;
 use crate::ops;
 use crate::quote::quote;
-use crate::session::Verifying;
 
 /// Highest protocol of CONNECT (1: the client takes asynchronous INFO).
 const MAX_PROTOCOL: i64 = 1;
@@ -83,45 +82,50 @@ fn fill_from_cookies(
     }
 }
 
+fn login(connection: &Connection, conn: &Conn) -> Login {
+    let label = connection.label(conn);
+    handshake::check(
+        &connection.local.front,
+        &label,
+        &connection.facts,
+        &connection.session.borrow(),
+    )
+}
+
 fn authenticate(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
-    let front = &connection.local.front;
-    let auth = front.auth.load_full();
-    let verdict = handshake::check(front, &auth, &connection.facts, &connection.session.borrow());
-    match verdict {
-        Verdict::Accepted(identity) => accepted(connection, conn, identity),
-        Verdict::Refused => Err(violation(connection, conn)),
-        Verdict::NeedsHash { check, identity } => {
-            let answer = front.hash_pool.verify(check);
-            let verifying = Verifying {
-                answer,
-                identity,
-                auth,
-            };
-            connection.session.borrow_mut().verifying = Some(Box::new(verifying));
+    match login(connection, conn) {
+        Login::Done(outcome) => accepted(connection, conn, outcome?),
+        Login::Pending(pending) => {
+            connection.session.borrow_mut().verifying = Some(pending);
             Ok(())
+        }
+    }
+}
+
+impl From<AuthError> for CloseReason {
+    fn from(error: AuthError) -> Self {
+        match error {
+            AuthError::Busy => Self::AuthenticationTimeout,
+            AuthError::ConnectionLimit => Self::MaxAccountConnections,
+            _ => Self::AuthenticationViolation,
         }
     }
 }
 
 /// The first bytes are not CONNECT although something has to be shown: they may be the `no_auth_user`'s.
 pub(crate) fn without_credentials(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
-    let front = &connection.local.front;
-    let auth = front.auth.load();
-    let verdict = handshake::check(front, &auth, &connection.facts, &connection.session.borrow());
-    match verdict {
-        Verdict::Accepted(identity) => {
-            connection.session.borrow_mut().connected = true;
-            enter(connection, conn, identity)
-        }
-        _ => Err(violation(connection, conn)),
-    }
+    let Login::Done(Ok(principal)) = login(connection, conn) else {
+        return Err(CloseReason::AuthenticationViolation);
+    };
+    connection.session.borrow_mut().connected = true;
+    enter(connection, conn, principal)
 }
 
 /// The client is who it says.
 pub(crate) fn accepted(
     connection: &Connection,
     conn: &Rc<Conn>,
-    identity: Identity,
+    identity: Principal,
 ) -> Result<(), CloseReason> {
     enter(connection, conn, identity)?;
     let session = connection.session.borrow();
@@ -147,31 +151,18 @@ pub(crate) fn accepted(
 
 /// A connection that has to show nothing starts in the global account.
 pub(crate) fn enter_global(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
-    let account = connection.local.front.node.accounts.global();
+    let principal = connection.local.front.access.implicit(&Credentials::default());
     enter(
         connection,
         conn,
-        Identity {
-            user: None,
-            account,
-            permissions: None,
-        },
+        principal.ok_or(CloseReason::AuthenticationViolation)?,
     )
 }
 
-fn enter(connection: &Connection, conn: &Rc<Conn>, identity: Identity) -> Result<(), CloseReason> {
-    let old = connection.session.borrow_mut().identity.take();
-    if let Some(old) = &old {
-        old.account.disconnect();
-    }
-    if !identity.account.try_connect() {
-        return Err(CloseReason::MaxAccountConnections);
-    }
-    if conn.account() != identity.account.id {
-        connection.local.worker.unsubscribe_all(conn);
-        conn.set_account(identity.account.id);
-    }
-    conn.set_permissions(identity.permissions.clone());
+fn enter(connection: &Connection, conn: &Rc<Conn>, identity: Principal) -> Result<(), CloseReason> {
+    connection.session.borrow_mut().identity = None;
+    let identity = identity.connect()?;
+    connection.local.worker.set_principal(conn, &identity);
     let mut session = connection.session.borrow_mut();
     session.awaits_auth = false;
     session.identity = Some(identity);
@@ -218,7 +209,7 @@ impl crate::session::Session {
             ("", user) => Some(format!("user:{user}")),
             (nkey, _) => Some(format!("nkey:{nkey}")),
         };
-        let user = user.map(|user| format!("{}/{user}", identity.account.name));
+        let user = user.map(|user| format!("{}/{user}", identity.account().name));
         let shown = [library, user.unwrap_or_default()];
         let shown = shown.iter().filter(|text| !text.is_empty());
         shown
@@ -229,10 +220,7 @@ impl crate::session::Session {
     /// The user as logs and monitoring show it; never a secret.
     pub fn shown_user(&self) -> Option<String> {
         let options = &self.options;
-        let identity = self
-            .identity
-            .as_ref()
-            .and_then(|identity| identity.user.as_deref());
+        let identity = self.identity.as_ref().and_then(|identity| identity.user());
         if !options.nkey.is_empty() {
             Some(options.nkey.clone())
         } else if !options.user.is_empty() {

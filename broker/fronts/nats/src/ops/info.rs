@@ -19,12 +19,12 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
         info.connect_info = true;
         info.nonce.clear();
         if let Some(identity) = &session.identity {
-            info.remote_account.clone_from(&identity.account.name);
-            info.acc_is_sys = identity.account.name == front.system_account;
+            info.remote_account.clone_from(&identity.account().name);
+            info.acc_is_sys = identity.account().name == front.system_account;
         }
     } else {
         // Whoever needs no credentials is not asked for any.
-        info.auth_required &= !front.auth.load().invites_guests();
+        info.auth_required &= !front.access.users().invites_guests();
         if session.info_sent {
             info.nonce.clear();
         }

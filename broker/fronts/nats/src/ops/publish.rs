@@ -19,6 +19,7 @@ pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
         .iter()
         .any(|prefix| reply.len() > prefix.len() && reply.starts_with(prefix))
         || reply == b"_R_."
+        || mainstem_core::subject::is_reserved(reply)
 }
 
 /// Tells the client that it may not publish to `subject`.

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use mainstem_core::auth::Identity;
+use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, SubscribeError, Subscription, subject};
 use wire_nats::encode;
 
@@ -32,10 +32,7 @@ pub(crate) fn subscribe(
     if awaits {
         return;
     }
-    let permitted = conn
-        .permissions()
-        .is_none_or(|rights| rights.may_subscribe(filter, queue));
-    if !permitted || queue == Some(SYSTEM_QUEUE) {
+    if !conn.may_subscribe(filter, queue) || queue == Some(SYSTEM_QUEUE) {
         return forbidden(connection, conn, filter, queue, sid);
     }
     let config = connection.local.front.config.load();
@@ -61,6 +58,7 @@ pub(crate) fn subscribe(
                     .enqueue(conn, |out| out.extend_from_slice(encode::OK));
             }
         }
+        Err(SubscribeError::Forbidden) => forbidden(connection, conn, filter, queue, sid),
         Err(SubscribeError::BadSubject) => send_error(connection, conn, "Invalid Subject"),
         Err(SubscribeError::AccountLimit | SubscribeError::GroupLimit) => {
             send_error(connection, conn, "maximum subscriptions exceeded")
@@ -98,13 +96,10 @@ fn revoked(connection: &Connection, conn: &Rc<Conn>, subscription: &Subscription
 }
 
 /// New permissions for a connection that stays: subscriptions that they forbid end, each with an error.
-pub(crate) fn apply_permissions(connection: &Connection, conn: &Rc<Conn>, identity: &Identity) {
-    conn.set_permissions(identity.permissions.clone());
-    let Some(permissions) = &identity.permissions else {
-        return;
-    };
+pub(crate) fn apply_permissions(connection: &Connection, conn: &Rc<Conn>, identity: &Principal) {
+    connection.local.worker.set_principal(conn, identity);
     for subscription in conn.all_subscriptions() {
-        if !permissions.may_subscribe(subscription.filter(), subscription.queue()) {
+        if !identity.may_subscribe(subscription.filter(), subscription.queue()) {
             connection.local.worker.unsubscribe(&subscription);
             revoked(connection, conn, &subscription);
         }

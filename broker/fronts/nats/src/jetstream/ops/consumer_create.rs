@@ -1,5 +1,6 @@
 //! `CONSUMER.CREATE` in its three forms.
 
+use mainstem_core::subject::is_reserved;
 use mainstem_streams::config;
 
 use super::Context;
@@ -29,6 +30,11 @@ pub(super) async fn create(
     }
     let (action, pedantic) = (request.action(), request.pedantic);
     let mut config = config::ConsumerConfig::from(request.config);
+    if is_reserved(config.deliver_subject.as_bytes()) {
+        return Err(ApiError::consumer_create(
+            "the deliver subject is reserved".to_owned(),
+        ));
+    }
     version::mark_consumer(&mut config.metadata);
     let info = context
         .streams

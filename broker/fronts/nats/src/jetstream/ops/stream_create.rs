@@ -1,10 +1,12 @@
 //! `STREAM.CREATE` and `STREAM.UPDATE`.
 
+use mainstem_core::subject::is_reserved;
 use mainstem_streams::config;
 use serde::Serialize;
 
 use super::Context;
 use crate::jetstream::error::ApiError;
+use crate::jetstream::guard::is_managed;
 use crate::jetstream::json::info::{Shown, StreamInfo};
 use crate::jetstream::json::stream::StreamConfig;
 use crate::jetstream::json::{is_default, version};
@@ -78,6 +80,15 @@ fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
         ));
     }
     let mut config = config::StreamConfig::from(json);
+    let reserved = config
+        .subjects
+        .iter()
+        .find(|subject| is_reserved(subject.as_bytes()));
+    if let Some(subject) = reserved.filter(|_| !is_managed(&config.name)) {
+        return Err(ApiError::invalid_stream(format!(
+            "subject {subject:?} is reserved"
+        )));
+    }
     version::mark_stream(&mut config);
     Ok(config)
 }

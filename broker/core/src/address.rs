@@ -4,7 +4,7 @@
 //! the other way round a slash in a token is `%2F`. An empty level is `%00`. A percent sign is itself, unless it begins what could
 //! be read as one of these: then it is `%25`. So every legal topic has a subject of its own, and every subject of text a topic.
 
-use mainstem_core::subject::{self, SEPARATOR};
+use crate::subject::{self, SEPARATOR};
 
 /// How a protocol writes the levels of its names.
 struct Alphabet {

@@ -1,0 +1,266 @@
+//! An authenticated party and the decisions about what it may do.
+
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock};
+
+use super::AuthError;
+use crate::account::Account;
+use crate::config::{self, UserConfig};
+use crate::permissions::{Permissions, Reach};
+use crate::{address, subject};
+
+/// An authenticated party in one account. It is a snapshot: [`Access`](super::Access) renews it after a reload.
+#[derive(Clone)]
+pub struct Principal {
+    pub(super) proof: Proof,
+    pub(super) account: Arc<Account>,
+    pub(crate) permissions: Option<Arc<Permissions>>,
+    /// The value of `%c` in permissions.
+    pub(super) client_id: Option<Arc<str>>,
+}
+
+/// What a principal was authenticated against.
+#[derive(Clone)]
+pub(super) enum Proof {
+    /// Authentication is off.
+    Anonymous,
+    Token(Arc<str>),
+    User(Arc<UserConfig>),
+    /// A part of the broker, which a reload of the users does not affect.
+    Service(Arc<str>),
+}
+
+/// A payload exceeds the account's limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("message size {bytes} exceeds the account's max_payload of {limit} bytes")]
+pub struct TooLarge {
+    pub bytes: usize,
+    pub limit: usize,
+}
+
+impl Principal {
+    pub(super) fn new(proof: Proof, account: Arc<Account>, permissions: Option<Arc<Permissions>>) -> Self {
+        Self {
+            proof,
+            account,
+            permissions,
+            client_id: None,
+        }
+    }
+
+    /// A part of the broker that acts as a client, such as a bridge.
+    pub fn service(name: &str, account: Arc<Account>, permissions: Option<&config::Permissions>) -> Self {
+        let permissions = permissions.map(Permissions::compile).map(Arc::new);
+        Self::new(Proof::Service(name.into()), account, permissions)
+    }
+
+    /// A connection before authentication: it may do nothing.
+    pub fn unauthenticated(account: Arc<Account>) -> Self {
+        static NONE: LazyLock<Arc<Permissions>> = LazyLock::new(|| {
+            let mut none = config::Permissions::default();
+            none.publish.allow = Some(Vec::new());
+            none.subscribe.allow = Some(Vec::new());
+            Arc::new(Permissions::compile(&none))
+        });
+        Self::new(Proof::Anonymous, account, Some(Arc::clone(&NONE)))
+    }
+
+    /// The configured user's name or public key. Record it as the owner of whatever outlives the connection.
+    pub fn user(&self) -> Option<&str> {
+        match &self.proof {
+            Proof::User(user) => Some(&user.name),
+            _ => None,
+        }
+    }
+
+    /// The name of a [service](Self::service).
+    pub fn service_name(&self) -> Option<&str> {
+        match &self.proof {
+            Proof::Service(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Counts a connection against the account's limit until the result is dropped.
+    ///
+    /// # Errors
+    /// The account is at its limit.
+    pub fn connect(self) -> Result<Connected, AuthError> {
+        match self.account.try_connect() {
+            true => Ok(Connected {
+                principal: self,
+                is_counted: true,
+            }),
+            false => Err(AuthError::ConnectionLimit),
+        }
+    }
+
+    /// The account's payload limit in bytes.
+    pub fn max_payload(&self) -> usize {
+        self.account
+            .max_payload_bytes()
+            .map_or(usize::MAX, |limit| limit as usize)
+    }
+
+    /// # Errors
+    /// The account does not accept a payload of this size.
+    pub fn check_payload(&self, bytes: usize) -> Result<(), TooLarge> {
+        match self.max_payload() {
+            limit if bytes > limit => Err(TooLarge { bytes, limit }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether any permissions apply.
+    pub fn is_restricted(&self) -> bool {
+        self.permissions.is_some()
+    }
+
+    fn permits(&self, check: impl FnOnce(&Permissions) -> bool) -> bool {
+        self.permissions.as_deref().is_none_or(check)
+    }
+
+    /// Whether it may publish to `subject`. [`Conn::may_publish`](crate::Conn::may_publish) adds `allow_responses`.
+    pub fn may_publish(&self, subject: &[u8]) -> bool {
+        !subject::is_reserved(subject) && self.permits(|rules| rules.may_publish(subject))
+    }
+
+    /// Whether it may publish to every subject of `filter`, as when it sets up forwarding.
+    pub fn may_publish_all(&self, filter: &[u8], reach: Reach) -> bool {
+        !subject::is_reserved(filter) && self.permits(|rules| rules.may_publish_all(filter, reach))
+    }
+
+    /// Whether it may have the broker send responses or deliveries to `subject`. Allow lists rarely include the user's own
+    /// inboxes, so only deny rules apply.
+    pub fn may_reply_to(&self, subject: &[u8]) -> bool {
+        !subject::is_reserved(subject)
+            && (subject.starts_with(b"_INBOX") || self.permits(|rules| !rules.denies_publish(subject)))
+    }
+
+    /// Whether it may subscribe to `filter`. Each delivery must still pass [`may_receive`](Self::may_receive).
+    pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
+        !subject::is_internal(filter) && self.permits(|rules| rules.may_subscribe(filter, queue))
+    }
+
+    /// Whether a message on `subject` may be delivered to it.
+    pub fn may_receive(&self, subject: &[u8]) -> bool {
+        self.may_subscribe(subject, None)
+    }
+
+    /// Whether it may receive every subject of `filter`. Required where deliveries cannot be filtered per reader: shared
+    /// subscriptions, bindings and captures.
+    pub fn may_receive_all(&self, filter: &[u8], reach: Reach) -> bool {
+        self.may_subscribe(filter, None) && !self.denies_any(filter, reach)
+    }
+
+    /// Whether a subscribe deny rule overlaps `filter`.
+    pub fn denies_any(&self, filter: &[u8], reach: Reach) -> bool {
+        !self.permits(|rules| !rules.denies_any(filter, reach))
+    }
+
+    /// Whether it may declare the queue or exchange with this subject.
+    pub fn may_declare(&self, subject: &[u8]) -> bool {
+        (self.may_publish(subject) || self.may_receive(subject))
+            && self.permits(|rules| rules.may_configure(subject))
+    }
+
+    /// Whether it may change or delete the queue or exchange with this subject, or all those of a filter.
+    pub fn may_manage(&self, filter: &[u8]) -> bool {
+        self.may_publish_all(filter, Reach::All)
+            && self.may_receive_all(filter, Reach::All)
+            && self.permits(|rules| rules.may_configure(filter))
+    }
+
+    /// Whether it has full access to the account's topics, queues and exchanges, so that internal state reveals or grants
+    /// nothing more.
+    pub fn has_full_access(&self) -> bool {
+        self.may_publish_all(b">", Reach::Topics)
+            && self.may_receive_all(b">", Reach::Topics)
+            && self.may_manage(b"$QUEUE.*")
+            && self.may_manage(b"$EXCHANGE.*")
+    }
+}
+
+/// A principal that occupies one of its account's connections.
+pub struct Connected {
+    pub(super) principal: Principal,
+    pub(super) is_counted: bool,
+}
+
+impl Deref for Connected {
+    type Target = Principal;
+
+    fn deref(&self) -> &Principal {
+        &self.principal
+    }
+}
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        if self.is_counted {
+            self.principal.account.disconnect();
+        }
+    }
+}
+
+/// Expands `%u` and `%c`; `None` if the permissions use neither. Without a client ID, an allow rule with `%c` matches
+/// nothing, and a deny rule matches every ID.
+pub(super) fn expand(
+    permissions: &config::Permissions,
+    user: &str,
+    client_id: Option<&str>,
+) -> Option<Permissions> {
+    let sides = [
+        &permissions.publish,
+        &permissions.subscribe,
+        &permissions.configure,
+    ];
+    let mut rules = sides
+        .iter()
+        .flat_map(|side| side.allow.iter().flatten().chain(&side.deny));
+    if !rules.any(|rule| rule.contains("%u") || rule.contains("%c")) {
+        return None;
+    }
+    let mut expanded = permissions.clone();
+    for side in [
+        &mut expanded.publish,
+        &mut expanded.subscribe,
+        &mut expanded.configure,
+    ] {
+        if let (Some(allow), None) = (&mut side.allow, client_id) {
+            allow.retain(|rule| !rule.contains("%c"));
+        }
+        for rule in side.allow.iter_mut().flatten().chain(&mut side.deny) {
+            let words = rule
+                .split_ascii_whitespace()
+                .map(|word| expand_filter(word, user, client_id));
+            *rule = words.collect::<Vec<_>>().join(" ");
+        }
+    }
+    Some(Permissions::compile(&expanded))
+}
+
+fn expand_filter(filter: &str, user: &str, client_id: Option<&str>) -> String {
+    // A name becomes part of a single token, escaped as the subject that the rule is about.
+    let escape = |name: &str| {
+        let mut token = Vec::new();
+        match filter.starts_with("$QUEUE.") || filter.starts_with("$EXCHANGE.") {
+            true => address::to_stream_name(name.as_bytes(), &mut token),
+            false => address::name_to_token(name.as_bytes(), &mut token),
+        }
+        String::from_utf8_lossy(&token).into_owned()
+    };
+    let (user, client_id) = (escape(user), client_id.map(escape));
+    let tokens = filter.split('.').map(|token| {
+        let parts: Vec<String> = token.split("%c").map(|part| part.replace("%u", &user)).collect();
+        match &client_id {
+            None if parts.len() > 1 => "*".to_owned(),
+            id => parts.join(id.as_deref().unwrap_or_default()),
+        }
+    });
+    tokens.collect::<Vec<_>>().join(".")
+}

@@ -1,0 +1,174 @@
+//! The node-wide memory budget for large requests in flight.
+//!
+//! A connection is charged for the bytes that it has buffered, not for those that it announces. While the budget is
+//! exhausted, connections with large requests are not read from, except for one at a time, so that some request completes.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// What a connection can always buffer.
+const FREE_BYTES: usize = 64 << 10;
+/// The last quarter of the budget is reserved for connections that hold at most this.
+const MEDIUM_BYTES: usize = 2 << 20;
+/// How long a request can stay incomplete when the budget is exhausted.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_millis(10);
+
+pub struct Budget {
+    limit: usize,
+    used: AtomicUsize,
+    has_overdraft: AtomicBool,
+}
+
+/// The connection must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("request timed out while the node's request memory was exhausted (limits.request_budget)")]
+pub struct Exhausted;
+
+/// One connection's or request's share of the budget, released on drop.
+pub struct Charge {
+    budget: Arc<Budget>,
+    bytes: usize,
+    /// It proceeds outside the budget.
+    is_overdraft: bool,
+    deadline: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            used: AtomicUsize::new(0),
+            has_overdraft: AtomicBool::new(false),
+        })
+    }
+
+    /// An empty charge.
+    pub fn charge(self: &Arc<Self>) -> Charge {
+        Charge {
+            budget: Arc::clone(self),
+            bytes: 0,
+            is_overdraft: false,
+            deadline: None,
+            timer: None,
+        }
+    }
+}
+
+impl Charge {
+    /// Records how many bytes are buffered now. A decrease means that a request has completed.
+    #[inline]
+    pub fn set(&mut self, bytes: usize) {
+        let bytes = bytes.saturating_sub(FREE_BYTES);
+        if bytes == self.bytes {
+            return;
+        }
+        let before = self.counted();
+        if bytes < self.bytes {
+            (self.deadline, self.timer) = (None, None);
+            if std::mem::take(&mut self.is_overdraft) {
+                self.budget.has_overdraft.store(false, Relaxed);
+            }
+        }
+        self.bytes = bytes;
+        self.budget
+            .used
+            .fetch_add(self.counted().wrapping_sub(before), Relaxed);
+    }
+
+    fn counted(&self) -> usize {
+        if self.is_overdraft { 0 } else { self.bytes }
+    }
+
+    /// Whether more may be buffered. Poll it before each poll of the socket: it also wakes the task when a request that
+    /// waits for its client times out.
+    #[inline]
+    pub fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exhausted>> {
+        match self.bytes {
+            0 => Poll::Ready(Ok(())),
+            _ => self.poll_charged(cx),
+        }
+    }
+
+    fn poll_charged(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Exhausted>> {
+        let (now, budget) = (Instant::now(), &self.budget);
+        let deadline = *self.deadline.get_or_insert(now + TIMEOUT);
+        let (used, shared) = (budget.used.load(Relaxed), budget.limit - budget.limit / 4);
+        if now >= deadline && used > shared {
+            return Poll::Ready(Err(Exhausted));
+        }
+        let has_room = used
+            <= if self.bytes <= MEDIUM_BYTES {
+                budget.limit
+            } else {
+                shared
+            };
+        if !has_room && !budget.has_overdraft.swap(true, Relaxed) {
+            budget.used.fetch_sub(self.bytes, Relaxed);
+            self.is_overdraft = true;
+        }
+        let (ready, wake) = match has_room || self.is_overdraft {
+            true if now < deadline => (Poll::Ready(Ok(())), deadline),
+            true => (Poll::Ready(Ok(())), now + TIMEOUT / 4),
+            false => (Poll::Pending, now + RETRY),
+        };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(wake)));
+        timer.as_mut().reset(wake);
+        if timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        ready
+    }
+
+    /// Waits as [`poll_ready`](Self::poll_ready).
+    ///
+    /// # Errors
+    /// The budget stayed exhausted.
+    pub async fn ready(&mut self) -> Result<(), Exhausted> {
+        std::future::poll_fn(|cx| self.poll_ready(cx)).await
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    fn poll(charge: &mut Charge, bytes: usize) -> Poll<Result<(), Exhausted>> {
+        charge.set(bytes);
+        charge.poll_ready(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[tokio::test]
+    async fn large_requests_wait_while_smaller_ones_proceed() {
+        const GO: Poll<Result<(), Exhausted>> = Poll::Ready(Ok(()));
+        let budget = Budget::new(16 << 20);
+        let [mut a, mut b, mut c, mut d] = std::array::from_fn(|_| budget.charge());
+        assert_eq!(poll(&mut a, 10 << 20), GO);
+        assert_eq!(poll(&mut b, 100 << 20), GO, "one overdraft");
+        assert_eq!(poll(&mut c, 3 << 20), Poll::Pending);
+        assert_eq!(poll(&mut d, 1 << 20), GO);
+        a.deadline = Some(Instant::now());
+        assert_eq!(poll(&mut a, 10 << 20), Poll::Ready(Err(Exhausted)));
+        drop(a);
+        assert_eq!(poll(&mut c, 3 << 20), GO);
+        drop((b, c, d));
+        assert_eq!(
+            (budget.used.load(Relaxed), budget.has_overdraft.load(Relaxed)),
+            (0, false)
+        );
+    }
+}

@@ -1,0 +1,111 @@
+//! What a connection and its listener contribute to authentication, and the re-check of connections after a reload.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mainstem_core::auth::{
+    Access, AuthError, Authenticator, Certificate, Connected, Credentials, Login, Principal,
+};
+use mainstem_net::config::TlsConfig;
+use mainstem_net::tls::TlsInfo;
+
+use crate::connection::Facts;
+use crate::ports::Ports;
+
+/// How a client is connected.
+#[derive(Clone, Copy)]
+pub struct Endpoint<'a> {
+    /// As `allowed_connection_types` names it.
+    pub connection_type: &'static str,
+    /// The listener's TLS settings.
+    pub config: Option<&'a TlsConfig>,
+    pub tls: Option<&'a TlsInfo>,
+    /// As in [`Credentials`].
+    pub refuses_anonymous: bool,
+}
+
+impl<'a> Ports<'a> {
+    /// The endpoint of a connection on a worker. `types` are the connection types without and with WebSocket.
+    pub fn endpoint(&self, types: [&'static str; 2], facts: &'a Facts) -> Endpoint<'a> {
+        let tls = facts.tls.as_deref();
+        match self.websocket.filter(|_| facts.ws.is_some()) {
+            Some(websocket) => Endpoint {
+                connection_type: types[1],
+                config: websocket.tls.as_ref(),
+                tls,
+                refuses_anonymous: false,
+            },
+            None => self.tcp_endpoint(types[0], facts.peer, tls),
+        }
+    }
+
+    /// The endpoint of a connection to the main listener.
+    pub fn tcp_endpoint(
+        &self,
+        connection_type: &'static str,
+        peer: SocketAddr,
+        tls: Option<&'a TlsInfo>,
+    ) -> Endpoint<'a> {
+        let refuses_anonymous = self.host.is_none() && !peer.ip().to_canonical().is_loopback();
+        Endpoint {
+            connection_type,
+            config: self.tls,
+            tls,
+            refuses_anonymous,
+        }
+    }
+}
+
+impl Endpoint<'_> {
+    /// Whether the client certificate alone determines the user.
+    pub fn maps_certificates(&self) -> bool {
+        self.config.is_some_and(|tls| tls.verify_and_map)
+    }
+
+    /// As [`Access::authenticate`], with the client certificate and the listener's rules.
+    pub fn authenticate(&self, access: &Arc<Access>, label: &str, shown: Credentials<'_>) -> Login {
+        access.authenticate(label, &self.complete(&access.users(), shown))
+    }
+
+    /// As [`Access::implicit`].
+    pub fn implicit(&self, access: &Access) -> Option<Principal> {
+        access.implicit(&self.complete(&access.users(), Credentials::default()))
+    }
+
+    /// As [`Access::recheck`]; a client certificate must also still be pinned, if any are.
+    ///
+    /// # Errors
+    /// The connection must be closed.
+    pub fn recheck(&self, access: &Access, connected: &mut Connected) -> Result<(), AuthError> {
+        match self.is_pinned() {
+            true => access.recheck(connected),
+            false => Err(AuthError::Credentials),
+        }
+    }
+
+    /// Whether the listener's certificate pins, if it has any, admit this connection.
+    pub fn is_pinned(&self) -> bool {
+        let (Some(config), Some(tls)) = (self.config, self.tls) else {
+            return true;
+        };
+        let pins = &config.pinned_certs;
+        pins.is_empty()
+            || tls
+                .peer
+                .as_ref()
+                .is_some_and(|peer| pins.contains(&peer.spki_sha256))
+    }
+
+    fn complete<'c>(&self, users: &'c Authenticator, mut shown: Credentials<'c>) -> Credentials<'c> {
+        if self.maps_certificates() {
+            let peer = self.tls.and_then(|tls| tls.peer.as_ref());
+            let user = peer.and_then(|peer| peer.user(|name| users.find(name), users.distinguished_names()));
+            shown.certificate = user.map_or(Certificate::Nobody, Certificate::User);
+        }
+        Credentials {
+            connection_type: self.connection_type,
+            refuses_anonymous: self.refuses_anonymous,
+            ..shown
+        }
+    }
+}
