@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use mainstem_rpc::Body;
+use mainstem_rpc::cluster::{Frames, Greeting};
 use tokio::sync::Notify;
 
 use crate::NodeId;
-use crate::frame::Body;
 use crate::outbox::{FRAME_BYTES, Outbox};
-use crate::wire::{Frames, Greeting};
 
 /// The answering side of one stream of a peer.
 pub struct Answers {

@@ -7,13 +7,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_rpc::cluster::{Frames, Greeting};
+use mainstem_rpc::{Body, Frame};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::{CallError, SendError};
-use crate::frame::{Body, Frame};
 use crate::outbox::Outbox;
-use crate::wire::{Frames, Greeting};
 
 /// Calls of one stream that wait for an answer at most.
 const MAX_CALLS: usize = 65_536;

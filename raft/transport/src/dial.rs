@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream;
+use mainstem_rpc::cluster::{Frames, MeetRequest};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
@@ -12,10 +13,9 @@ use crate::calls::Calls;
 use crate::error::StreamError;
 use crate::network::Connector;
 use crate::peer::Peer;
-use crate::rpc::Client;
+use crate::rpc::{self, Client};
 use crate::transport::{Shared, WINDOW_BYTES};
 use crate::watched::Progress;
-use crate::wire::Frames;
 use crate::witness::First;
 use crate::{Hello, MeetError, Service};
 
@@ -110,7 +110,7 @@ async fn connect(shared: &Shared, address: &str) -> Result<Reached, MeetError> {
         .map_err(|_| MeetError::Silent)?
         .map_err(why)?;
     Ok(Reached {
-        client: Client::new(channel, shared.options.shown.clone()),
+        client: rpc::client(channel),
         has_tls: tls.is_some(),
         first,
         progress,
@@ -131,13 +131,15 @@ async fn open(
     reached.progress.subscribe(move || moving.moved());
     let sent = calls.clone();
     let outgoing = stream::poll_fn(move |cx| sent.poll_frames(cx));
-    let opened = timeout(GREETING, reached.client.exchange(outgoing)).await;
+    let opened = timeout(GREETING, reached.client.exchange(rpc::request(shared, outgoing))).await;
     let opened = opened.map_err(|_| StreamError::Slow)?;
-    let mut frames = opened.map_err(|status| match status.code() {
-        // A node there said why.
-        Code::FailedPrecondition | Code::Unimplemented => StreamError::Status(status),
-        _ => reached.why(&status).into(),
-    })?;
+    let mut frames = opened
+        .map_err(|status| match status.code() {
+            // A node there said why.
+            Code::FailedPrecondition | Code::Unimplemented => StreamError::Status(status),
+            _ => reached.why(&status).into(),
+        })?
+        .into_inner();
     let first = timeout(GREETING, frames.message()).await;
     let first = first.map_err(|_| StreamError::Slow)??.ok_or(StreamError::Ended)?;
     let greeting = first.greeting.ok_or(StreamError::NoGreeting)?;
@@ -206,6 +208,7 @@ impl Drop for Up<'_> {
 /// Asks whoever listens at an address who it is.
 pub async fn meet(shared: &Shared, address: &str) -> Result<Hello, MeetError> {
     let mut reached = connect(shared, address).await?;
-    let met = reached.client.meet().await;
-    met.map(Hello::from).map_err(|status| reached.why(&status))
+    let met = reached.client.meet(rpc::request(shared, MeetRequest {})).await;
+    met.map(tonic::Response::into_inner)
+        .map_err(|status| reached.why(&status))
 }

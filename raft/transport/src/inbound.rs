@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use mainstem_rpc::cluster::{Frames, Greeting, Hello};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
@@ -16,7 +17,6 @@ use crate::dial::GREETING;
 use crate::error::StreamError;
 use crate::transport::Shared;
 use crate::watched::Origin;
-use crate::wire::{Frames, Greeting, Hello};
 use crate::{Handler, NodeId, Service};
 
 /// What listens.
@@ -95,7 +95,7 @@ impl Inbound {
     }
 
     /// Takes a stream that comes from this address; gives the one of the answers.
-    pub async fn exchange(
+    pub async fn accept(
         &self,
         mut frames: Streaming<Frames>,
         origin: Origin,
@@ -145,7 +145,7 @@ impl Inbound {
 
     /// Who this node is.
     pub fn hello(&self) -> Hello {
-        self.shared.hello().into()
+        self.shared.hello()
     }
 }
 

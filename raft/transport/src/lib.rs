@@ -3,15 +3,13 @@
 //! Owns connections: one TCP connection and one bidirectional gRPC stream for each peer and each [`Service`], so that a
 //! large transfer never delays a heartbeat. Each node dials its peers for what it sends; answers come back on the same
 //! stream. What waits is bounded in bytes, a call times out when it makes no progress, and a peer that hangs holds up nobody
-//! else. It is the only crate that names tonic. It must never know what the bytes mean.
+//! else. Only it and `mainstem-rpc` use tonic. It must never know what the bytes mean.
 
 mod accept;
 mod answers;
 mod calls;
 mod dial;
 mod error;
-mod frame;
-mod hello;
 mod inbound;
 mod incoming;
 mod login;
@@ -24,14 +22,13 @@ mod tls;
 mod transport;
 mod unmet;
 mod watched;
-mod wire;
 mod witness;
 
 pub use answers::Answer;
 pub use error::{CallError, SendError};
-pub use frame::{Body, MAX_BODY_BYTES};
-pub use hello::Hello;
 pub use login::Login;
+pub use mainstem_rpc::cluster::Hello;
+pub use mainstem_rpc::{Body, MAX_BODY_BYTES};
 pub use network::{Network, Wire};
 pub use peer::{LaneStatus, PeerStatus};
 pub use tls::{Tls, TlsError};

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
+use mainstem_rpc::cluster::{Frames, Greeting};
+use mainstem_rpc::{Body, Frame, MAX_BODY_BYTES};
+
 use crate::error::SendError;
-use crate::frame::{Body, Frame, MAX_BODY_BYTES};
-use crate::wire::{Frames, Greeting};
 
 /// Frames that wait are sent together, up to about this many bytes: many small ones cost one write.
 const TOGETHER_BYTES: usize = 256 << 10;

@@ -11,6 +11,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
+use mainstem_rpc::Body;
+use mainstem_rpc::cluster::Greeting;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -19,16 +21,14 @@ use tonic::transport::server::Connected;
 
 use crate::accept::connections;
 use crate::error::StreamError;
-use crate::frame::Body;
 use crate::inbound::Inbound;
 use crate::login::Login;
 use crate::network::{Network, Wire};
 use crate::peer::{Peer, PeerStatus};
-use crate::rpc::Cluster;
+use crate::rpc;
 use crate::said::Said;
 use crate::tls::Tls;
 use crate::watched::{Progress, Watched};
-use crate::wire::Greeting;
 use crate::{CallError, FIRST_LEVEL, Handler, Hello, MeetError, NodeId, PROTOCOL, SendError, Service, dial};
 
 /// What a stream may have on its way before the receiver has read it.
@@ -134,7 +134,7 @@ impl Shared {
 
     /// A node has opened a stream, from this address: it may be one that nobody knew.
     pub fn meet(&self, greeting: &Greeting, from: Option<SocketAddr>) {
-        if let Some(address) = greeting.reached_at(from) {
+        if let Some(address) = peer_address(greeting, from) {
             let mut met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
             if met.len() < MAX_MET {
                 met.insert(greeting.node_id, address);
@@ -211,6 +211,17 @@ impl Shared {
     pub fn is_deaf_to(&self, peer: NodeId) -> bool {
         let deaf_to = self.deaf_to.load();
         !deaf_to.is_empty() && deaf_to.contains(&peer)
+    }
+}
+
+/// Where the sender of a greeting is reached. One that listens on all interfaces is at its source address, on its own port.
+fn peer_address(greeting: &Greeting, from: Option<SocketAddr>) -> Option<String> {
+    match from.filter(|_| greeting.anywhere) {
+        Some(from) => {
+            let port = greeting.address.rsplit_once(':')?.1.parse().ok()?;
+            Some(SocketAddr::new(from.ip().to_canonical(), port).to_string())
+        }
+        None => (!greeting.address.is_empty()).then(|| greeting.address.clone()),
     }
 }
 
@@ -310,7 +321,7 @@ impl Transport {
             .max_frame_size(HTTP2_FRAME_BYTES)
             .http2_keepalive_interval(Some(dial::KEEP_ALIVE.0))
             .http2_keepalive_timeout(Some(dial::KEEP_ALIVE.1))
-            .serve_with_incoming_shutdown(Cluster(inbound.clone()), connections, stopped)
+            .serve_with_incoming_shutdown(rpc::server(inbound.clone()), connections, stopped)
             .await
             .map_err(io::Error::other)
     }
@@ -458,5 +469,32 @@ impl Transport {
 impl Drop for Transport {
     fn drop(&mut self) {
         self.peers.load().values().for_each(|peer| peer.let_go());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_where_it_says_or_where_it_came_from() {
+        let table = [
+            (("n1:6222", false, "10.0.0.7:40000"), Some("n1:6222")),
+            (("n1:6222", true, "10.0.0.7:40000"), Some("10.0.0.7:6222")),
+            (("n1:6222", true, "[::ffff:10.0.0.7]:4"), Some("10.0.0.7:6222")),
+            (("n1:6222", true, "[fd00::7]:40000"), Some("[fd00::7]:6222")),
+            (("n1:6222", true, "nowhere"), Some("n1:6222")),
+            (("n1", true, "10.0.0.7:40000"), None),
+            (("", false, "10.0.0.7:40000"), None),
+        ];
+        for ((address, anywhere, from), expected) in table {
+            let greeting = Greeting {
+                address: address.to_owned(),
+                anywhere,
+                ..Greeting::default()
+            };
+            let reached = peer_address(&greeting, from.parse().ok());
+            assert_eq!(reached.as_deref(), expected, "{address} {from}");
+        }
     }
 }

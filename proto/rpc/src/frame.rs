@@ -1,4 +1,4 @@
-//! A frame: the unit that is sent, in a form whose pieces are not copied before they are written.
+//! The one message that is not generated: a generated `bytes` field is contiguous, which would cost a copy of every payload.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{
@@ -127,7 +127,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::Frames;
+    use crate::cluster::Frames;
 
     fn frame() -> impl Strategy<Value = (Frame, Bytes)> {
         let pieces = prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 0..4);

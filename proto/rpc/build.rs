@@ -1,0 +1,16 @@
+//! Compiles the schemas with protox, so that a build needs no `protoc`.
+
+const SCHEMAS: &[&str] = &["cluster.proto"];
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    for schema in SCHEMAS {
+        println!("cargo::rerun-if-changed=../{schema}");
+    }
+    tonic_prost_build::configure()
+        .build_transport(false)
+        .bytes(".")
+        .codec_path("crate::codec::Codec")
+        .extern_path(".mainstem.cluster.v1.Frame", "crate::Frame")
+        .compile_fds(protox::compile(SCHEMAS, [".."])?)?;
+    Ok(())
+}

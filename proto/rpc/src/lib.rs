@@ -1,0 +1,22 @@
+//! Protobuf messages and gRPC stubs, generated from `proto/*.proto`. It opens no connections and depends on no other crate of the
+//! workspace.
+
+mod codec;
+mod frame;
+#[cfg(test)]
+mod tests;
+
+pub use frame::{Body, Frame, MAX_BODY_BYTES};
+pub use prost::Message;
+
+/// The transport between nodes: `proto/cluster.proto`.
+pub mod cluster {
+    tonic::include_proto!("mainstem.cluster.v1");
+}
+
+/// The request of a node-to-node call.
+pub trait Call: Message + Default + 'static {
+    /// Identifies the call on the wire. Numbers start at 128 and are never reused.
+    const NUMBER: u8;
+    type Response: Message + Default + 'static;
+}
