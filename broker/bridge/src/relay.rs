@@ -247,6 +247,8 @@ impl Relay<'_> {
         properties
             .user_properties
             .push((VIA.to_owned(), self.mark.clone()));
+        let is_forbidden = |topic: &mut String| way == Way::In && !self.bridge.topics.allows_response(topic);
+        properties.response_topic.take_if(is_forbidden);
         properties.topic_alias = None;
         properties.subscription_identifiers.clear();
         message.topic = topic.into();

@@ -49,9 +49,22 @@ impl Topics {
             let rest = topic.strip_prefix(from)?;
             // The filter's wildcards do not match a `$` that begins the whole topic.
             let is_hidden = from.is_empty() && rest.starts_with('$') && rule.filter.starts_with(['+', '#']);
-            (!is_hidden && matches(rest, &rule.filter)).then(|| (format!("{to}{rest}"), rule.retain))
+            let carried = (!is_hidden && matches(rest, &rule.filter)).then(|| format!("{to}{rest}"))?;
+            let is_allowed = way == Way::Out || !carried.starts_with('$') || names_literally(rule, &carried);
+            (is_allowed && !carried.is_empty()).then_some((carried, rule.retain))
         })
     }
+
+    /// Whether the peer may ask local clients to respond on this topic.
+    pub(crate) fn allows_response(&self, topic: &str) -> bool {
+        !topic.starts_with('$') || self.0.iter().any(|rule| names_literally(rule, topic))
+    }
+}
+
+/// Whether the rule matches a local topic and spells out its first level.
+fn names_literally(rule: &TopicConfig, topic: &str) -> bool {
+    let filter = format!("{}{}", rule.local_prefix, rule.filter);
+    filter.split('/').next() == topic.split('/').next() && matches(topic, &filter)
 }
 
 /// What stands before the filter where messages come from, and where they go.
@@ -123,6 +136,25 @@ mod tests {
         assert!(topics.filters(Way::Out).is_empty() && topics.carry(Way::Out, "a").is_none());
         assert!(topics.carry(Way::In, "ü/b").is_some());
         assert!(topics.carry(Way::In, "$SYS/b").is_none());
+    }
+
+    #[test]
+    fn a_peer_reaches_only_dollar_topics_that_are_spelled_out() {
+        for (filter, local, topic, expected) in [
+            ("#", "", "far/$JS/x", false),
+            ("+/x", "", "far/$JS/x", false),
+            ("#", "$", "far/JS/x", false),
+            ("$JS/#", "", "far/$JS/x", true),
+            ("#", "$JS/", "far/x", true),
+        ] {
+            let topics = topics(Direction::In, filter, (local, "far/"));
+            assert_eq!(
+                topics.carry(Way::In, topic).is_some(),
+                expected,
+                "{local}{filter}"
+            );
+            assert_eq!(topics.allows_response("$JS/x"), expected, "{local}{filter}");
+        }
     }
 
     #[test]

@@ -60,6 +60,9 @@ impl Outbound {
 
     /// Appends bytes that stay where they are.
     pub fn append_shared(&mut self, bytes: Bytes) {
+        if bytes.is_empty() {
+            return;
+        }
         self.seal();
         self.pending += bytes.len();
         self.sealed.push_back(Chunk::Shared(bytes));

@@ -107,3 +107,30 @@ async fn what_was_retained_before_goes_over_once() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn forbidden_messages_of_a_peer_are_skipped() -> Result<()> {
+    let peer = Broker::start()?;
+    let users =
+        "auth: {accounts: [{name: A, max_payload: 1KiB}], users: [{name: u, password: p, account: A}]}\n";
+    let topics = "{filter: \"#\", direction: in, remote_prefix: site/}";
+    let broker = start_connected(&(bridge(peer.address()?, "account: A,", topics) + users)).await?;
+    let mut here = Login::v5("s").user("u", "p").connect(broker.address()?).await?;
+    here.subscribe("#", 1).await?;
+    here.subscribe("$KV/#", 1).await?;
+    let mut there = Login::v5("p").connect(peer.address()?).await?;
+    for message in [
+        Publish::new("site/$KV/bucket/key", "m"),
+        Publish::new("site/", "no topic"),
+        Publish::new("site/large", [0; 2_000]),
+        Publish::new("site/request", "m").with(id::RESPONSE_TOPIC, "$KV/bucket/key"),
+    ] {
+        there.publish(&message.qos(1)).await?;
+    }
+    let got = here.take().await?;
+    assert_eq!(
+        (&*got.topic, got.properties.bytes(id::RESPONSE_TOPIC)),
+        ("request", None)
+    );
+    Ok(())
+}

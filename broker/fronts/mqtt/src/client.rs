@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Identity;
+use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject;
 use mainstem_front::address;
 use wire_mqtt::{QoS, Version, encode, shared};
@@ -19,9 +19,17 @@ use crate::shares::Shares;
 use crate::store::Shelf;
 use crate::will::Will;
 
+/// What each level of a filter adds to its cost, for its nodes in the subject tries.
+const LEVEL_COST: usize = 32;
+/// Total size of the topics that have an alias towards one client.
+const MAX_ALIASED_BYTES: usize = 1 << 20;
+
 pub(crate) struct Client {
     pub(crate) id: Box<str>,
-    pub(crate) identity: Identity,
+    /// Replaced on each reload.
+    pub(crate) principal: Principal,
+    /// The account's limit, cached for the publish path.
+    pub(crate) max_payload: usize,
     pub(crate) version: Version,
     /// Without a packet for so long it is taken for gone.
     pub(crate) patience: Option<Duration>,
@@ -37,6 +45,10 @@ pub(crate) struct Client {
     /// How long the session outlives the connection.
     pub(crate) expiry_s: u32,
     pub(crate) subscriptions: HashMap<Box<str>, Options, foldhash::fast::RandomState>,
+    /// The sum of [`filter_cost`] over `subscriptions`.
+    pub(crate) filter_cost: usize,
+    /// It has, or has had, a subscription with No Local.
+    pub(crate) uses_no_local: bool,
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
     pub(crate) saved: Saved,
@@ -50,7 +62,25 @@ pub(crate) struct Client {
     pub(crate) retained: Vec<(Vec<Wanted>, Piece)>,
 }
 
+/// A measure, in bytes, of the memory and time that a subscription takes.
+pub(crate) fn filter_cost(filter: &str) -> usize {
+    filter.len() + LEVEL_COST * filter.split('/').count()
+}
+
 impl Client {
+    pub(crate) fn insert_subscription(&mut self, filter: &str, options: Options) {
+        self.uses_no_local |= options.no_local;
+        if self.subscriptions.insert(filter.into(), options).is_none() {
+            self.filter_cost += filter_cost(filter);
+        }
+    }
+
+    pub(crate) fn remove_subscription(&mut self, filter: &str) -> Option<Options> {
+        let options = self.subscriptions.remove(filter)?;
+        self.filter_cost -= filter_cost(filter);
+        Some(options)
+    }
+
     /// Tells its messages from others', where it does not want its own.
     pub(crate) fn mark(&self) -> u32 {
         crc32c::crc32c(self.id.as_bytes())
@@ -61,6 +91,7 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct Aliases {
     most: u16,
+    bytes: usize,
     numbers: HashMap<Box<[u8]>, u16, foldhash::fast::RandomState>,
 }
 
@@ -92,10 +123,11 @@ impl Aliases {
         if let Some(number) = self.numbers.get(topic) {
             return Alias::Known(*number);
         }
-        let next = self.numbers.len() as u16 + 1;
-        if self.numbers.len() >= usize::from(self.most) {
+        if self.numbers.len() >= usize::from(self.most) || self.bytes + topic.len() > MAX_ALIASED_BYTES {
             return Alias::None;
         }
+        let next = self.numbers.len() as u16 + 1;
+        self.bytes += topic.len();
         self.numbers.insert(topic.into(), next);
         Alias::New(next)
     }
@@ -104,6 +136,7 @@ impl Aliases {
     pub(crate) fn take_back(&mut self, topic: &[u8], alias: Alias) {
         if matches!(alias, Alias::New(_)) {
             self.numbers.remove(topic);
+            self.bytes -= topic.len();
         }
     }
 }
@@ -171,6 +204,26 @@ impl Options {
         Some(subjects)
     }
 
+    /// The options under which `principal` may have the subscription: `a/#` may lose `a`. `None` if it may not.
+    pub(crate) fn authorize(self, principal: &Principal, filter: &str) -> Option<Self> {
+        let Subjects { group, filters } = Subjects::of(filter, subject::MAX_TOKENS)?;
+        let group = group.as_deref();
+        // One consumer serves all members of a share, so it cannot leave out what one of them is denied.
+        let overlaps_deny = |filter: &Vec<u8>| {
+            group.is_some_and(|group| principal.denies_any_in_group(filter, group, Reach::Topics))
+        };
+        let mut allowed = filters
+            .iter()
+            .map(|filter| principal.may_subscribe(filter, group));
+        if !allowed.next()? || filters.iter().any(overlaps_deny) {
+            return None;
+        }
+        Some(Self {
+            is_below: self.is_below || allowed.next() == Some(false),
+            ..self
+        })
+    }
+
     /// Those of the filters of one subscription: the second is the level above `#`.
     pub(crate) fn at(self, index: usize) -> Self {
         Self {
@@ -180,11 +233,15 @@ impl Options {
     }
 
     /// What the core calls the subscription: equal ones are written once for all connections.
-    pub(crate) fn id(self, filter: &[u8]) -> Vec<u8> {
+    pub(crate) fn id(self, filter: &[u8], group: Option<&[u8]>) -> Vec<u8> {
         let mut id = Vec::with_capacity(5 + filter.len());
         id.push(self.to_bits());
         id.extend_from_slice(&self.subscription_id.to_le_bytes());
         id.extend_from_slice(filter);
+        if let Some(group) = group {
+            id.push(b' ');
+            id.extend_from_slice(group);
+        }
         id
     }
 
@@ -241,11 +298,6 @@ impl Subjects {
     }
 }
 
-/// The filter is one of a group.
-pub(crate) fn is_shared(filter: &str) -> bool {
-    shared(filter).is_some()
-}
-
 /// The filter begins with a wildcard.
 pub(crate) fn is_wild(filter: &str) -> bool {
     let filter = shared(filter).map_or(filter, |(_, filter)| filter);
@@ -286,6 +338,6 @@ mod tests {
             is_below: true,
             subscription_id: 70_000,
         };
-        assert_eq!(Options::of_id(&options.id(b"a.>")), options);
+        assert_eq!(Options::of_id(&options.id(b"a.>", None)), options);
     }
 }

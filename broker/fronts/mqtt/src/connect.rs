@@ -6,27 +6,25 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mainstem_core::account::AccountId;
-use mainstem_core::auth::{Identity, Verdict};
+use mainstem_core::account::{Account, AccountId};
+use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
 use mainstem_streams::error::Error;
-use wire_mqtt::{Connect, QoS, ReasonCode, encode};
+use wire_mqtt::{Connect, ReasonCode, encode};
 
-use crate::client::{Aliases, Client, is_shared};
+use crate::client::{Aliases, Client};
 use crate::config::MAX_PACKET_BYTES;
 use crate::connection::{Connection, Local, WithClient};
 use crate::error::{CloseReason, code_of};
-use crate::front::count;
-use crate::hello::{Hello, check, hello, permissions};
-use crate::inside::is_inside;
+use crate::hello::{Hello, hello};
+use crate::login::{self, owner_name, refused};
 use crate::message::now_ms;
 use crate::outbox::{self, Outbox, State};
 use crate::record::Record;
 use crate::saved::{self, After, Saved};
 use crate::session::{Seat, Step, Then};
 use crate::store::{Again, Known, Shelf};
-use crate::will::Will;
-use crate::{encoder, scram, shares, subscribe};
+use crate::{encoder, publish, scram, shares, subscribe};
 
 /// How long a client waits for somebody to lead the streams of its account, and how often that is looked for.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -39,7 +37,8 @@ const MAX_LOOKS: u8 = 4;
 #[derive(Clone)]
 pub(crate) struct Entering {
     hello: Hello,
-    identity: Identity,
+    account: Arc<Account>,
+    user: Option<Arc<str>>,
     looks: u8,
 }
 
@@ -78,29 +77,10 @@ pub(crate) fn connect(
     if packet.authentication_method.is_some() {
         return scram::connect(connection, conn, packet, hello);
     }
-    match check(connection, &hello.auth, packet) {
-        Verdict::Accepted(identity) => admit(connection, conn, hello, identity),
-        Verdict::Refused => Err(refused(connection, conn)),
-        Verdict::NeedsHash { check, identity } => {
-            let checked = connection.local.front.hash_pool.verify(check);
-            connection.session.borrow_mut().step = Some(Step::new(async move {
-                let is_right = checked.await;
-                let then: Then = Box::new(move |connection, conn| match is_right {
-                    Ok(true) => admit(connection, conn, hello, identity),
-                    Ok(false) => Err(refused(connection, conn)),
-                    Err(_) => Err(CloseReason::code(ReasonCode::SERVER_BUSY)),
-                });
-                then
-            }));
-            Ok(())
-        }
-    }
-}
-
-pub(crate) fn refused(connection: &Connection, conn: &Rc<Conn>) -> CloseReason {
-    count(&connection.local.front.counts.refused);
-    tracing::error!("{} - authentication error", connection.label(conn));
-    CloseReason::code(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
+    let login = login::authenticate(connection, conn, packet);
+    login::complete(connection, conn, login, |connection, conn, principal| {
+        admit(connection, conn, hello, principal)
+    })
 }
 
 /// The client is who it says. What is kept of it is looked up, after any other connection with its id has ended.
@@ -108,46 +88,49 @@ pub(crate) fn admit(
     connection: &Connection,
     conn: &Rc<Conn>,
     hello: Hello,
-    identity: Identity,
+    principal: Principal,
 ) -> Result<(), CloseReason> {
-    conn.set_account(identity.account.id);
-    conn.set_permissions(permissions(
-        &connection.local.front.auth.load(),
-        &identity,
-        &hello.id,
-    ));
-    let may_publish = |will: &Will| {
-        let subject = will.subject();
-        conn.may_publish(&subject)
-    };
-    if !hello.will.as_ref().is_none_or(may_publish) {
-        return Err(CloseReason::told(
-            ReasonCode::NOT_AUTHORIZED,
-            "not authorized to publish to the will topic",
-        ));
-    }
-    let key = (identity.account.id, hello.id.clone());
-    if !let_go(&connection.local, &key, conn.id(), identity.user.as_deref()) {
+    let principal = connection.local.front.access.with_client_id(principal, &hello.id);
+    let principal = principal.map_err(|error| refused(connection, error))?;
+    connection.local.worker.set_principal(conn, &principal);
+    check_will(connection, &hello, &principal)?;
+    let user: Option<Arc<str>> = owner_name(&principal).map(Arc::from);
+    let key = (principal.account().id, hello.id.clone());
+    if !let_go(&connection.local, &key, conn.id(), user.as_deref()) {
         return Err(anothers());
     }
     let clients = &connection.local.own.clients;
     clients.borrow_mut().insert(key.clone(), conn.id());
     connection.session.borrow_mut().seat = Some(Seat {
-        account: Arc::clone(&identity.account),
+        account: Arc::clone(principal.account()),
         client_id: hello.id.clone(),
-        user: identity.user.clone(),
-        is_counted: false,
+        user: user.clone(),
     });
     let (node, id) = (Arc::clone(&connection.local.front.node), conn.id());
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let is_free = take_over(&node, key, id, identity.user.clone()).await;
+        let is_free = take_over(&node, key, id, user).await;
         let then: Then = Box::new(move |connection, _| match is_free {
-            true => look_up(connection, hello, identity),
+            true => look_up(connection, hello, &principal),
             false => Err(anothers()),
         });
         then
     }));
     Ok(())
+}
+
+fn check_will(connection: &Connection, hello: &Hello, principal: &Principal) -> Result<(), CloseReason> {
+    let (Some(will), Some(summary)) = (&hello.will, &hello.will_summary) else {
+        return Ok(());
+    };
+    publish::subject_of(connection, &will.topic)?;
+    summary.check_size(principal.max_payload())?;
+    match will.is_permitted(principal) && !summary.has_reserved_reply() {
+        true => Ok(()),
+        false => Err(CloseReason::told(
+            ReasonCode::NOT_AUTHORIZED,
+            "not authorized to publish to the will topic",
+        )),
+    }
 }
 
 fn anothers() -> CloseReason {
@@ -190,22 +173,20 @@ async fn take_over(
 }
 
 /// Looks up what is kept of a client, if its account has a place for it.
-fn look_up(connection: &Connection, hello: Hello, identity: Identity) -> Result<(), CloseReason> {
-    // A client that comes back takes the place that it had.
-    if !identity.account.try_connect() {
-        return Err(CloseReason::code(ReasonCode::QUOTA_EXCEEDED));
-    }
-    if let Some(seat) = &mut connection.session.borrow_mut().seat {
-        seat.is_counted = true;
-    }
-    open(
-        connection,
-        Entering {
-            hello,
-            identity,
-            looks: 0,
-        },
-    );
+fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Result<(), CloseReason> {
+    // A reload during the takeover has not re-checked this connection.
+    let renewed = connection.local.front.access.renew(principal);
+    let connected = renewed
+        .and_then(Principal::connect)
+        .map_err(|error| refused(connection, error))?;
+    connection.session.borrow_mut().connected = Some(connected);
+    let entering = Entering {
+        hello,
+        account: Arc::clone(principal.account()),
+        user: owner_name(principal).map(Arc::from),
+        looks: 0,
+    };
+    open(connection, entering);
     Ok(())
 }
 
@@ -216,6 +197,14 @@ pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
     let Some(entering) = entering.filter(|entering| entering.looks < MAX_LOOKS) else {
         return false;
     };
+    abandon(connection, conn);
+    open(connection, *entering);
+    connection.wake();
+    true
+}
+
+/// Undoes [`enter`], leaving the stored session as it is.
+fn abandon(connection: &Connection, conn: &Rc<Conn>) {
     let subscriptions = connection.with_client(|client| client.subscriptions.clone());
     for filter in subscriptions.unwrap_or_default().keys() {
         subscribe::remove(connection, conn, filter);
@@ -224,20 +213,19 @@ pub(crate) fn look_again(connection: &Connection, conn: &Rc<Conn>) -> bool {
     if let Some(mut client) = client {
         shares::give_back(connection, conn, &mut client);
     }
-    open(connection, *entering);
-    connection.wake();
-    true
 }
 
 fn open(connection: &Connection, mut entering: Entering) {
     entering.looks += 1;
-    let store = connection.local.front.store();
+    let store = connection.local.front.store_for(&entering.account.name);
     connection.session.borrow_mut().step = Some(Step::new(async move {
-        let Entering { hello, identity, .. } = &entering;
+        let Entering {
+            hello, account, user, ..
+        } = &entering;
         let opened = match store {
             None => Ok(None),
             Some(store) => {
-                let (account, user) = (Arc::clone(&identity.account), identity.user.clone());
+                let (account, user) = (Arc::clone(account), user.clone());
                 let (client_id, runtime) = (hello.id.clone(), store.runtime.clone());
                 let opening = runtime.spawn(async move {
                     let until = Instant::now() + PATIENCE;
@@ -272,18 +260,12 @@ fn enter(
     entering: Entering,
     opened: Opened,
 ) -> Result<(), CloseReason> {
-    let Entering { hello, identity, .. } = entering.clone();
+    let hello = entering.hello.clone();
     connection.session.borrow_mut().entering = Some(Box::new(entering));
-    let auth = connection.local.front.auth.load();
-    let now = match is_inside(connection) {
-        true => Some(identity.clone()),
-        false => auth.renewed(&identity, &hello.auth),
-    };
-    let Some(identity) = now else {
-        return Err(refused(connection, conn));
-    };
-    conn.set_permissions(permissions(&auth, &identity, &hello.id));
-    let user = identity.user.as_deref().unwrap_or_default();
+    let principal = connection.session.borrow().connected.as_deref().cloned();
+    let principal = principal.ok_or(CloseReason::code(ReasonCode::NOT_AUTHORIZED))?;
+    connection.local.worker.set_principal(conn, &principal);
+    let user = owner_name(&principal).unwrap_or_default();
     let (shelf, known) = opened.map_or((None, None), |(shelf, known)| (Some(shelf), known));
     if known
         .as_ref()
@@ -297,7 +279,8 @@ fn enter(
     let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || seq > 0);
     let mut client = Client {
         id: hello.id.clone(),
-        identity,
+        max_payload: principal.max_payload(),
+        principal,
         version: hello.version,
         is_bridge: hello.is_bridge,
         patience: (hello.keep_alive_s > 0)
@@ -308,6 +291,8 @@ fn enter(
         will: hello.will,
         expiry_s: hello.expiry_s,
         subscriptions: HashMap::default(),
+        filter_cost: 0,
+        uses_no_local: false,
         inbound: Default::default(),
         outbox: Outbox::new(hello.receive_maximum),
         saved: Saved::new(is_kept, seq),
@@ -328,24 +313,18 @@ fn enter(
         client.outbox.open = open.iter().map(|(open, _)| *open).collect();
         (client.outbox.cursor, client.outbox.state) = (record.cursor, State::Behind);
         client.inbound.resume(record.received);
-        client.subscriptions = record.subscriptions.iter().cloned().collect();
         (subscriptions, welcome.open) = (record.subscriptions, open);
     }
     connection.session.borrow_mut().client = Some(Box::new(client));
     for (filter, options) in &subscriptions {
-        if let Some(subjects) = options.subjects(filter)
-            && subscribe::begin(connection, conn, &subjects, *options, Some(0)).is_err()
-        {
-            tracing::warn!(
-                "{} - a stored subscription was rejected on session resume",
-                connection.label(conn)
-            );
-        } else if is_shared(filter) && options.qos != QoS::AtMostOnce {
-            shares::join(connection, conn, filter, *options);
+        // Without the subscription, the session's position would move past messages that it is owed.
+        if let Err(code) = subscribe::resume(connection, conn, filter, *options) {
+            let why = "cannot restore the session's subscriptions (auth.accounts[].max_subscriptions)";
+            tracing::warn!("{} - {why}", connection.label(conn));
+            abandon(connection, conn);
+            return Err(CloseReason::told(code, why));
         }
     }
-    // Its user may have lost rights since.
-    subscribe::recheck(connection, conn);
     saved::save(connection, conn, Some(After::Welcome(Box::new(welcome))));
     Ok(())
 }

@@ -27,18 +27,24 @@ thread_local! {
     static TOPIC: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> R {
-    TOPIC.with_borrow_mut(|topic| {
+/// Sets `topic` to the subject's topic, or empties it if the subject has no valid one.
+pub(crate) fn set_topic(subject: &[u8], topic: &mut Vec<u8>) {
+    topic.clear();
+    if !address::to_topic(subject, topic) || topic.len() > usize::from(u16::MAX) {
         topic.clear();
-        if !address::to_topic(subject, topic) {
-            *topic = String::from_utf8_lossy(topic).replace('\0', "").into_bytes();
-        }
-        write(topic)
+    }
+}
+
+/// `None` if the subject has no topic.
+fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
+    TOPIC.with_borrow_mut(|topic| {
+        set_topic(subject, topic);
+        (!topic.is_empty()).then(|| write(topic))
     })
 }
 
 impl PublishEncoder {
-    /// One message, whose topic may have a number; false: it is longer than `most` bytes, and nothing is written.
+    /// One message, whose topic may have a number; false: it has no topic or exceeds `most` bytes, and nothing is written.
     pub(crate) fn one(
         &self,
         out: &mut Vec<u8>,
@@ -59,6 +65,7 @@ impl PublishEncoder {
             }
             fits
         })
+        .unwrap_or(false)
     }
 
     fn put_head(
@@ -117,10 +124,11 @@ impl Encoder for PublishEncoder {
 
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
         let options = Options::of_id(id);
-        with_topic(run.subject, |topic| {
+        let written = with_topic(run.subject, |topic| {
             self.put_head(out, run, entry, (topic, Alias::None), options)
         });
-        entry.header_len as usize
+        // Without a topic, the whole body is skipped.
+        written.map_or(entry.body.len(), |()| entry.header_len as usize)
     }
 
     fn tail(&self) -> &'static [u8] {

@@ -113,6 +113,7 @@ impl Way {
             retain: message.is_retained || (message.was_retained && options.retain_as_published),
             subscription_ids: Some(id).filter(|id| *id != 0).into_iter().collect(),
             share: None,
+            group: None,
         }
     }
 

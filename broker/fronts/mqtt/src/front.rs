@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
-use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_core::auth::Access;
 use mainstem_front::Open;
 
 use crate::config::MqttConfig;
@@ -19,9 +19,7 @@ pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open: Open,
     pub config: ArcSwap<MqttConfig>,
-    /// Users, as all fronts know them.
-    pub auth: Arc<ArcSwap<Authenticator>>,
-    pub hash_pool: HashPool,
+    pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
     pub(crate) sys: Sys,
@@ -41,6 +39,8 @@ pub(crate) struct Counts {
     pub(crate) dropped: AtomicU64,
     /// Messages whose time was over before their client took them.
     pub(crate) expired: AtomicU64,
+    /// Messages of shared subscriptions that no member was allowed to receive.
+    pub(crate) unclaimed: AtomicU64,
     pub(crate) wills: AtomicU64,
     /// Connections at once, at most.
     pub(crate) most_clients: AtomicU64,
@@ -51,18 +51,12 @@ pub(crate) fn count(counter: &AtomicU64) {
 }
 
 impl Front {
-    pub fn new(
-        node: Arc<Node>,
-        config: MqttConfig,
-        auth: Arc<ArcSwap<Authenticator>>,
-        hash_pool: HashPool,
-    ) -> Self {
+    pub fn new(node: Arc<Node>, config: MqttConfig, access: Arc<Access>) -> Self {
         Self {
             node,
             open: Open::default(),
             config: ArcSwap::from_pointee(config),
-            auth,
-            hash_pool,
+            access,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
             sys: Sys::default(),
@@ -103,6 +97,11 @@ impl Front {
 
     pub(crate) fn store(&self) -> Option<Arc<Store>> {
         self.store.load_full()
+    }
+
+    /// The store, unless streams are disabled for the account.
+    pub(crate) fn store_for(&self, account: &str) -> Option<Arc<Store>> {
+        self.store().filter(|store| store.streams.is_enabled(account))
     }
 }
 

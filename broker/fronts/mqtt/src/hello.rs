@@ -1,15 +1,10 @@
-//! What CONNECT says: what the client wants, and who it is.
+//! What a client asks for in CONNECT.
 
-use std::sync::Arc;
-
-use mainstem_core::Permissions;
-use mainstem_core::auth::{Authenticator, Certificate, Credentials, Identity, Verdict};
-use mainstem_front::address;
 use wire_mqtt::{Connect, ReasonCode, Version};
 
 use crate::connection::Connection;
 use crate::error::CloseReason;
-use crate::inside;
+use crate::publish::Summary;
 use crate::will::Will;
 
 /// What a client wants, kept while it is found out who it is.
@@ -26,9 +21,8 @@ pub(crate) struct Hello {
     pub(crate) max_packet_bytes: usize,
     pub(crate) topic_alias_maximum: u16,
     pub(crate) will: Option<Will>,
+    pub(crate) will_summary: Option<Summary>,
     pub(crate) shortened: Shortened,
-    /// Who says whether it may come in: users may be others when it does.
-    pub(crate) auth: Arc<Authenticator>,
 }
 
 /// What the client gets less of than it wanted.
@@ -71,11 +65,14 @@ pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hel
         },
         topic_alias_maximum: packet.topic_alias_maximum,
         will: packet.will.as_ref().map(Will::from),
+        will_summary: packet
+            .will
+            .as_ref()
+            .map(|will| Summary::of(will.payload, will.properties)),
         shortened: Shortened {
             keep_alive: is_too_long,
             expiry: wanted_s > config.max_session_expiry_s,
         },
-        auth: connection.local.front.auth.load_full(),
     })
 }
 
@@ -87,84 +84,4 @@ fn assigned_id() -> String {
         "auto-{first:08x}-{a:04x}-{b:04x}-{c:04x}-{d:04x}{:08x}",
         last >> 32
     )
-}
-
-/// The client's certificate says which user it is, and nothing else does.
-pub(crate) fn is_named_by_certificate(connection: &Connection) -> bool {
-    let config = connection.local.front.config.load();
-    let tls = match (&connection.facts.ws, &config.websocket) {
-        (Some(_), Some(websocket)) => websocket.tls.as_ref(),
-        _ => config.tls.as_ref(),
-    };
-    tls.is_some_and(|tls| tls.verify_and_map)
-}
-
-/// As `allowed_connection_types` names it.
-pub(crate) fn connection_type(connection: &Connection) -> &'static str {
-    match connection.facts.ws {
-        Some(_) => "MQTT_WS",
-        None => "MQTT",
-    }
-}
-
-pub(crate) fn check(connection: &Connection, auth: &Authenticator, packet: &Connect<'_>) -> Verdict {
-    if let Some(identity) = inside::identity(connection, packet) {
-        return Verdict::Accepted(identity);
-    }
-    let certificate = match is_named_by_certificate(connection) {
-        true => {
-            let peer = connection.facts.tls.as_ref().and_then(|tls| tls.peer.as_ref());
-            peer.and_then(|peer| peer.user(|name| auth.find(name), auth.distinguished_names()))
-                .map_or(Certificate::Nobody, Certificate::User)
-        }
-        false => Certificate::Irrelevant,
-    };
-    let Ok(password) = std::str::from_utf8(packet.password.unwrap_or_default()) else {
-        return Verdict::Refused;
-    };
-    let credentials = Credentials {
-        user: packet.username.unwrap_or_default(),
-        password,
-        certificate,
-        connection_type: connection_type(connection),
-        ..Credentials::default()
-    };
-    match auth.check(&credentials) {
-        // A token stands in the password, whatever the user is called.
-        Verdict::Refused if !password.is_empty() => auth.check(&Credentials {
-            user: "",
-            password: "",
-            token: password,
-            ..credentials
-        }),
-        verdict => verdict,
-    }
-}
-
-/// What a client may do. `%c` in the subjects of its user is the client's id, `%u` the user's name, each as one token: nothing
-/// in them is a wildcard.
-pub(crate) fn permissions(
-    auth: &Authenticator,
-    identity: &Identity,
-    client_id: &str,
-) -> Option<Arc<Permissions>> {
-    let token = |name: &str| {
-        let mut token = Vec::new();
-        address::name_to_token(name.as_bytes(), &mut token);
-        String::from_utf8_lossy(&token).into_owned()
-    };
-    let user = identity.user.as_deref().unwrap_or_default();
-    let fill = |subject: &str| {
-        let is_open = subject.contains("%c") || subject.contains("%u");
-        let parts: Vec<&str> = subject.split("%c").collect();
-        is_open.then(|| {
-            let parts: Vec<String> = parts
-                .iter()
-                .map(|part| part.replace("%u", &token(user)))
-                .collect();
-            parts.join(&token(client_id))
-        })
-    };
-    let filled = auth.filled_permissions(user, fill);
-    filled.or_else(|| identity.permissions.clone())
 }

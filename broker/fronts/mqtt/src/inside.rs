@@ -5,14 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::Identity;
+use mainstem_core::account::Account;
+use mainstem_core::auth::Principal;
 use mainstem_core::subject;
 use mainstem_net::Accepted;
 use mainstem_streams::error::Error;
 use mainstem_streams::{GetMessage, InfoOptions, Place};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
-use wire_mqtt::{Connect, Version};
+use wire_mqtt::Version;
 
 use crate::client::{Alias, Subjects, is_wild};
 use crate::connection::{Connection, Local, WithClient};
@@ -53,16 +54,9 @@ pub(crate) fn is_inside(connection: &Connection) -> bool {
     connection.facts.peer == NOWHERE
 }
 
-/// Who a client inside this process is: it names its account where others name their user. `None`: it comes from outside.
-pub(crate) fn identity(connection: &Connection, packet: &Connect<'_>) -> Option<Identity> {
-    is_inside(connection).then(|| {
-        let accounts = &connection.local.front.node.accounts;
-        Identity {
-            user: Some(USER.into()),
-            account: accounts.get_or_create(packet.username.unwrap_or_default()),
-            permissions: None,
-        }
-    })
+/// The principal of clients inside this process.
+pub(crate) fn principal(account: Arc<Account>) -> Principal {
+    Principal::service(USER, account, None)
 }
 
 impl Front {
@@ -105,6 +99,9 @@ impl Front {
         let Some(store) = self.store() else {
             return Keeper::Here;
         };
+        if !store.streams.is_enabled(account) && !store.streams.is_clustered() {
+            return Keeper::Here;
+        }
         if store.streams.place(account, SESSIONS.name).is_none() {
             let account = self.node.accounts.get_or_create(account);
             if let Err(error) = store.shelf(&account).await {
@@ -124,7 +121,7 @@ impl Front {
     /// A number that only this cluster has, the same on all of its nodes and after each start. `None`: nothing is stored.
     #[crate::boxed]
     pub async fn origin(&self, account: &str) -> Option<u64> {
-        let store = self.store()?;
+        let store = self.store_for(account)?;
         let options = InfoOptions::default();
         let info = store.streams.stream_info(account, SESSIONS.name, &options);
         Some(info.await.ok()?.created_ns)
@@ -156,7 +153,9 @@ impl Front {
 
     #[crate::boxed]
     async fn behind(&self, account: &str, record: &Record) -> Result<u64, Error> {
-        let Some(store) = self.store() else { return Ok(0) };
+        let Some(store) = self.store_for(account) else {
+            return Ok(0);
+        };
         let filters: Vec<Vec<u8>> = record.stored_filters().collect();
         clients::waiting(&store, account, &filters, record.cursor).await
     }
@@ -174,7 +173,7 @@ impl Front {
         if let Some(record) = self.node.ask_all(look).await.into_iter().flatten().next() {
             return Some(record);
         }
-        let store = self.store()?;
+        let store = self.store_for(account)?;
         let subject = String::from_utf8_lossy(&session_subject(client_id)).into();
         let get = GetMessage::LastBySubject(subject);
         let stored = store.streams.get_message(account, SESSIONS.name, get).await;
@@ -192,8 +191,11 @@ impl Front {
         filters: &[String],
         to: &mpsc::Sender<Bytes>,
     ) -> Result<(), Error> {
-        let Some(store) = self.store() else { return Ok(()) };
+        let Some(store) = self.store_for(account) else {
+            return Ok(());
+        };
         let shelf = store.shelf(&self.node.accounts.get_or_create(account)).await?;
+        let principal = principal(Arc::clone(&shelf.account));
         let way = Way {
             retain: true,
             ..Way::default()
@@ -208,9 +210,15 @@ impl Front {
                 let (messages, piece) = store.retained(&shelf, &subjects.filters, so_far.as_ref()).await?;
                 for message in messages {
                     let mut packet = Vec::new();
-                    message.encode(&mut packet, (Version::V5, Alias::None), &way, (0, false));
+                    let encoded = message.encode(
+                        &principal,
+                        &mut packet,
+                        (Version::V5, Alias::None),
+                        &way,
+                        (0, false),
+                    );
                     let is_hidden = wild && message.subject.first() == Some(&b'$');
-                    if !is_hidden && to.send(packet.into()).await.is_err() {
+                    if encoded.is_ok() && !is_hidden && to.send(packet.into()).await.is_err() {
                         return Ok(());
                     }
                 }

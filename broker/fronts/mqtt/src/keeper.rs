@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mainstem_core::account::Account;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use mainstem_streams::{Place, StoredMessage, StreamRef};
@@ -17,9 +16,9 @@ use wire_mqtt::QoS;
 
 use crate::message::now_ms;
 use crate::record::Record;
-use crate::store::{MESSAGES, RETAINED, SESSIONS, Shelf, Store};
+use crate::store::{MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_client_id};
 use crate::waiting::Waiting;
-use crate::will::Will;
+use crate::will::{Authorized, Will};
 
 /// Time between two looks. There are three at least in the time that clients have to come back.
 const LOOK: Duration = Duration::from_secs(5);
@@ -216,10 +215,8 @@ impl Store {
         if !is_orphan && !is_over && will.is_none() {
             return;
         }
-        if let Some(will) = &will {
-            // Whoever else sends it as well has the same id for it.
-            let id = format!("mqtt-will/{}", stored.seq);
-            self.announce(&shelf.account, shelf, will, id.as_bytes()).await;
+        if let Some(will) = will {
+            self.announce_stored(shelf, stored, &record.user, will).await;
         }
         if is_over {
             self.expired.fetch_add(1, Ordering::Relaxed);
@@ -284,8 +281,25 @@ impl Store {
         }
     }
 
+    /// Publishes the will of a stored session, if its user still may.
+    pub(crate) async fn announce_stored(
+        &self,
+        shelf: &Shelf,
+        session: &StoredMessage,
+        user: &str,
+        will: Will,
+    ) {
+        let client_id = session_client_id(&session.subject);
+        if let Some(will) = will.authorize(&self.access, &shelf.account, user, client_id.as_deref()) {
+            // Any other node that publishes it uses the same ID.
+            let id = format!("mqtt-will/{}", session.seq);
+            self.announce(shelf, &will, id.as_bytes()).await;
+        }
+    }
+
     /// Publishes a will, as its client would have.
-    pub(crate) async fn announce(&self, account: &Arc<Account>, shelf: &Shelf, will: &Will, msg_id: &[u8]) {
+    pub(crate) async fn announce(&self, shelf: &Shelf, authorized: &Authorized, msg_id: &[u8]) {
+        let will = authorized.will();
         let subject = will.subject();
         let body = (&will.headers[..], &will.payload[..]);
         let conditions = Conditions {
@@ -309,7 +323,7 @@ impl Store {
             is_new = !stored.is_ok_and(|stored| stored.duplicate);
         }
         if is_new {
-            will.send_live(&self.node, account);
+            authorized.send_live(&self.node, &shelf.account);
         }
     }
 }

@@ -48,10 +48,8 @@ pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseRea
         if clients.get(&key) == Some(&conn.id()) {
             clients.remove(&key);
         }
-        if seat.is_counted {
-            seat.account.disconnect();
-        }
     }
+    connection.session.borrow_mut().connected = None;
     let Some(mut client) = connection.session.borrow_mut().client.take() else {
         return;
     };
@@ -78,23 +76,29 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
     let will = client.will.clone().filter(|_| has_will);
     let (is_late, is_kept) = (
         will.as_ref()
-            .is_some_and(|will| will.delay_s.min(client.expiry_s) > 0),
+            .is_some_and(|will| will.delay_s.min(client.expiry_s) > 0)
+            && client.shelf.is_some(),
         client.expiry_s > 0,
     );
+    let (account, user) = (
+        client.principal.account(),
+        client.principal.user().unwrap_or_default(),
+    );
     let now = will.clone().filter(|_| !is_late);
+    let now = now.and_then(|will| will.authorize(&front.access, account, user, Some(&client.id)));
     if now.is_some() {
         count(&front.counts.wills);
     }
     let (Some(shelf), Some(store)) = (&client.shelf, front.store()) else {
         if let Some(will) = now {
-            will.send_live(&front.node, &client.identity.account);
+            will.send_live(&front.node, account);
         }
         return;
     };
     if let Some(will) = now {
         let (store, shelf) = (Arc::clone(&store), Arc::clone(shelf));
         store.runtime.clone().spawn(async move {
-            store.announce(&shelf.account, &shelf, &will, b"").await;
+            store.announce(&shelf, &will, b"").await;
         });
     }
     let is_elsewhere = matches!(reason, CloseReason::Told { why, .. } if why == ELSEWHERE);

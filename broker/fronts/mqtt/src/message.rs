@@ -1,15 +1,16 @@
 //! A stored message, as all sessions of a node get it.
 
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use mainstem_front::address;
+use mainstem_core::auth::Principal;
 use mainstem_streams::StoredMessage;
 use wire_mqtt::{Property, QoS, Version, encode};
 
 use crate::client::Alias;
-use crate::headers;
 use crate::shares::Held;
+use crate::{encoder, headers};
 
 /// Sequences of retained messages have this bit: they are of another stream.
 pub(crate) const OF_RETAINED: u64 = 1 << 63;
@@ -27,6 +28,7 @@ pub(crate) struct Message {
     pub(crate) seq: u64,
     /// Without what the stream puts before it.
     pub(crate) subject: Box<[u8]>,
+    /// Empty if the subject has none.
     pub(crate) topic: Box<[u8]>,
     pub(crate) qos: QoS,
     /// It was published as a retained one.
@@ -48,6 +50,16 @@ pub(crate) struct Way {
     pub(crate) subscription_ids: Vec<u32>,
     /// It is a group's, whose consumer waits to hear what became of it.
     pub(crate) share: Option<Box<Held>>,
+    /// The share name, which permissions treat as a queue group.
+    pub(crate) group: Option<Arc<[u8]>>,
+}
+
+/// Why a client is not sent a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Undeliverable {
+    Denied,
+    NoTopic,
+    TooLarge,
 }
 
 impl Message {
@@ -56,9 +68,7 @@ impl Message {
         let subject = stored.subject.get(prefix.len()..).unwrap_or_default();
         let said = headers::read(&stored.headers);
         let mut topic = Vec::with_capacity(subject.len());
-        if !address::to_topic(subject, &mut topic) {
-            topic = String::from_utf8_lossy(&topic).replace('\0', "").into_bytes();
-        }
+        encoder::set_topic(subject, &mut topic);
         let expires = |seconds: u32| stored.timestamp_ns / 1_000_000 + u64::from(seconds) * 1_000;
         Self {
             seq: stored.seq | if is_retained { OF_RETAINED } else { 0 },
@@ -78,14 +88,31 @@ impl Message {
         self.expires_at_ms.is_some_and(|at_ms| now_ms() >= at_ms)
     }
 
-    /// Appends the PUBLISH.
+    pub(crate) fn size_bytes(&self) -> usize {
+        size_of::<Self>() + self.subject.len() + self.topic.len() + self.properties.len() + self.payload.len()
+    }
+
+    /// Whether the message can be sent to `principal`, as a member of `group` if there is one.
+    pub(crate) fn check(&self, principal: &Principal, group: Option<&[u8]>) -> Result<(), Undeliverable> {
+        if self.topic.is_empty() {
+            return Err(Undeliverable::NoTopic);
+        }
+        principal
+            .may_subscribe(&self.subject, group)
+            .then_some(())
+            .ok_or(Undeliverable::Denied)
+    }
+
+    /// Appends the PUBLISH, if `principal` may receive it. Every delivery of a stored message goes through here.
     pub(crate) fn encode(
         &self,
+        principal: &Principal,
         out: &mut Vec<u8>,
         (version, alias): (Version, Alias),
         way: &Way,
         (id, dup): (u16, bool),
-    ) {
+    ) -> Result<(), Undeliverable> {
+        self.check(principal, way.group.as_deref())?;
         let head = encode::Head {
             dup,
             qos: way.qos,
@@ -108,6 +135,7 @@ impl Message {
         }
         encode::publish_head(out, version, &head, &properties, self.payload.len());
         out.extend_from_slice(&self.payload);
+        Ok(())
     }
 }
 

@@ -4,12 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::{Conn, subject};
+use mainstem_core::Conn;
 use mainstem_streams::error::Error;
 use wire_mqtt::QoS;
 
 use crate::client::{Client, Options};
 use crate::connection::{Connection, Local, WithClient};
+use crate::filter_index::FilterIndex;
 use crate::message::{Message, Way};
 use crate::outbox::{State, pump};
 
@@ -64,11 +65,14 @@ fn take_read(connection: &Connection, conn: &Rc<Conn>, found: Vec<Message>, next
         }
         let position = {
             let interests = connection.local.own.interests.borrow();
-            let interest = interests.get(&client.identity.account.id);
+            let interest = interests.get(&client.principal.account().id);
             interest.map_or(0, |interest| interest.position)
         };
         let filters: Vec<_> = client.stored_filters().collect();
-        let ways = found.iter().map(|message| client.way_of(message, &filters));
+        let index = FilterIndex::new(filters.iter().map(|stored| &stored.filters));
+        let ways = found
+            .iter()
+            .map(|message| client.way_of(message, &filters, &index));
         let ways: Vec<Option<Way>> = ways.collect();
         let outbox = &mut client.outbox;
         for (message, way) in found.into_iter().zip(ways) {
@@ -119,18 +123,13 @@ impl Client {
     }
 
     /// How a message that was read from the log goes to the client; `None`: no subscription wants it any more.
-    fn way_of(&self, message: &Message, subscriptions: &[Stored]) -> Option<Way> {
+    fn way_of(&self, message: &Message, subscriptions: &[Stored], index: &FilterIndex) -> Option<Way> {
         let is_special = message.subject.first() == Some(&b'$');
         let is_own = message.publisher == Some(self.mark());
         let mut way: Option<Way> = None;
-        for subscription in subscriptions {
-            let options = subscription.options;
-            let is_match = message.seq > subscription.since
-                && subscription
-                    .filters
-                    .iter()
-                    .any(|filter| subject::is_subset(&message.subject, filter));
-            if !is_match || (is_own && options.no_local) || (is_special && options.is_wild) {
+        for position in index.matching(&message.subject) {
+            let Stored { options, since, .. } = subscriptions[position];
+            if message.seq <= since || (is_own && options.no_local) || (is_special && options.is_wild) {
                 continue;
             }
             match &mut way {

@@ -10,7 +10,7 @@ use wire_mqtt::{QoS, ReasonCode, encode};
 use crate::client::Client;
 use crate::connection::{Connection, WithClient};
 use crate::front::count;
-use crate::message::{Message, Way, is_of_log};
+use crate::message::{Message, Undeliverable, Way, is_of_log};
 use crate::record::Open;
 use crate::saved::{self, After};
 use crate::shares::{self, Held};
@@ -192,7 +192,9 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             });
             // The client must meet the packet id of a message of QoS 2 again, whatever becomes of this process; what comes behind
             // such a message stays behind it.
-            let is_saved_first = is_kept && (way.qos == QoS::ExactlyOnce || holds);
+            let is_saved_first = is_kept
+                && (way.qos == QoS::ExactlyOnce || holds)
+                && message.check(&client.principal, way.group.as_deref()).is_ok();
             Some((message, way, id, is_saved_first))
         });
         let Some((message, way, id, is_saved_first)) = next.flatten() else {
@@ -218,7 +220,7 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
     shares::ask(connection);
 }
 
-/// Writes a PUBLISH, unless it is longer than the client wants any packet.
+/// Writes a PUBLISH, or skips the message if it is [`Undeliverable`].
 pub(crate) fn write(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -227,31 +229,31 @@ pub(crate) fn write(
     id: u16,
     dup: bool,
 ) {
-    let known = connection.with_client(|client| {
-        let alias = client.own_aliases.get_mut().of(&message.topic);
-        (client.version, client.max_packet_bytes, alias)
-    });
-    let Some((version, most, alias)) = known else {
-        return;
-    };
-    let worker = &connection.local.worker;
-    let mut is_sent = true;
-    worker.enqueue(conn, |out| {
-        let before = out.len();
-        message.encode(out, (version, alias), way, (id, dup));
-        if out.len() - before > most {
-            out.truncate(before);
-            is_sent = false;
-        }
-    });
-    connection.local.own.traffic.gave(usize::from(is_sent));
-    if !is_sent {
-        count(&connection.local.front.counts.dropped);
-        connection.with_client(|client| {
-            client.own_aliases.get_mut().take_back(&message.topic, alias);
-            client.outbox.open.retain(|open| open.id != id);
+    let mut outcome = None;
+    connection.local.worker.enqueue(conn, |out| {
+        outcome = connection.with_client(|client| {
+            let (before, alias) = (out.len(), client.own_aliases.get_mut().of(&message.topic));
+            let mut written = message.encode(&client.principal, out, (client.version, alias), way, (id, dup));
+            if out.len() - before > client.max_packet_bytes {
+                out.truncate(before);
+                written = Err(Undeliverable::TooLarge);
+            }
+            if written.is_err() {
+                client.own_aliases.get_mut().take_back(&message.topic, alias);
+                client.outbox.open.retain(|open| open.id != id);
+            }
+            written
         });
-        shares::done(connection, id);
+    });
+    match outcome {
+        None => {}
+        Some(Ok(())) => connection.local.own.traffic.gave(1),
+        Some(Err(Undeliverable::Denied)) => shares::decline(connection, id),
+        Some(Err(Undeliverable::NoTopic)) => shares::done(connection, id),
+        Some(Err(Undeliverable::TooLarge)) => {
+            count(&connection.local.front.counts.dropped);
+            shares::done(connection, id);
+        }
     }
 }
 
@@ -305,13 +307,23 @@ pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: 
 pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again]) {
     for (open, message) in open {
         if let Some(message) = message {
-            let way = Way {
-                qos: open.qos,
-                retain: message.is_retained,
-                subscription_ids: Vec::new(),
-                share: None,
-            };
-            write(connection, conn, message, &way, open.id, true);
+            let checked = connection.with_client(|client| {
+                let group = shares::permitting_group(client, message);
+                (message.check(&client.principal, group.as_deref()).is_ok(), group)
+            });
+            let (is_deliverable, group) = checked.unwrap_or_default();
+            if is_deliverable || open.qos != QoS::ExactlyOnce {
+                let way = Way {
+                    qos: open.qos,
+                    retain: message.is_retained,
+                    group,
+                    ..Way::default()
+                };
+                write(connection, conn, message, &way, open.id, true);
+                continue;
+            }
+            // The client may remember the packet ID, and would discard the next message with it as a duplicate.
+            received(connection, conn, open.id, ReasonCode::SUCCESS);
             continue;
         }
         if let Some(version) = connection.with_client(|client| client.version) {

@@ -5,29 +5,85 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mainstem_core::{Conn, Publisher};
+use mainstem_core::{Conn, Publisher, subject};
 use mainstem_front::address;
-use wire_mqtt::{Packet, Parsed, Property, Publish, QoS, ReasonCode, Version, encode, parse};
+use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 use crate::front::count;
 use crate::headers::Marks;
+use crate::inside::is_inside;
 use crate::saved::{self, After};
 use crate::storing::{self, Accepted};
 
 /// Levels that any topic may have: the core takes no more.
-const MAX_LEVELS: usize = mainstem_core::subject::MAX_TOKENS;
+const MAX_LEVELS: usize = subject::MAX_TOKENS;
 
 /// Longer response topics are no reply subjects: clients of other protocols can not read such lines. They stay headers.
 const MAX_REPLY_BYTES: usize = 128;
 
+/// Each delivery converts a message's properties one by one.
+const MAX_PROPERTIES: usize = 4_096;
+
+/// Subjects of API requests, which only a [`Publisher`] can authorize.
+pub(crate) const API_PREFIX: &[u8] = b"$JS.";
+
+/// What limits and permissions need to know of a message's payload and properties.
+#[derive(Clone)]
+pub(crate) struct Summary {
+    bytes: usize,
+    properties: usize,
+    /// The subject of the response topic; empty if there is none.
+    reply: Vec<u8>,
+}
+
+impl Summary {
+    pub(crate) fn of(payload: &[u8], properties: Properties<'_>) -> Self {
+        let mut summary = Self {
+            bytes: payload.len(),
+            properties: 0,
+            reply: Vec::new(),
+        };
+        for property in properties.iter().take(MAX_PROPERTIES + 1) {
+            summary.properties += 1;
+            summary.bytes += match property {
+                Property::PayloadIsText(_) | Property::ExpiryS(_) => 0,
+                Property::ContentType(text) => text.len(),
+                Property::CorrelationData(data) => data.len(),
+                Property::User(name, value) => name.len() + value.len(),
+                Property::ResponseTopic(topic) => {
+                    address::to_subject(topic.as_bytes(), &mut summary.reply);
+                    topic.len()
+                }
+            };
+        }
+        summary
+    }
+
+    pub(crate) fn check_size(&self, max_payload: usize) -> Result<(), CloseReason> {
+        let why = if self.bytes > max_payload {
+            "message exceeds the account's max_payload"
+        } else if self.properties > MAX_PROPERTIES {
+            "message has too many properties"
+        } else {
+            return Ok(());
+        };
+        Err(CloseReason::told(ReasonCode::PACKET_TOO_LARGE, why))
+    }
+
+    pub(crate) fn has_reserved_reply(&self) -> bool {
+        subject::is_reserved(&self.reply)
+    }
+}
+
 /// Nothing of it but topic and payload is to be looked at.
-pub(crate) fn is_plain(publish: &Publish<'_>) -> bool {
+pub(crate) fn is_plain(publish: &Publish<'_>, max_payload: usize) -> bool {
     publish.qos == QoS::AtMostOnce
         && !publish.retain
         && publish.topic_alias == 0
         && publish.properties.is_empty()
+        && publish.payload.len() <= max_payload
 }
 
 /// Publishes a plain message, and those of the same topic behind it. Returns where the next packet begins.
@@ -37,7 +93,7 @@ pub(crate) fn run(
     (data, shared): (&[u8], Option<&Bytes>),
     (mut at, mut len): (usize, usize),
     first: &Publish<'_>,
-    (version, max_packet_bytes): (Version, usize),
+    (version, max_packet_bytes, max_payload): (Version, usize, usize),
 ) -> Result<usize, CloseReason> {
     let subject = subject_of(connection, first.topic)?;
     let mut publisher = Publisher::new(&connection.local.worker, conn, data, shared);
@@ -50,7 +106,7 @@ pub(crate) fn run(
         at += len;
         match parse(&data[at..], Some(version), max_packet_bytes) {
             Ok(Parsed::Packet(Packet::Publish(next), next_len))
-                if is_plain(&next) && next.topic == first.topic =>
+                if is_plain(&next, max_payload) && next.topic == first.topic =>
             {
                 (payload, len) = (next.payload, next_len);
                 messages += 1;
@@ -63,7 +119,7 @@ pub(crate) fn run(
     }
 }
 
-fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>, CloseReason> {
+pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>, CloseReason> {
     let config = connection.local.front.config.load();
     let levels = 1 + topic.bytes().filter(|&byte| byte == b'/').count();
     if topic.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_LEVELS) {
@@ -78,8 +134,8 @@ fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>, CloseReas
 }
 
 /// Subjects that only servers publish to. Bridges say in one whether they are connected.
-fn is_reserved(subject: &[u8]) -> bool {
-    let is_servers = [&b"$MQTT."[..], b"$SYS.", b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
+pub(crate) fn is_reserved(subject: &[u8]) -> bool {
+    let is_servers = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
         .iter()
         .any(|prefix| subject.starts_with(prefix));
     let is_state = subject.starts_with(b"$SYS.broker.connection.") && subject.ends_with(b".state");
@@ -98,15 +154,18 @@ pub(crate) fn publish(
     packet: &Publish<'_>,
 ) -> Result<(), CloseReason> {
     let topic = resolve_alias(connection, packet)?;
-    let subject = subject_of(connection, &topic)?;
     let known = connection.with_client(|client| {
-        let mut subscriptions = client.subscriptions.values();
-        let publisher = subscriptions
-            .any(|options| options.no_local)
-            .then(|| client.mark());
-        (client.version, client.shelf.is_some(), publisher)
+        let publisher = client.uses_no_local.then(|| client.mark());
+        (
+            client.version,
+            client.shelf.is_some(),
+            publisher,
+            client.max_payload,
+        )
     });
-    let (version, has_streams, publisher) = known.unwrap_or((Version::V5, false, None));
+    let Some((version, has_streams, publisher, max_payload)) = known else {
+        return Ok(());
+    };
     if !has_streams && packet.qos != QoS::AtMostOnce {
         return Err(CloseReason::code(ReasonCode::QOS_NOT_SUPPORTED));
     }
@@ -121,15 +180,19 @@ pub(crate) fn publish(
     if packet.qos != QoS::AtMostOnce && again.is_none() && !is_new(connection, conn, packet)? {
         return Ok(());
     }
-    if is_reserved(&subject) || !conn.may_publish(&subject) {
-        count(&connection.local.front.counts.denied);
-        let code = match version {
-            Version::V5 => ReasonCode::NOT_AUTHORIZED,
-            _ => ReasonCode::SUCCESS,
-        };
-        refuse(connection, conn, packet, code);
-        return Ok(());
-    }
+    let summary = Summary::of(packet.payload, packet.properties);
+    let subject = match summary
+        .check_size(max_payload)
+        .and_then(|()| subject_of(connection, &topic))
+    {
+        Ok(subject) => subject,
+        // A disconnected bridge would be sent the same message again, and never get past it.
+        Err(_) if is_inside(connection) => {
+            refuse(connection, conn, packet, ReasonCode::QUOTA_EXCEEDED);
+            return Ok(());
+        }
+        Err(reason) => return Err(reason),
+    };
     let marks = Marks {
         qos: packet.qos,
         retain: packet.retain,
@@ -141,8 +204,19 @@ pub(crate) fn publish(
         true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
         false => ReasonCode::SUCCESS,
     };
-    if again.is_none() {
-        send_live(connection, conn, &subject, &headers, packet);
+    let is_published = match again {
+        _ if is_reserved(&subject) || summary.has_reserved_reply() => false,
+        None => send_live(connection, conn, (&subject, &summary.reply), &headers, packet),
+        Some(_) => may_store_again(connection, &subject),
+    };
+    if !is_published {
+        count(&connection.local.front.counts.denied);
+        let code = match version {
+            Version::V5 => ReasonCode::NOT_AUTHORIZED,
+            _ => ReasonCode::SUCCESS,
+        };
+        refuse(connection, conn, packet, code);
+        return Ok(());
     }
     if packet.qos == QoS::AtMostOnce {
         if packet.retain {
@@ -176,6 +250,15 @@ pub(crate) fn publish(
         None => {}
     }
     Ok(())
+}
+
+/// Authorizes a resent QoS 2 message, which does not pass through a [`Publisher`] a second time.
+fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
+    let is_permitted = connection.with_client(|client| {
+        let principal = &client.principal;
+        principal.may_publish(subject) && !(principal.is_restricted() && subject.starts_with(API_PREFIX))
+    });
+    is_permitted == Some(true)
 }
 
 /// Nobody subscribes, and no session waits for anything.
@@ -266,24 +349,24 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
     });
 }
 
-fn send_live(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], headers: &[u8], packet: &Publish<'_>) {
-    let mut reply = Vec::new();
-    for property in packet.properties.iter() {
-        if let Property::ResponseTopic(topic) = property {
-            address::to_subject(topic.as_bytes(), &mut reply);
-        }
+/// Returns false if the client may not publish the message.
+fn send_live(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (subject, mut reply): (&[u8], &[u8]),
+    headers: &[u8],
+    packet: &Publish<'_>,
+) -> bool {
+    if is_reserved_reply(reply) || reply.len() > MAX_REPLY_BYTES {
+        reply = b"";
     }
-    if is_reserved_reply(&reply) || reply.len() > MAX_REPLY_BYTES {
-        reply.clear();
-    }
-    let buffer = [&reply[..], headers, packet.payload].concat();
+    let buffer = [reply, headers, packet.payload].concat();
     let (reply, body) = buffer.split_at(reply.len());
     let mut publisher = Publisher::new(&connection.local.worker, conn, &buffer, None);
     if packet.qos != QoS::AtMostOnce {
         publisher = publisher.stored_apart();
     }
-    // Whether it may was asked before.
-    let _ = publisher.publish(subject, reply, headers.len(), body);
+    publisher.publish(subject, reply, headers.len(), body).is_ok()
 }
 
 /// PUBREL: the client forgets a packet id of QoS 2, and so does the session.

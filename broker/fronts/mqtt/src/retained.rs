@@ -1,14 +1,16 @@
 //! Retained messages for new subscriptions.
 
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mainstem_core::{Conn, subject};
+use mainstem_core::Conn;
 use wire_mqtt::ReasonCode;
 
 use crate::client::{Client, Options};
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, code_of};
+use crate::filter_index::FilterIndex;
 use crate::message::{Message, Way};
 use crate::outbox;
 use crate::reading::Piece;
@@ -17,12 +19,36 @@ use crate::session::{Step, Then};
 /// With more waiting for the client, no further ones are read; and how often that is looked at.
 const WAITING_BYTES: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
+/// With more retained messages queued for a client, those of its new subscriptions are read later.
+const MAX_QUEUED_BYTES: usize = 8 << 20;
 
 /// A subscription whose retained messages are wanted.
 pub(crate) type Wanted = (Vec<Vec<u8>>, Options);
 
+/// Sends the retained messages of new subscriptions, now or when the client has caught up.
+pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
+    let is_behind = connection.with_client(|client| {
+        let renewed: HashSet<_> = wanted.iter().map(|(filters, _)| filters).collect();
+        client.retained.retain_mut(|(earlier, _)| {
+            earlier.retain(|(filters, _)| !renewed.contains(filters));
+            !earlier.is_empty()
+        });
+        let queued = client
+            .outbox
+            .queue
+            .iter()
+            .filter(|(message, _)| message.is_retained);
+        queued.map(|(message, _)| message.size_bytes()).sum::<usize>() > MAX_QUEUED_BYTES
+    });
+    if is_behind != Some(true) {
+        return look_up(connection, wanted, None);
+    }
+    connection.with_client(|client| client.retained.push((wanted, Piece::default())));
+    connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|_, _| Ok(()))));
+}
+
 /// Sends the retained messages, a piece after the other. `so_far`: the last piece.
-pub(crate) fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Option<(Piece, Rc<Conn>)>) {
+fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Option<(Piece, Rc<Conn>)>) {
     let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
     let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
         return;
@@ -34,7 +60,8 @@ pub(crate) fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Opti
                 tokio::time::sleep(PAUSE).await;
             }
         }
-        let so_far = so_far.map(|(piece, _)| piece);
+        // A deferred request has no piece to continue from.
+        let so_far = so_far.map(|(piece, _)| piece).filter(|piece| piece.is_cut);
         let reading = store.runtime.clone();
         let found = reading.spawn(async move { store.retained(&shelf, &filters, so_far.as_ref()).await });
         let found = found.await;
@@ -44,13 +71,14 @@ pub(crate) fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Opti
                 Ok(Err(error)) => return Err(CloseReason::told(code_of(&error), error.to_string())),
                 Err(_) => return Err(CloseReason::code(ReasonCode::UNSPECIFIED_ERROR)),
             };
+            let index = FilterIndex::new(wanted.iter().map(|(filters, _)| filters));
             for message in messages {
                 let is_older = |client: &mut Client| {
                     let live = client.live.get_mut().as_ref();
                     live.is_some_and(|live| live.contains(&message.subject))
                 };
-                let way =
-                    way_of(&message, &wanted).filter(|_| connection.with_client(is_older) == Some(false));
+                let way = way_of(&message, &wanted, &index)
+                    .filter(|_| connection.with_client(is_older) == Some(false));
                 if let Some(way) = way {
                     outbox::offer_retained(connection, conn, message, way);
                 }
@@ -67,6 +95,7 @@ pub(crate) fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Opti
                     client.live.take();
                 }
             });
+            read_on(connection, conn);
             Ok(())
         });
         then
@@ -85,14 +114,12 @@ pub(crate) fn read_on(connection: &Connection, conn: &Rc<Conn>) {
 }
 
 /// How a retained message goes to a client that has just subscribed.
-fn way_of(message: &Message, wanted: &[Wanted]) -> Option<Way> {
+fn way_of(message: &Message, wanted: &[Wanted], index: &FilterIndex) -> Option<Way> {
     let is_special = message.subject.first() == Some(&b'$');
     let mut way: Option<Way> = None;
-    for (filters, options) in wanted {
-        let is_match = filters
-            .iter()
-            .any(|filter| subject::is_subset(&message.subject, filter));
-        if !is_match || (is_special && options.is_wild) {
+    for position in index.matching(&message.subject) {
+        let (_, options) = &wanted[position];
+        if is_special && options.is_wild {
             continue;
         }
         match &mut way {

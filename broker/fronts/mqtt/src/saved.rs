@@ -13,6 +13,7 @@ use wire_mqtt::{QoS, ReasonCode};
 use crate::client::Client;
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, ELSEWHERE, code_of};
+use crate::login::owner_name;
 use crate::message::{Message, Way};
 use crate::record::Record;
 use crate::store::{self, session_subject};
@@ -125,12 +126,12 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
 /// The session as it stands, without its client.
 pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
     let interests = connection.local.own.interests.borrow();
-    let interest = interests.get(&client.identity.account.id);
+    let interest = interests.get(&client.principal.account().id);
     let position = interest.map_or(0, |interest| interest.position);
     let subscriptions = client.subscriptions.iter();
     let open = client.outbox.open.iter().copied();
     Record {
-        user: client.identity.user.as_deref().unwrap_or_default().into(),
+        user: owner_name(&client.principal).unwrap_or_default().into(),
         expiry_s: client.expiry_s,
         cursor: client.outbox.resume_at(position),
         subscriptions: subscriptions
@@ -190,8 +191,14 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
         client.saved.seq = seq;
         client.saved.in_flight.take().unwrap_or_default()
     });
+    let mut has_deliveries = false;
     for after in due.into_iter().flatten() {
+        has_deliveries |= matches!(after, After::Deliver { .. });
         run(connection, conn, after);
+    }
+    if has_deliveries {
+        // A skipped delivery frees its place in the window without an acknowledgement.
+        outbox::pump(connection, conn);
     }
     send(connection, conn);
 }

@@ -1,18 +1,17 @@
 //! Enhanced authentication of MQTT 5: SCRAM in AUTH packets, for a client that connects and for one that proves itself again.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_core::auth::scram::{Mechanism, ScramError};
-use mainstem_core::auth::{Identity, ScramLogin};
+use mainstem_core::auth::scram::Mechanism;
+use mainstem_core::auth::{Principal, ScramLogin};
 use wire_mqtt::{Auth, Connect, ReasonCode, encode};
 
-use crate::connect::{admit, refused};
+use crate::connect::admit;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
-use crate::hello::{Hello, connection_type, is_named_by_certificate};
-use crate::session::{Step, Then};
+use crate::hello::Hello;
+use crate::login::{complete, endpoint, refused};
 
 /// Where a client is that named a method in CONNECT.
 pub(crate) struct Scram {
@@ -32,8 +31,6 @@ enum Stage {
     In,
 }
 
-type Outcome = Result<(Identity, String), ScramError>;
-
 /// CONNECT with a method.
 pub(crate) fn connect(
     connection: &Connection,
@@ -41,11 +38,12 @@ pub(crate) fn connect(
     packet: &Connect<'_>,
     hello: Hello,
 ) -> Result<(), CloseReason> {
-    let auth = connection.local.front.auth.load();
+    let front = &connection.local.front;
+    let maps_certificates = endpoint(&front.config.load(), connection).maps_certificates();
     let mechanism = packet
         .authentication_method
         .and_then(Mechanism::of)
-        .filter(|mechanism| auth.has_scram(*mechanism) && !is_named_by_certificate(connection))
+        .filter(|mechanism| front.access.users().has_scram(*mechanism) && !maps_certificates)
         .ok_or_else(|| CloseReason::code(ReasonCode::BAD_AUTHENTICATION_METHOD))?;
     let hello = Box::new(hello);
     match packet.authentication_data {
@@ -89,17 +87,18 @@ fn open(
     message: &[u8],
     hello: Option<Box<Hello>>,
 ) -> Result<(), CloseReason> {
-    let auth = match &hello {
-        Some(hello) => Arc::clone(&hello.auth),
-        None => connection.local.front.auth.load_full(),
-    };
-    match auth.begin_scram(mechanism, message, connection_type(connection)) {
+    let front = &connection.local.front;
+    let connection_type = endpoint(&front.config.load(), connection).connection_type;
+    match front
+        .access
+        .begin_scram(&connection.label(conn), mechanism, message, connection_type)
+    {
         Ok((login, challenge)) => {
             let stage = Stage::Proof(Box::new(login), hello);
             go_on(connection, conn, mechanism, &challenge, stage);
             Ok(())
         }
-        Err(error) => Err(failed(connection, conn, error)),
+        Err(error) => Err(refused(connection, error)),
     }
 }
 
@@ -123,36 +122,25 @@ fn prove(
     hello: Option<Box<Hello>>,
 ) -> Result<(), CloseReason> {
     enter(connection, mechanism, Stage::Checking);
-    if !login.is_slow() {
-        return proved(connection, conn, mechanism, login.finish(message), hello);
-    }
-    let message = message.to_vec();
-    let pool = &connection.local.front.hash_pool;
-    let checked = pool.run(move || login.finish(&message));
-    connection.session.borrow_mut().step = Some(Step::new(async move {
-        let checked = checked.await;
-        let then: Then = Box::new(move |connection, conn| match checked {
-            Ok(outcome) => proved(connection, conn, mechanism, outcome, hello),
-            Err(_) => Err(CloseReason::code(ReasonCode::SERVER_BUSY)),
-        });
-        then
-    }));
-    Ok(())
+    let access = &connection.local.front.access;
+    let login = access.finish_scram(&connection.label(conn), login, message);
+    complete(connection, conn, login, move |connection, conn, accepted| {
+        proved(connection, conn, mechanism, accepted, hello)
+    })
 }
 
 fn proved(
     connection: &Connection,
     conn: &Rc<Conn>,
     mechanism: Mechanism,
-    outcome: Outcome,
+    (principal, answer): (Principal, String),
     hello: Option<Box<Hello>>,
 ) -> Result<(), CloseReason> {
-    let (identity, answer) = outcome.map_err(|error| failed(connection, conn, error))?;
     if let Some(hello) = hello {
         enter(connection, mechanism, Stage::Proved(answer));
-        return admit(connection, conn, *hello, identity);
+        return admit(connection, conn, *hello, principal);
     }
-    if connection.with_client(|client| client.identity.user == identity.user) != Some(true) {
+    if connection.with_client(|client| client.principal.user() == principal.user()) != Some(true) {
         let why = "re-authentication cannot change the user";
         return Err(CloseReason::told(ReasonCode::NOT_AUTHORIZED, why));
     }
@@ -161,15 +149,6 @@ fn proved(
         encode::auth(out, ReasonCode::SUCCESS, mechanism.name(), answer.as_bytes());
     });
     Ok(())
-}
-
-/// A wrong proof ends a login as a wrong password does. DISCONNECT has no word for that.
-fn failed(connection: &Connection, conn: &Rc<Conn>, error: ScramError) -> CloseReason {
-    let reason = refused(connection, conn);
-    match error {
-        ScramError::WrongProof if !connection.session.borrow().is_welcome => reason,
-        error => CloseReason::told(ReasonCode::NOT_AUTHORIZED, error.to_string()),
-    }
 }
 
 /// The method and the server's proof, for CONNACK.

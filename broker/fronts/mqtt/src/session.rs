@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
+use mainstem_core::auth::Connected;
 use mainstem_core::{Conn, Entry, Picked, Run};
 use mainstem_front::Progress;
 use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
@@ -43,6 +44,8 @@ pub struct Session {
     pub(crate) scram: Option<Box<Scram>>,
     /// Since it is known who it is.
     pub(crate) seat: Option<Seat>,
+    /// Its slot in the account's connection limit, taken after any takeover.
+    pub(crate) connected: Option<Connected>,
     pub(crate) last_inbound: Instant,
     /// When the client is looked after next; timers of writes come in between.
     next_look: Instant,
@@ -53,8 +56,6 @@ pub(crate) struct Seat {
     pub(crate) account: Arc<Account>,
     pub(crate) client_id: Box<str>,
     pub(crate) user: Option<Arc<str>>,
-    /// It is one of those that the account may have.
-    pub(crate) is_counted: bool,
 }
 
 /// What is done when a step is over.
@@ -66,6 +67,14 @@ pub(crate) struct Step(Pin<Box<dyn Future<Output = Then>>>);
 impl Step {
     pub(crate) fn new(step: impl Future<Output = Then> + 'static) -> Self {
         Self(Box::pin(step))
+    }
+
+    /// Lets the worker's other connections run before `then`.
+    pub(crate) fn next_turn(then: Then) -> Self {
+        Self::new(async move {
+            tokio::task::yield_now().await;
+            then
+        })
     }
 }
 
@@ -79,6 +88,7 @@ impl Session {
             step: None,
             scram: None,
             seat: None,
+            connected: None,
             last_inbound: Instant::now(),
             next_look: Instant::now(),
         }
@@ -125,10 +135,14 @@ fn packets(
     let max_packet_bytes = connection.local.front.config.load().max_packet_bytes;
     let (mut used, mut needs) = (0, 0);
     while used < data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
-        let (version, is_known) = {
+        let (version, max_payload) = {
             let session = connection.session.borrow();
-            (session.version, session.client.is_some())
+            (
+                session.version,
+                session.client.as_ref().map(|client| client.max_payload),
+            )
         };
+        let (is_known, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
         let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
             Ok(Parsed::Packet(packet, len)) => (packet, len),
             Ok(Parsed::Incomplete { total }) => {
@@ -152,8 +166,8 @@ fn packets(
                 let why = "only AUTH is allowed before CONNACK";
                 return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
             }
-            (Packet::Publish(message), Some(version)) if publish::is_plain(message) => {
-                let bounds = (version, max_packet_bytes);
+            (Packet::Publish(message), Some(version)) if publish::is_plain(message, max_payload) => {
+                let bounds = (version, max_packet_bytes, max_payload);
                 used = publish::run(connection, conn, (data, shared), (used, len), message, bounds)?;
                 continue;
             }

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_core::{Conn, Run, Worker};
+use mainstem_core::{Conn, Run, SubscribeError, Worker};
 use mainstem_streams::{Ack, AckKind, PullRequest, Said, StoredMessage};
 use wire_mqtt::QoS;
 
 use crate::client::{Client, Options};
 use crate::connection::{Connection, Local, WithClient};
+use crate::front::count;
 use crate::message::{Message, OF_SHARED, Way};
 use crate::outbox;
 use crate::requests::{Requests, STANDS, request_of};
@@ -27,6 +28,11 @@ const IS_INBOX: u8 = 0x80;
 pub(crate) const AGAIN: &[u8] = b"again";
 /// The same, because there is no such consumer.
 pub(crate) const GONE: &[u8] = b"gone";
+/// Deliveries after which a message that members may not receive is dropped: about 50 minutes.
+const MAX_DECLINES: u64 = 64;
+/// The delay before a declined message is offered again doubles between these.
+const FIRST_DECLINE_DELAY_NS: u64 = 5_000_000;
+const MAX_DECLINE_DELAY_NS: u64 = 60_000_000_000;
 
 /// A client's part in groups.
 #[derive(Default)]
@@ -39,6 +45,7 @@ pub(crate) struct Shares {
 struct Share {
     filter: Box<str>,
     consumer: Arc<str>,
+    group: Option<Arc<[u8]>>,
     options: Options,
     inbox: String,
     requests: Requests,
@@ -70,9 +77,14 @@ enum Word {
 }
 
 /// The client is a member of the group of `filter` from now on.
-pub(crate) fn join(connection: &Connection, conn: &Rc<Conn>, filter: &str, options: Options) {
+pub(crate) fn join(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &str,
+    options: Options,
+) -> Result<(), SubscribeError> {
     let Some(store) = connection.local.front.store() else {
-        return;
+        return Ok(());
     };
     let joined = connection.with_client(|client| {
         client.saved.is_kept = true;
@@ -86,6 +98,10 @@ pub(crate) fn join(connection: &Connection, conn: &Rc<Conn>, filter: &str, optio
         shares.joined.push(Share {
             filter: filter.into(),
             consumer: Store::share_name(filter).into(),
+            group: options
+                .subjects(filter)
+                .and_then(|subjects| subjects.group)
+                .map(Arc::from),
             options,
             inbox: inbox.clone(),
             requests: Requests::default(),
@@ -96,15 +112,11 @@ pub(crate) fn join(connection: &Connection, conn: &Rc<Conn>, filter: &str, optio
         let id = inbox_id(conn, place);
         let inboxes = format!("{inbox}.*");
         let worker = &connection.local.worker;
-        if let Err(error) = worker.subscribe(conn, inboxes.as_bytes(), None, &id) {
-            tracing::warn!(
-                "{} - failed to start a shared subscription: {error:?}",
-                connection.label(conn)
-            );
-        }
+        worker.subscribe_internal(conn, inboxes.as_bytes(), None, &id)?;
         connection.local.own.sharing.borrow_mut().insert(conn.id());
     }
     ask(connection);
+    Ok(())
 }
 
 /// The client leaves the group, if it is in it. What is under way to it stays there.
@@ -261,7 +273,7 @@ fn take(
     (place, request): (usize, u64),
     (message, [consumer_seq, delivered]): (Message, [u64; 2]),
 ) {
-    let left = connection.with_client(|client| {
+    let skipped = connection.with_client(|client| {
         let share = client.shares.as_mut()?.joined.get_mut(place)?;
         share.requests.came(request);
         let mut way = Way::new(&message, share.options);
@@ -271,20 +283,22 @@ fn take(
             consumer_seq,
             delivered,
         };
-        if share.filter.is_empty() {
-            return Some((client.shelf.clone()?, held));
+        // The consumer's leading wildcard matches `$` topics, but no member's does.
+        if share.options.is_wild && message.subject.starts_with(b"$") {
+            return Some((client.shelf.clone()?, held, AckKind::Ack));
         }
-        way.share = Some(Box::new(held));
+        // The client has left the group meanwhile.
+        if share.filter.is_empty() {
+            return Some((client.shelf.clone()?, held, AckKind::Nak { delay_ns: 0 }));
+        }
+        (way.share, way.group) = (Some(Box::new(held)), share.group.clone());
         client.outbox.wait(Arc::new(message), way);
         None
     });
-    match (left.flatten(), connection.local.front.store()) {
-        // The client has left the group meanwhile.
-        (Some((shelf, held)), Some(store)) => {
-            say(&store, &shelf.messages, &held, AckKind::Nak { delay_ns: 0 });
-        }
-        _ => outbox::pump(connection, conn),
+    if let (Some((shelf, held, kind)), Some(store)) = (skipped.flatten(), connection.local.front.store()) {
+        say(&store, &shelf.messages, &held, kind);
     }
+    outbox::pump(connection, conn);
 }
 
 /// A request for messages is over, or its consumer is.
@@ -326,12 +340,43 @@ impl Shares {
 
 /// The group's consumer is done with a delivery: its client has it, or with QoS 2 its session.
 pub(crate) fn done(connection: &Connection, id: u16) {
+    settle(connection, id, |_| AckKind::Ack);
+}
+
+/// Leaves a message that this member may not receive to the others. If none takes it, it is dropped, because it would keep
+/// all later messages of the group in the stream.
+pub(crate) fn decline(connection: &Connection, id: u16) {
+    settle(connection, id, |held| {
+        if held.delivered < MAX_DECLINES {
+            let delay_ns = FIRST_DECLINE_DELAY_NS
+                .saturating_mul(1 << held.delivered)
+                .min(MAX_DECLINE_DELAY_NS);
+            return AckKind::Nak { delay_ns };
+        }
+        count(&connection.local.front.counts.unclaimed);
+        tracing::warn!(
+            consumer = &*held.consumer,
+            seq = held.seq,
+            "dropped a message that no connected member of a shared subscription may receive"
+        );
+        AckKind::Ack
+    });
+}
+
+/// A share under which the client may receive a resent message. Session records do not say which one delivered it.
+pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc<[u8]>> {
+    let shares = client.shares.as_ref().filter(|_| message.seq & OF_SHARED != 0)?;
+    let mut groups = shares.joined.iter().filter_map(|share| share.group.clone());
+    groups.find(|group| message.check(&client.principal, Some(group)).is_ok())
+}
+
+fn settle(connection: &Connection, id: u16, kind: impl FnOnce(&Held) -> AckKind) {
     let done = connection.with_client(|client| {
         let held = client.shares.as_mut()?.open.remove(&id)?;
         Some((client.shelf.clone()?, held))
     });
     if let (Some((shelf, held)), Some(store)) = (done.flatten(), connection.local.front.store()) {
-        say(&store, &shelf.messages, &held, AckKind::Ack);
+        say(&store, &shelf.messages, &held, kind(&held));
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use mainstem_core::Node;
 use mainstem_core::account::Account;
+use mainstem_core::auth::Access;
 use mainstem_front::address;
 use mainstem_record::{Native, Origin};
 use mainstem_streams::command::{Conditions, Publish};
@@ -18,6 +19,7 @@ use tokio::runtime::Handle;
 
 use crate::captures::Captured;
 use crate::config::MqttConfig;
+use crate::front::Front;
 use crate::message::Message;
 use crate::operate::tidy;
 use crate::record::{Open, Record};
@@ -55,6 +57,7 @@ pub(crate) const KEPT: [Kept; 3] = [MESSAGES, RETAINED, SESSIONS];
 
 /// Longer client ids stand in subjects by their digests.
 const MAX_ID_BYTES: usize = 256;
+const DIGEST_PREFIX: &[u8] = b"%SHA256-";
 /// How long a QoS 2 message that comes again is known for the same one.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
 /// Longer notes of sessions are refused where messages are.
@@ -91,6 +94,7 @@ pub(crate) struct Known {
 /// The front's way to streams.
 pub struct Store {
     pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) runtime: Handle,
     pub(crate) tickets: Arc<Tickets>,
@@ -129,9 +133,10 @@ pub(crate) fn begin<'a>(
 
 impl Store {
     /// Tasks are run by `runtime`.
-    pub fn new(node: &Arc<Node>, streams: Arc<Streams>, tickets: Arc<Tickets>, runtime: Handle) -> Arc<Self> {
+    pub fn new(front: &Front, streams: Arc<Streams>, tickets: Arc<Tickets>, runtime: Handle) -> Arc<Self> {
         let store = Arc::new(Self {
-            node: Arc::clone(node),
+            node: Arc::clone(&front.node),
+            access: Arc::clone(&front.access),
             streams,
             runtime,
             tickets,
@@ -301,9 +306,19 @@ pub(crate) fn session_subject(client_id: &str) -> Vec<u8> {
         address::name_to_token(client_id.as_bytes(), &mut subject);
         return subject;
     }
-    subject.extend_from_slice(b"%SHA256-");
+    subject.extend_from_slice(DIGEST_PREFIX);
     for byte in digest(&SHA256, client_id.as_bytes()).as_ref() {
         subject.extend_from_slice(format!("{byte:02x}").as_bytes());
     }
     subject
+}
+
+/// The client ID in a session's subject; `None` if only its digest is stored.
+pub(crate) fn session_client_id(subject: &[u8]) -> Option<String> {
+    let token = subject
+        .get(SESSIONS.prefix.len()..)
+        .filter(|token| !token.starts_with(DIGEST_PREFIX))?;
+    let mut id = Vec::new();
+    address::token_to_name(token, &mut id);
+    String::from_utf8(id).ok()
 }

@@ -1,11 +1,13 @@
 //! SUBSCRIBE and UNSUBSCRIBE.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use mainstem_core::{Conn, SubscribeError, subject};
 use wire_mqtt::{Filter, QoS, ReasonCode, RetainHandling, Subscribe, Unsubscribe, encode};
 
-use crate::client::{Options, Subjects, is_wild};
+use crate::client::{Options, Subjects, filter_cost, is_wild};
+use crate::config::MqttConfig;
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, code_of};
 use crate::operate::sys;
@@ -15,13 +17,30 @@ use crate::session::{Step, Then};
 use crate::shares;
 use crate::store::MESSAGES;
 
+/// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
+const AVERAGE_FILTER_COST: usize = 512;
+/// The [`filter_cost`] after which other connections get a turn.
+const TURN_COST: usize = 16 << 10;
+
+/// Filters in one SUBSCRIBE.
+fn max_filters(config: &MqttConfig) -> usize {
+    config.max_subscriptions.max(16_384)
+}
+
 /// SUBSCRIBE.
 pub(crate) fn subscribe(
     connection: &Connection,
     conn: &Rc<Conn>,
     packet: &Subscribe<'_>,
 ) -> Result<(), CloseReason> {
-    let most = connection.local.front.config.load().max_topic_levels;
+    let config = connection.local.front.config.load();
+    if packet.filters().nth(max_filters(&config)).is_some() {
+        return Err(CloseReason::told(
+            ReasonCode::QUOTA_EXCEEDED,
+            "too many topic filters in one SUBSCRIBE",
+        ));
+    }
+    let most = config.max_topic_levels;
     let is_absurd = |filter: Filter<'_>| filter.filter.split('/').count() > most.min(subject::MAX_TOKENS);
     if packet.filters().any(is_absurd) {
         return Err(CloseReason::told(
@@ -29,12 +48,29 @@ pub(crate) fn subscribe(
             "topic filter exceeds mqtt.max_topic_levels",
         ));
     }
-    let mut answer = Answer {
+    let owned = |filter: Filter<'_>| (filter.filter.into(), Filter { filter: "", ..filter });
+    let answer = Answer {
         id: packet.id,
+        subscription_id: packet.subscription_id,
+        pending: packet.filters().map(owned).collect(),
         ..Answer::default()
     };
-    for filter in packet.filters() {
-        let added = add(connection, conn, &filter, packet.subscription_id, &mut answer);
+    add_pending(connection, conn, answer);
+    Ok(())
+}
+
+/// Adds the filters of a SUBSCRIBE, over several turns if they are many.
+fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut answer: Answer) {
+    let mut cost = 0;
+    while cost < TURN_COST
+        && let Some((filter, options)) = answer.pending.pop_front()
+    {
+        cost += filter_cost(&filter);
+        let filter = Filter {
+            filter: &filter,
+            ..options
+        };
+        let added = add(connection, conn, &filter, &mut answer);
         answer.codes.push(match added {
             Ok(qos) => [
                 ReasonCode::GRANTED_QOS_0,
@@ -44,19 +80,28 @@ pub(crate) fn subscribe(
             Err(code) => code,
         });
     }
-    match answer.groups.is_empty() {
-        true => finish(connection, conn, answer),
-        false => join_groups(connection, answer),
+    if cost >= TURN_COST {
+        connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|connection, conn| {
+            add_pending(connection, conn, answer);
+            Ok(())
+        })));
+    } else if answer.groups.is_empty() {
+        finish(connection, conn, answer);
+    } else {
+        join_groups(connection, answer);
     }
-    Ok(())
 }
 
 /// What a client is told of its SUBSCRIBE, and what is to be done before and after that.
 #[derive(Default)]
 struct Answer {
     id: u16,
+    subscription_id: u32,
+    /// Filters that are still to be added, with their options.
+    pending: VecDeque<(Box<str>, Filter<'static>)>,
     codes: Vec<ReasonCode>,
-    wanted: Vec<Wanted>,
+    /// By filter, so that a repeated one is looked up once.
+    wanted: BTreeMap<Box<str>, Wanted>,
     /// Shared subscriptions whose consumers have to be there, with their places among the codes.
     groups: Vec<(usize, Box<str>)>,
 }
@@ -81,17 +126,17 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
             let made = made.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
             for ((at, filter), made) in std::mem::take(&mut answer.groups).into_iter().zip(made) {
                 let options = connection.with_client(|client| client.subscriptions.get(&filter).copied());
-                match (made, options.flatten()) {
-                    (Ok(()), Some(options)) => shares::join(connection, conn, &filter, options),
-                    (Err(error), _) => {
-                        // SUBACK has no word for a server that is not available.
-                        answer.codes[at] = match code_of(&error) {
-                            ReasonCode::QUOTA_EXCEEDED => ReasonCode::QUOTA_EXCEEDED,
-                            _ => ReasonCode::UNSPECIFIED_ERROR,
-                        };
-                        remove(connection, conn, &filter);
+                let joined = match (made.map_err(|error| code_of(&error)), options.flatten()) {
+                    (Ok(()), Some(options)) => {
+                        shares::join(connection, conn, &filter, options).map_err(refusal)
                     }
-                    (Ok(()), None) => {}
+                    (Err(ReasonCode::QUOTA_EXCEEDED), _) => Err(ReasonCode::QUOTA_EXCEEDED),
+                    // SUBACK has no code for a server that is not available.
+                    _ => Err(ReasonCode::UNSPECIFIED_ERROR),
+                };
+                if let Err(code) = joined {
+                    answer.codes[at] = code;
+                    remove(connection, conn, &filter);
                 }
             }
             finish(connection, conn, answer);
@@ -112,11 +157,21 @@ fn finish(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
         saved::save(connection, conn, Some(After::Say(packet)));
     }
     if !answer.wanted.is_empty() {
-        sys::greet(connection, &answer.wanted);
+        let wanted: Vec<Wanted> = answer.wanted.into_values().collect();
+        sys::greet(connection, &wanted);
         connection.with_client(|client| {
             client.live.get_mut().get_or_insert_default();
         });
-        retained::look_up(connection, answer.wanted, None);
+        retained::request(connection, wanted);
+    }
+}
+
+fn refusal(error: SubscribeError) -> ReasonCode {
+    match error {
+        SubscribeError::BadSubject => ReasonCode::TOPIC_FILTER_INVALID,
+        // The Paho conformance tests accept no other code.
+        SubscribeError::Forbidden => ReasonCode::UNSPECIFIED_ERROR,
+        SubscribeError::AccountLimit | SubscribeError::GroupLimit => ReasonCode::QUOTA_EXCEEDED,
     }
 }
 
@@ -124,34 +179,18 @@ fn add(
     connection: &Connection,
     conn: &Rc<Conn>,
     filter: &Filter<'_>,
-    subscription_id: u32,
     answer: &mut Answer,
 ) -> Result<QoS, ReasonCode> {
     let config = connection.local.front.config.load();
     if filter.filter.len() > config.max_topic_bytes {
         return Err(ReasonCode::TOPIC_FILTER_INVALID);
     }
-    let subjects = Subjects::of(filter.filter, config.max_topic_levels.min(subject::MAX_TOKENS));
-    let mut subjects = subjects.ok_or(ReasonCode::TOPIC_FILTER_INVALID)?;
-    let group = subjects.group.clone();
-    let group = group.as_deref();
-    let permissions = conn.permissions();
-    let may = |subject: &Vec<u8>| {
-        permissions
-            .as_ref()
-            .is_none_or(|rights| rights.may_subscribe(subject, group))
-    };
-    let is_below = subjects.filters.len() > 1 && !may(&subjects.filters[1]);
-    if is_below {
-        subjects.filters.truncate(1);
-    }
-    if !subjects.filters.iter().all(may) {
-        // Which official tests want: they know no other refusal.
-        return Err(ReasonCode::UNSPECIFIED_ERROR);
-    }
+    let max_cost = max_filters(&config).saturating_mul(AVERAGE_FILTER_COST);
     let known = connection.with_client(|client| {
         let old = client.subscriptions.get(filter.filter).copied();
-        let is_full = old.is_none() && client.subscriptions.len() >= config.max_subscriptions;
+        let is_full = old.is_none()
+            && (client.subscriptions.len() >= config.max_subscriptions
+                || client.filter_cost + filter_cost(filter.filter) > max_cost);
         (old, is_full, client.shelf.clone(), client.is_bridge)
     });
     let (old, is_full, shelf, is_bridge) = known.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
@@ -167,37 +206,21 @@ fn add(
         retain_as_published: filter.retain_as_published || is_bridge,
         is_wild: is_wild(filter.filter),
         is_above: false,
-        is_below,
-        subscription_id,
+        is_below: false,
+        subscription_id: answer.subscription_id,
     };
-    if let Some((old, subjects)) = old.and_then(|old| Some((old, old.subjects(filter.filter)?))) {
-        end(connection, conn, &subjects, old);
-    }
-    let is_new = old.is_none();
-    // What is on its way to the one before is not lost.
+    let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
+    // Messages on their way to the replaced subscription are not lost.
     let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
-    let begun = begin(connection, conn, &subjects, options, since);
-    if let Err(error) = begun {
-        end(connection, conn, &subjects, options);
-        connection.with_client(|client| client.subscriptions.remove(filter.filter));
-        return Err(match error {
-            SubscribeError::BadSubject => ReasonCode::TOPIC_FILTER_INVALID,
-            SubscribeError::AccountLimit | SubscribeError::GroupLimit => ReasonCode::QUOTA_EXCEEDED,
-        });
-    }
-    connection.with_client(|client| {
-        client.subscriptions.insert(filter.filter.into(), options);
-        if let (Ok(Some(since)), None) = (begun, since) {
-            client.outbox.begin(filter.filter, since);
-        }
-    });
+    let Subjects { group, filters } =
+        set(connection, conn, filter.filter, options, since).map_err(refusal)?;
     let is_wanted = match filter.retain_handling {
         RetainHandling::Send => true,
-        RetainHandling::SendIfNew => is_new,
+        RetainHandling::SendIfNew => old.is_none(),
         RetainHandling::DontSend => false,
     };
     if is_wanted && group.is_none() && shelf.is_some() {
-        answer.wanted.push((subjects.filters, options));
+        answer.wanted.insert(filter.filter.into(), (filters, options));
     } else if group.is_some() && options.qos != QoS::AtMostOnce {
         answer.groups.push((answer.codes.len(), filter.filter.into()));
     } else if group.is_some() {
@@ -206,9 +229,38 @@ fn add(
     Ok(options.qos)
 }
 
+fn authorize(connection: &Connection, filter: &str, options: Options) -> Option<Options> {
+    connection.with_client(|client| options.authorize(&client.principal, filter))?
+}
+
+/// Adds or replaces a subscription; `since` is as in [`begin`]. After an error the client has none for this filter.
+fn set(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &str,
+    options: Options,
+    since: Option<u64>,
+) -> Result<Subjects, SubscribeError> {
+    let subjects = options.subjects(filter).ok_or(SubscribeError::BadSubject)?;
+    let old = connection.with_client(|client| client.remove_subscription(filter));
+    if let Some(old) = old.flatten()
+        && let Some(subjects) = old.subjects(filter)
+    {
+        end(connection, conn, &subjects, old);
+    }
+    connection.with_client(|client| client.insert_subscription(filter, options));
+    let begun = begin(connection, conn, &subjects, options, since).inspect_err(|_| {
+        remove(connection, conn, filter);
+    })?;
+    if let (Some(since), None) = (begun, since) {
+        connection.with_client(|client| client.outbox.begin(filter, since));
+    }
+    Ok(subjects)
+}
+
 /// Makes a subscription known to the core, and to the feed if it wants stored messages. `since`: it has those up to there;
 /// `None`: it begins now. Returns the last message that the feed does not bring.
-pub(crate) fn begin(
+fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
     subjects: &Subjects,
@@ -217,7 +269,7 @@ pub(crate) fn begin(
 ) -> Result<Option<u64>, SubscribeError> {
     let worker = &connection.local.worker;
     for (index, filter) in subjects.filters.iter().enumerate() {
-        let id = options.at(index).id(filter);
+        let id = options.at(index).id(filter, subjects.group.as_deref());
         worker.subscribe(conn, filter, subjects.group.as_deref(), &id)?;
     }
     sys::subscribed(connection, conn, subjects);
@@ -250,11 +302,13 @@ pub(crate) fn begin(
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects, options: Options) {
     for (index, filter) in subjects.filters.iter().enumerate() {
         let options = options.at(index);
-        if let Some(subscription) = conn.subscription(&options.id(filter)) {
+        if let Some(subscription) = conn.subscription(&options.id(filter, subjects.group.as_deref())) {
             connection.local.worker.unsubscribe(&subscription);
         }
         let mut interests = connection.local.own.interests.borrow_mut();
-        if let Some(interest) = interests.get_mut(&conn.account()) {
+        if subjects.group.is_none()
+            && let Some(interest) = interests.get_mut(&conn.account())
+        {
             interest.remove(filter, conn.id(), options.is_above);
         }
     }
@@ -281,7 +335,7 @@ pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Uns
 
 /// Ends a client's subscription; false: there is none.
 pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> bool {
-    let old = connection.with_client(|client| client.subscriptions.remove(filter));
+    let old = connection.with_client(|client| client.remove_subscription(filter));
     let Some(old) = old.flatten() else { return false };
     if let Some(subjects) = old.subjects(filter) {
         end(connection, conn, &subjects, old);
@@ -297,25 +351,47 @@ pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> 
     true
 }
 
-/// Ends the subscriptions that the client may not have any more.
+/// Continues a session's subscription, as far as the user's current permissions allow.
+///
+/// # Errors
+/// The account is at its subscription limit.
+pub(crate) fn resume(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &str,
+    options: Options,
+) -> Result<(), ReasonCode> {
+    let Some(options) = authorize(connection, filter, options) else {
+        remove(connection, conn, filter);
+        tracing::info!(
+            "{} - subscription removed: not authorized",
+            connection.label(conn)
+        );
+        return Ok(());
+    };
+    let subjects = set(connection, conn, filter, options, Some(0)).map_err(refusal)?;
+    if subjects.group.is_some() && options.qos != QoS::AtMostOnce {
+        shares::join(connection, conn, filter, options).map_err(refusal)?;
+    }
+    Ok(())
+}
+
+/// Ends or narrows the subscriptions that the client's permissions no longer cover.
 pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) {
-    let Some(rights) = conn.permissions() else { return };
-    let all = connection.with_client(|client| client.subscriptions.clone());
-    for (filter, options) in all.into_iter().flatten() {
-        let Some(subjects) = options.subjects(&filter) else {
-            continue;
-        };
-        let group = subjects.group.as_deref();
-        if !subjects
-            .filters
-            .iter()
-            .all(|subject| rights.may_subscribe(subject, group))
-        {
-            remove(connection, conn, &filter);
-            tracing::info!(
-                "{} - subscription removed: not authorized",
-                connection.label(conn)
-            );
+    let all = connection.with_client(|client| {
+        client
+            .principal
+            .is_restricted()
+            .then(|| client.subscriptions.clone())
+    });
+    let mut affected = all.flatten().unwrap_or_default();
+    affected.retain(|filter, options| authorize(connection, filter, *options) != Some(*options));
+    for (filter, options) in &affected {
+        if let Err(code) = resume(connection, conn, filter, *options) {
+            connection.close(CloseReason::code(code));
         }
+    }
+    if !affected.is_empty() {
+        saved::save(connection, conn, None);
     }
 }

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
+use mainstem_core::auth::{Access, Principal};
 use mainstem_core::{Injection, Node};
 use mainstem_front::address;
 use mainstem_record::{Reader, Truncated, Writer};
 use wire_mqtt::QoS;
 
 use crate::headers::Marks;
+use crate::publish::{API_PREFIX, is_reserved};
 use crate::record::{number, text};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +22,23 @@ pub(crate) struct Will {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) delay_s: u32,
+}
+
+/// A will that its owner may publish now.
+pub(crate) struct Authorized(Will);
+
+impl Authorized {
+    pub(crate) fn will(&self) -> &Will {
+        &self.0
+    }
+
+    /// Sends it to current subscribers.
+    pub(crate) fn send_live(&self, node: &Node, account: &Arc<Account>) {
+        let subject = self.0.subject();
+        let mut injection = Injection::new(account).captured();
+        injection.push(&subject, &subject, b"", &self.0.headers, &self.0.payload);
+        node.inject(injection);
+    }
 }
 
 impl From<&wire_mqtt::Will<'_>> for Will {
@@ -48,12 +67,31 @@ impl Will {
         subject
     }
 
-    /// Sends it to whoever subscribes now.
-    pub(crate) fn send_live(&self, node: &Node, account: &Arc<Account>) {
+    pub(crate) fn is_permitted(&self, principal: &Principal) -> bool {
         let subject = self.subject();
-        let mut injection = Injection::new(account).captured();
-        injection.push(&subject, &subject, b"", &self.headers, &self.payload);
-        node.inject(injection);
+        !is_reserved(&subject)
+            && !subject.starts_with(API_PREFIX)
+            && principal.may_publish(&subject)
+            && principal.check_payload(self.payload.len()).is_ok()
+    }
+
+    /// Checks a will that is due against its owner's current rights, and logs a refusal.
+    pub(crate) fn authorize(
+        self,
+        access: &Access,
+        account: &Arc<Account>,
+        user: &str,
+        client_id: Option<&str>,
+    ) -> Option<Authorized> {
+        let owner = access.owner(user, account, client_id);
+        if owner.is_some_and(|owner| self.is_permitted(&owner)) {
+            return Some(Authorized(self));
+        }
+        tracing::info!(
+            "MQTT will to {:?} discarded: user {user:?} may no longer publish it",
+            self.topic
+        );
+        None
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_core::account::Account;
+use mainstem_core::auth::{Principal, Reach};
 pub use mainstem_front::desk::Operator;
 use mainstem_front::desk::{self, Asked};
 use serde::{Deserialize, Serialize};
@@ -61,6 +62,28 @@ impl desk::Clerk for Clerk {
     const VERBS: &'static [&'static str] = &[CLIENTS, KICK, TRACE, RETAINED, REMOVE];
     const ASKS_ALL: bool = true;
     const PATIENCE: Duration = Duration::from_secs(10);
+
+    fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
+        // A malformed request has no filters, and is answered with an error.
+        let filters = || {
+            let question = desk::read::<Question>(body).ok();
+            let filters =
+                question.and_then(|question| retained::subjects(question.filter.as_deref().unwrap_or("#")));
+            filters.into_iter().flatten()
+        };
+        match verb {
+            CLIENTS => true,
+            // It publishes another client's will, and can discard its backlog.
+            KICK => {
+                principal.may_publish_all(b">", Reach::Topics)
+                    && principal.may_receive_all(b">", Reach::Topics)
+            }
+            TRACE => principal.may_receive_all(b">", Reach::All),
+            RETAINED => filters().all(|filter| principal.may_receive_all(filter.as_bytes(), Reach::All)),
+            REMOVE => filters().all(|filter| principal.may_publish_all(filter.as_bytes(), Reach::All)),
+            _ => false,
+        }
+    }
 
     async fn answer(&self, desk: &Desk, asked: &Asked) -> Option<Result<serde_json::Value, String>> {
         let front = self.front.upgrade()?;
@@ -152,6 +175,7 @@ impl Clerk {
                     client_id: client_id()?,
                     account: account.map(|account| account.id),
                     with_payload: question.payload,
+                    reloads: front.access.reloads(),
                     to: (to, asked.reply.clone()),
                 };
                 let name = &desk.operator.node_name;

@@ -4,20 +4,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_core::account::Account;
-use mainstem_core::auth::Authenticator;
+use mainstem_core::auth::{Access, Principal};
 use mainstem_core::subject::MAX_TOKENS;
 use mainstem_streams::config::{Retention, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, Place};
 
-use super::shown::client_id;
 use super::stored::{Mark, Walk};
 use crate::config::MqttConfig;
 use crate::front::Front;
-use crate::hello::permissions;
 use crate::inside;
 use crate::record::Record;
-use crate::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store};
+use crate::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store, session_client_id};
 
 /// How long it may take until somebody leads the streams.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -82,12 +80,16 @@ async fn misfits(front: &Front, store: &Store) -> Result<Misfits, Error> {
         account: None,
         leads: true,
     };
-    let (auth, config) = (front.auth.load_full(), front.config.load_full());
+    let config = front.config.load_full();
     let mut from = Some(Mark::default());
     while let Some(mark) = from {
-        let add = |_: &_, stored: &mainstem_streams::StoredMessage| {
+        let add = |account: &Arc<Account>, stored: &mainstem_streams::StoredMessage| {
             match Record::decode(&stored.payload) {
-                Some(record) => misfits.add_session(&auth, &config, &client_id(&stored.subject), &record),
+                Some(record) => {
+                    let client_id = session_client_id(&stored.subject);
+                    let owner = owner(&front.access, account, &record.user, client_id.as_deref());
+                    misfits.add_session(owner.as_ref(), &config, &record);
+                }
                 None => misfits.unreadable += 1,
             }
             true
@@ -95,6 +97,16 @@ async fn misfits(front: &Front, store: &Store) -> Result<Misfits, Error> {
         from = walk.page(mark, add).await?;
     }
     Ok(misfits)
+}
+
+/// Who can resume a session of `user`.
+fn owner(access: &Access, account: &Arc<Account>, user: &str, client_id: Option<&str>) -> Option<Principal> {
+    if user == inside::USER {
+        return Some(inside::principal(Arc::clone(account)));
+    }
+    access
+        .owner(user, account, client_id)
+        .filter(|owner| owner.user().unwrap_or_default() == user)
 }
 
 impl Misfits {
@@ -112,16 +124,11 @@ impl Misfits {
         Ok(())
     }
 
-    fn add_session(&mut self, auth: &Authenticator, config: &MqttConfig, client_id: &str, record: &Record) {
-        let identity = auth.identity(&record.user);
-        let is_known = identity.is_some()
-            || *record.user == *inside::USER
-            || (record.user.is_empty() && !auth.has_users());
-        if !is_known {
+    fn add_session(&mut self, owner: Option<&Principal>, config: &MqttConfig, record: &Record) {
+        let Some(owner) = owner else {
             self.nobodys += 1;
             return;
-        }
-        let rights = identity.and_then(|identity| permissions(auth, &identity, client_id));
+        };
         self.too_many += u64::from(record.subscriptions.len() > config.max_subscriptions);
         let mut denied = 0;
         for (filter, options) in &record.subscriptions {
@@ -129,15 +136,7 @@ impl Misfits {
             if filter.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_TOKENS) {
                 self.too_long += 1;
             }
-            let Some(subjects) = options.subjects(filter) else {
-                continue;
-            };
-            let group = subjects.group.as_deref();
-            let may = |subject: &Vec<u8>| {
-                let rights = rights.as_ref();
-                rights.is_none_or(|rights| rights.may_subscribe(subject, group))
-            };
-            denied += u64::from(!subjects.filters.iter().all(may));
+            denied += u64::from(options.authorize(owner, filter).is_none());
         }
         self.denied += denied;
         self.sessions_with_denied += u64::from(denied > 0);
@@ -215,9 +214,14 @@ mod tests {
     #[test]
     fn what_fits_is_not_counted() {
         let accounts = Accounts::default();
-        let auth = Authenticator::new(&AuthConfig::default(), &accounts);
+        let access = Access::start(&AuthConfig::default(), &accounts, 1).unwrap();
+        let owner = owner(&access, &accounts.global(), "", Some("c"));
         let mut misfits = Misfits::default();
-        misfits.add_session(&auth, &MqttConfig::default(), "c", &session("", &["a/#", "+"]));
+        misfits.add_session(
+            owner.as_ref(),
+            &MqttConfig::default(),
+            &session("", &["a/#", "+"]),
+        );
         assert_eq!(misfits, Misfits::default());
         assert!(!is_limited(&StreamConfig::default()));
     }
@@ -237,20 +241,27 @@ mod tests {
                 ..Permissions::default()
             })),
             allowed_connection_types: None,
+            virtual_hosts: Vec::new(),
         };
         let config = AuthConfig {
             users: vec![user],
             ..AuthConfig::default()
         };
-        let auth = Authenticator::new(&config, &Accounts::default());
+        let accounts = Accounts::default();
+        let access = Access::start(&config, &accounts, 1).unwrap();
+        let owner = |user| owner(&access, &accounts.get_or_create("A"), user, Some("c"));
         let limits = MqttConfig {
             max_topic_levels: 2,
             max_subscriptions: 2,
             ..MqttConfig::default()
         };
         let mut misfits = Misfits::default();
-        misfits.add_session(&auth, &limits, "c", &session("u", &["own/c", "own/d", "a/b/c"]));
-        misfits.add_session(&auth, &limits, "c", &session("gone", &["own/c"]));
+        misfits.add_session(
+            owner("u").as_ref(),
+            &limits,
+            &session("u", &["own/c", "own/d", "a/b/c"]),
+        );
+        misfits.add_session(owner("gone").as_ref(), &limits, &session("gone", &["own/c"]));
         let wanted = Misfits {
             denied: 2,
             sessions_with_denied: 1,

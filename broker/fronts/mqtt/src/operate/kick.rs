@@ -84,10 +84,9 @@ pub(super) async fn forget(
             Err(Error::SequenceNotFound { .. }) => continue,
             removed => removed?,
         }
-        if let Some(will) = &record.will {
+        if let Some(will) = record.will {
             let shelf = store.shelf(account).await?;
-            let id = format!("mqtt-will/{}", stored.seq);
-            store.announce(account, &shelf, will, id.as_bytes()).await;
+            store.announce_stored(&shelf, &stored, &record.user, will).await;
         }
         return Ok(true);
     }

@@ -14,6 +14,7 @@ use super::stored::Mark;
 use super::trace::version_name;
 use crate::client::Options;
 use crate::connection::WithClient;
+use crate::login::owner_name;
 use crate::outbox::State as Feed;
 use crate::record::Record;
 use crate::session::Session;
@@ -108,14 +109,14 @@ pub(super) fn describe(pair: &Pair<Session>, subscriptions: bool) -> Option<Foun
             .iter()
             .map(|(filter, options)| (&**filter, *options));
         Found {
-            account: Arc::clone(&client.identity.account),
+            account: Arc::clone(client.principal.account()),
             filters,
             at: Cursor::Connection(pair.conn.id()),
             shown: Shown {
                 client_id: client.id.to_string(),
                 state: State::Connected,
-                account: client.identity.account.name.clone(),
-                user: client.identity.user.as_deref().map(str::to_owned),
+                account: client.principal.account().name.clone(),
+                user: owner_name(&client.principal).map(str::to_owned),
                 connection: Some(pair.conn.id()),
                 address: Some(facts.peer.to_string()),
                 protocol: Some(version_name(client.version)),
@@ -216,7 +217,7 @@ pub(super) fn session(
 }
 
 /// Whose session stands at a subject. Very long ids stand there by their digests.
-pub(crate) fn client_id(subject: &[u8]) -> String {
+fn client_id(subject: &[u8]) -> String {
     let mut id = Vec::new();
     address::token_to_name(subject.get(SESSIONS.prefix.len()..).unwrap_or_default(), &mut id);
     String::from_utf8_lossy(&id).into_owned()

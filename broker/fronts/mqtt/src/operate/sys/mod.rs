@@ -204,11 +204,7 @@ fn give(connection: &Connection, conn: &Rc<Conn>, message: &Message, wanted: &Wa
         .filter(matches)
         .map(|(_, options)| *options)
         .collect();
-    let is_denied = |conn: &Conn| {
-        let rights = conn.permissions();
-        rights.is_some_and(|rights| rights.denies_delivery(&message.subject, None))
-    };
-    if its.is_empty() || is_denied(conn) {
+    if its.is_empty() {
         return;
     }
     let ids = its.iter().map(|options| options.subscription_id);
@@ -217,6 +213,7 @@ fn give(connection: &Connection, conn: &Rc<Conn>, message: &Message, wanted: &Wa
         retain: is_new || its.iter().any(|options| options.retain_as_published),
         subscription_ids: ids.filter(|id| *id != 0).collect(),
         share: None,
+        group: None,
     };
     outbox::write(connection, conn, message, &way, 0, false);
 }

@@ -10,7 +10,7 @@ use mainstem_core::account::{Account, AccountId};
 use mainstem_core::{Injection, Node};
 use mainstem_front::address;
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::packet::{Said, describe};
 use super::{Seen, Watch, What};
@@ -59,6 +59,8 @@ pub(crate) struct Order {
     /// Only clients of this account; `None`: of all.
     pub(crate) account: Option<AccountId>,
     pub(crate) with_payload: bool,
+    /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
+    pub(crate) reloads: watch::Receiver<()>,
     /// Who asks: its account, and the subject that it listens to.
     pub(crate) to: (Arc<Account>, Box<[u8]>),
 }
@@ -120,7 +122,12 @@ pub(crate) async fn begin(
     .await;
     let (traces, node, name) = (Arc::clone(traces), Arc::clone(node), name.to_owned());
     tokio::spawn(async move {
-        send(&traces, (&node, &name), &watch, seen, &order.to).await;
+        let mut reloads = order.reloads;
+        tokio::select! {
+            biased;
+            _ = reloads.changed() => {}
+            () = send(&traces, (&node, &name), &watch, seen, &order.to) => {}
+        }
         let number = watch.number;
         node.ask_all(move |_| {
             if let Some(local) = Local::current() {
