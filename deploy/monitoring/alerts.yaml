@@ -44,6 +44,14 @@ groups:
           summary: "Raft group {{ $labels.group }} cannot commit on {{ $labels.instance }}; its writes are not acknowledged"
           action: "Find the reason after `Raft group cannot commit` in the log, then check the replicas' links and disks."
           page: docs/troubleshooting.md#stalled-commits
+      - alert: MainstemUnderReplicated
+        expr: mainstem_streams_under_replicated > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $value }} streams with too few replicas; losing one node may lose their data"
+          action: "`mainstem cluster status` lists them. Start or add the missing nodes; the streams then grow automatically."
+          page: docs/clustering.md#replica-counts
       - alert: MainstemPeerDown
         expr: mainstem_peer_up == 0
         for: 2m

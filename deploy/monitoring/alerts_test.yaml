@@ -9,6 +9,7 @@ tests:
       - { series: 'process_open_fds{job="mainstem", instance="ill"}', values: 95x600 }
       - { series: 'process_max_fds{job="mainstem", instance="ill"}', values: 100x600 }
       - { series: 'mainstem_raft_groups_without_leader{instance="ill"}', values: 1x600 }
+      - { series: 'mainstem_streams_under_replicated{instance="ill"}', values: 2x600 }
       - { series: 'mainstem_raft_commit_stalled{instance="ill", group="2"}', values: 1x600 }
       - { series: 'mainstem_peer_up{instance="ill", peer="n2"}', values: 0x600 }
       - { series: 'mainstem_peer_dropped_messages_total{instance="ill", peer="n2"}', values: 0+10x600 }
@@ -34,6 +35,7 @@ tests:
       - { series: 'process_open_fds{job="mainstem", instance="well"}', values: 80x600 }
       - { series: 'process_max_fds{job="mainstem", instance="well"}', values: 100x600 }
       - { series: 'mainstem_raft_groups_without_leader{instance="well"}', values: 0x600 }
+      - { series: 'mainstem_streams_under_replicated{instance="well"}', values: 0x470 2x129 }
       - { series: 'mainstem_raft_commit_stalled{instance="well", group="2"}', values: 0x600 }
       - { series: 'mainstem_peer_up{instance="well", peer="n2"}', values: 1x600 }
       - { series: 'mainstem_peer_dropped_messages_total{instance="well", peer="n2"}', values: 7x600 }
@@ -75,3 +77,4 @@ tests:
           - { labels: '{alertname="MainstemSlowConsumers", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemSlowDisk", instance="ill"}', value: 1 }
           - { labels: '{alertname="MainstemStoreReadOnly", instance="ill"}', value: 1 }
+          - { labels: '{alertname="MainstemUnderReplicated", instance="ill"}', value: 1 }

@@ -47,8 +47,9 @@ impl Server {
                 let groups = self.ask_all("$SYS.REQ.SERVER.PING.RAFTZ").await?;
                 let mut status = gather(&servers, &groups);
                 // Without a majority of nodes nobody can say what is to become of them.
-                if let Ok(nodes) = self.nodes().await {
-                    add_states(&mut status, &nodes);
+                if let Ok(list) = self.ask_nodes("LIST", &json!({})).await {
+                    add_states(&mut status, list["nodes"].as_array().map_or(&[], Vec::as_slice));
+                    status.replication = list["replication"].clone();
                 }
                 match self.as_json {
                     true => print::json(&serde_json::to_value(&status)?),
@@ -148,7 +149,35 @@ fn show(status: &Status) -> Result<()> {
         "STREAMS",
         "REPLICAS (LAG)",
     ];
-    print::table(&mut out, &titles, status.groups.iter().map(group).collect())
+    print::table(&mut out, &titles, status.groups.iter().map(group).collect())?;
+    show_replication(&mut out, &status.replication)
+}
+
+fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()> {
+    for (title, count, list) in [
+        ("Under-replicated streams", "under_replicated", "streams"),
+        (
+            "Kafka partitions configured with one replica",
+            "single_replica_partitions",
+            "partitions",
+        ),
+    ] {
+        let Some(streams) = report[list].as_array().filter(|streams| !streams.is_empty()) else {
+            continue;
+        };
+        writeln!(out, "\n{title}: {}", report[count])?;
+        let row = |stream: &Value| {
+            ["account", "stream", "replicas", "wanted"]
+                .map(|key| print::text(&stream[key]))
+                .to_vec()
+        };
+        print::table(
+            out,
+            &["ACCOUNT", "STREAM", "REPLICAS", "WANTED"],
+            streams.iter().map(row).collect(),
+        )?;
+    }
+    Ok(())
 }
 
 /// `n1 (0), n2 (12), n3 (OFFLINE)`.

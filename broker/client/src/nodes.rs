@@ -133,7 +133,7 @@ impl Server {
         }
     }
 
-    async fn ask_nodes(&self, verb: &str, body: &Value) -> Result<Value> {
+    pub(super) async fn ask_nodes(&self, verb: &str, body: &Value) -> Result<Value> {
         let subject = format!("$JS.API.NODE.{verb}");
         let asked = self.client.request(subject, body.to_string().into());
         let answer = match tokio::time::timeout(self.timeout, asked).await {

@@ -19,6 +19,9 @@ pub(super) struct Status {
     pub(super) leader: Option<String>,
     pub(super) nodes: Vec<Node>,
     pub(super) groups: Vec<Group>,
+    /// Under-replicated streams, as the metadata leader reports them.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) replication: Value,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize)]
@@ -89,6 +92,7 @@ pub(super) fn gather(servers: &[Value], answers: &[Value]) -> Status {
         leader,
         nodes,
         groups: names.into_iter().chain(groups.into_values()).collect(),
+        replication: Value::Null,
     }
 }
 

@@ -1,6 +1,6 @@
 //! What an account uses of streams, and what it may use.
 
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::config::Storage;
@@ -9,6 +9,7 @@ use crate::types::AccountLimits;
 /// The bytes that an account's streams hold. Counted when streams change, so it may lag by a few entries.
 #[derive(Debug)]
 pub(crate) struct AccountUsage {
+    is_enabled: AtomicBool,
     memory_bytes: AtomicI64,
     store_bytes: AtomicI64,
     max_memory_bytes: AtomicI64,
@@ -19,6 +20,7 @@ pub(crate) struct AccountUsage {
 impl AccountUsage {
     pub(crate) fn new(limits: AccountLimits) -> Self {
         let usage = Self {
+            is_enabled: AtomicBool::new(true),
             memory_bytes: AtomicI64::new(0),
             store_bytes: AtomicI64::new(0),
             max_memory_bytes: AtomicI64::new(-1),
@@ -33,7 +35,12 @@ impl AccountUsage {
         *self.limits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn set_limits(&self, limits: AccountLimits) {
+        self.is_enabled.store(limits.enabled, Ordering::Relaxed);
         self.max_memory_bytes
             .store(limits.max_memory_bytes, Ordering::Relaxed);
         self.max_store_bytes

@@ -83,6 +83,9 @@ pub enum Error {
     /// 10002
     #[error("resource limits exceeded for account")]
     AccountResourcesExceeded,
+    /// 10039
+    #[error("streams are disabled for this account")]
+    AccountDisabled,
     /// 10008: not now, and what was asked for did not take effect.
     #[error("JetStream system temporarily unavailable")]
     NotAvailable,

@@ -169,6 +169,9 @@ impl StreamRef {
 
     /// Why `more` bytes can not be stored, as far as the limits of the account and the node are concerned.
     pub(crate) fn is_over(&self, more: usize) -> Option<Error> {
+        if !self.0.usage.is_enabled() {
+            return Some(Error::AccountDisabled);
+        }
         if self.0.usage.is_over(self.0.storage, more) {
             return Some(Error::AccountResourcesExceeded);
         }

@@ -25,6 +25,7 @@ mod queue;
 mod readers;
 mod registry;
 mod service;
+pub mod table;
 mod types;
 mod unpack;
 
@@ -44,12 +45,15 @@ pub use outlet::{
 };
 pub use peers::{Captured, CapturesChanged, Guest};
 pub use proposer::{PublishBatch, Publishing, Sharing};
+pub use service::calls::Service;
 pub use service::fetch::{Ends, Fetched, Growth, Kept};
 pub use service::messages::{Batch, BatchEnd};
+pub use service::replication::{Replication, UnderReplicated};
 pub use service::tail::Tail;
 pub use service::{
-    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Member, MembersChanged, NodeError,
-    NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams, accept_loss,
+    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Member, MembersChanged,
+    NodeError, NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams,
+    accept_loss,
 };
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, GetBatch, GetMessage,

@@ -122,13 +122,6 @@ pub trait Outlet: Send + Sync + 'static {
         let _ = (batch, gone);
         None
     }
-
-    /// The same front of another node asks something, by [`Streams::ask_front`](crate::Streams::ask_front). `None`: it
-    /// can not be answered here, and nothing took effect.
-    fn asked(&self, question: Bytes) -> Asked {
-        drop(question);
-        Box::pin(std::future::ready(None))
-    }
 }
 
 /// Says by a message's header block whether a reader of a queue takes it.

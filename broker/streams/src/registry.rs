@@ -27,7 +27,7 @@ pub(crate) struct Registry {
     names: Vec<ArcSwap<Names>>,
     numbers: Vec<ArcSwap<Numbers>>,
     accounts: Mutex<HashMap<Arc<str>, Arc<AccountUsage>>>,
-    default_limits: AccountLimits,
+    default_limits: ArcSwap<AccountLimits>,
     node: Arc<AccountUsage>,
     /// One change at a time.
     changing: Mutex<()>,
@@ -51,7 +51,7 @@ impl Registry {
             names: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
             numbers: (0..SHARDS).map(|_| ArcSwap::default()).collect(),
             accounts: Mutex::new(accounts),
-            default_limits: options.default_limits,
+            default_limits: ArcSwap::from_pointee(options.default_limits),
             node,
             changing: Mutex::new(()),
             awaited: Arc::default(),
@@ -144,14 +144,15 @@ impl Registry {
     }
 
     /// Accounts have these limits from now on, and those that are not named the default ones.
-    pub(crate) fn set_limits(&self, limits: &[(Box<str>, AccountLimits)]) {
+    pub(crate) fn set_limits(&self, default: AccountLimits, limits: &[(Box<str>, AccountLimits)]) {
+        self.default_limits.store(Arc::new(default));
         for (name, limits) in limits {
             self.usage(name).set_limits(*limits);
         }
         let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, usage) in accounts.iter() {
             if !limits.iter().any(|(named, _)| **named == **name) {
-                usage.set_limits(self.default_limits);
+                usage.set_limits(default);
             }
         }
     }
@@ -166,7 +167,10 @@ impl Registry {
         if let Some((name, usage)) = accounts.get_key_value(name) {
             return (Arc::clone(name), Arc::clone(usage));
         }
-        let account = (Arc::from(name), Arc::new(AccountUsage::new(self.default_limits)));
+        let account = (
+            Arc::from(name),
+            Arc::new(AccountUsage::new(**self.default_limits.load())),
+        );
         accounts.insert(Arc::clone(&account.0), Arc::clone(&account.1));
         account
     }

@@ -196,6 +196,8 @@ pub struct ConsumerInfo {
 /// What an account may use. -1: no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountLimits {
+    /// Otherwise the account can neither create streams nor store messages. It can still read and delete what it has.
+    pub enabled: bool,
     pub max_memory_bytes: i64,
     pub max_store_bytes: i64,
     pub max_streams: i64,
@@ -214,6 +216,7 @@ pub struct AccountLimits {
 impl Default for AccountLimits {
     fn default() -> Self {
         Self {
+            enabled: true,
             max_memory_bytes: -1,
             max_store_bytes: -1,
             max_streams: -1,

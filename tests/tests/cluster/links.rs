@@ -81,10 +81,9 @@ async fn a_group_that_cannot_commit_is_reported_and_recovers() -> Result<()> {
             .await?;
         leader.await_log("Raft group cannot commit")?;
         until("the metric and the health check report it", async || {
-            // It may name another group: the first entry of a new leader waits behind the large one.
             let health = format!("{:?}", watch::text(leader, "/healthz"));
             ensure!(
-                health.contains(" 503 ") && health.contains("JetStream group"),
+                health.contains(" 503 ") && health.contains("cannot commit"),
                 "{health}"
             );
             Ok(is_stalled()?.then_some(()))

@@ -11,8 +11,8 @@ use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
-    Advisory, Asked, Cause, ConsumerRef, DeadLetters, Delivery, FrontId, Outlet, Published, QueuePolicy,
-    Room, Said, Selector, Status, StreamRef, Target,
+    Advisory, Cause, ConsumerRef, DeadLetters, Delivery, FrontId, Outlet, Published, QueuePolicy, Room, Said,
+    Selector, Status, StreamRef, Target,
 };
 
 /// Consumers are JetStream's, but for those of MQTT's shared subscriptions and of queues; publishes are answered by the front
@@ -131,15 +131,5 @@ impl Outlet for Fronts {
 
     fn thin(&self, batch: &Batch<'_>, gone: &[u64]) -> Option<Vec<u8>> {
         front_kafka::thin(batch, gone)
-    }
-
-    fn asked(&self, question: Bytes) -> Asked {
-        match front_mqtt::is_question(&question) {
-            true => self.mqtt.asked(question),
-            false if front_kafka::is_question(&question) => self.kafka.asked(question),
-            false if mainstem_queues::is_question(&question) => self.queues.asked(question),
-            false if Exchanges::is_question(&question) => self.exchanges.asked(question),
-            false => self.jetstream.asked(question),
-        }
     }
 }

@@ -16,9 +16,26 @@ impl MetricSource for Shown {
             };
             let mut families = of_store(&store.metrics(), store.read_only().is_some());
             families.extend(of_groups(&streams));
+            families.extend(of_replication(&streams));
             families
         })
     }
+}
+
+fn of_replication(streams: &Streams) -> [Family; 2] {
+    let report = streams.replication();
+    [
+        Family::gauge(
+            "mainstem_streams_under_replicated",
+            "Streams of the cluster with fewer replicas than wanted.",
+        )
+        .with(&[], report.under_replicated),
+        Family::gauge(
+            "mainstem_single_replica_partitions",
+            "Kafka partitions of the cluster that are configured with one replica.",
+        )
+        .with(&[], report.single_replica_partitions),
+    ]
 }
 
 fn of_groups(streams: &Streams) -> Vec<Family> {

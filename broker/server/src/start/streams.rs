@@ -13,12 +13,13 @@ use front_nats::jetstream::{GuestFront, JetStream};
 use mainstem_admin::{HealthCheck, Unhealthy};
 use mainstem_queues::{Inboxes, Queues};
 use mainstem_storage::{Storage, StorageError};
-use mainstem_streams::{Guest, Parts, Streams, SystemClock};
+use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
 use mainstem_topology::Topologies;
 use tokio::runtime::{Handle, Runtime};
 
 use self::settings::{
-    Bounds, account_limits, announce, enabled, friendly, front_config, service_options, signed,
+    Bounds, account_limits, announce, default_limits, enabled, friendly, front_config, service_options,
+    signed,
 };
 use super::cluster::{Clustered, of_number};
 use super::fronts::Others;
@@ -205,10 +206,14 @@ pub(super) async fn start(
         })?;
     }
     jetstream.open(Arc::clone(&streams), &Handle::current());
-    let of_mqtt = front_mqtt::Store::new(&front.node, Arc::clone(&streams), tickets, Handle::current());
+    streams.serve(Service::Mqtt, &tickets, |mqtt, request| mqtt.asked(request));
+    streams.serve(Service::Kafka, kafka, |kafka, request| kafka.asked(request));
+    streams.serve(Service::Queues, &queues, |queues, request| queues.asked(request));
+    let of_mqtt = front_mqtt::Store::new(&mqtt, Arc::clone(&streams), tickets, Handle::current());
     mqtt.set_store(Some(of_mqtt));
     queues.open(&streams);
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
+    streams.serve(Service::Topology, &topologies, Topologies::answer);
     exchanges.open(&topologies, &streams);
     let of_amqp = front_amqp::Store::new(
         &front.node,
@@ -355,9 +360,12 @@ impl Running {
             }
         }
         for account in self.front.tap_accounts(&enabled(options)) {
-            tracing::warn!("JetStream remains enabled for account {account} until a restart");
+            tracing::warn!(
+                "streams are disabled for account {account}: stored data stays readable until a restart"
+            );
         }
-        self.streams.set_account_limits(&account_limits(options));
+        self.streams
+            .set_account_limits(default_limits(options), &account_limits(options));
     }
 
     fn set_bounds(&self, bounds: &Bounds) {

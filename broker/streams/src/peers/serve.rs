@@ -54,9 +54,9 @@ impl Handler for Desk {
                 });
             }
             Ok(Question::Front(question)) => {
-                let asked = streams.outlet().asked(question);
+                let asked = streams.dispatch(question);
                 tokio::spawn(async move {
-                    match asked.await {
+                    match asked.await.flatten() {
                         Some(said) => send::<Bytes>(answer, &Answered::Done(said)),
                         None => send::<Bytes>(answer, &Answered::NotLeader),
                     }

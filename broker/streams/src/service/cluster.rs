@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::Streams;
 use super::lane::Lane;
 use crate::command::StreamId;
@@ -14,7 +12,6 @@ use crate::config::{PersistMode, Storage, StreamConfig};
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::meta::{Members, Placed};
-use crate::outlet::Outlet;
 use crate::peers::{Answered, Question};
 use crate::proposer::Leader;
 use crate::service::steward::{groups, plan};
@@ -147,18 +144,6 @@ impl Streams {
         }
     }
 
-    /// Asks the same front of another node, where [`Outlet::asked`] answers. `None`: it does not, and nothing took effect.
-    #[crate::boxed]
-    pub async fn ask_front(&self, node: u64, question: Bytes) -> Result<Option<Bytes>, Error> {
-        let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
-        match peers.ask(node, &Question::Front(question)).await {
-            Answered::Done(answer) => Ok(Some(answer)),
-            Answered::Refused(error) => Err(error),
-            Answered::NotLeader => Ok(None),
-            Answered::Unknown => Err(Error::OutcomeUnknown),
-        }
-    }
-
     /// The node does not lead the stream's group, although that was thought.
     pub fn forget_leader(&self, account: &str, stream: &str, node: u64) {
         if let (Some(peers), Some(stream)) = (&self.peers, self.registry.find(account, stream)) {
@@ -246,10 +231,6 @@ impl Streams {
             Some(_) => lane.group.read_barrier().await.map_err(|_| Error::NotAvailable),
             None => Ok(()),
         }
-    }
-
-    pub(crate) fn outlet(&self) -> &Arc<dyn Outlet> {
-        &self.outlet
     }
 
     /// The number of this node; 0: it is alone.

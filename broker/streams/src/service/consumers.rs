@@ -34,7 +34,7 @@ impl Streams {
         pedantic: bool,
     ) -> Result<ConsumerInfo, Error> {
         let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
         let mut config = config;
         let is_as_before = self.is_comparable(&config, &placed.config);
         config.validate(&placed.config, &self.consumer_limits(account), pedantic)?;
@@ -160,7 +160,7 @@ impl Streams {
     #[crate::boxed]
     pub async fn delete_consumer(&self, account: &str, stream: &str, name: &str) -> Result<(), Error> {
         let _turn = self.turns.of(account, stream).await;
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
         let (consumer, _) = self
             .existing(&lane, placed.id, name)
             .ok_or(Error::ConsumerNotFound)?;

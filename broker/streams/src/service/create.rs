@@ -6,6 +6,7 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::cluster::LEADER_PATIENCE;
+use super::replication::{REPLICAS, set_wanted};
 use super::{HANDED_OVER, Streams};
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -13,9 +14,6 @@ use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, Placed};
 use crate::outlet::Advisory;
 use crate::types::StreamInfo;
-
-/// Replicas of what a front makes in a cluster: what is acknowledged stands a node's loss.
-const REPLICAS: i32 = 3;
 
 /// After this long, a group's leader has completed any creation that was interrupted.
 const CREATION_NS: u64 = 30_000_000_000;
@@ -35,6 +33,9 @@ impl Streams {
         mut config: StreamConfig,
         pedantic: bool,
     ) -> Result<StreamInfo, Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
         config.validate(&self.stream_limits(account, &config), pedantic)?;
         self.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
@@ -78,8 +79,8 @@ impl Streams {
         if self.is_clustered() { REPLICAS } else { 1 }
     }
 
-    /// Creates a stream with the [usual](Streams::usual_replicas) replicas. It has one where the cluster has too few nodes, and for
-    /// no other reason: nobody would know that its acknowledgements are worth less.
+    /// Creates a stream with the [usual](Streams::usual_replicas) replicas. If there are too few nodes, it starts with one
+    /// and grows when they have joined.
     ///
     /// # Errors
     /// As [`create_stream`](Streams::create_stream).
@@ -87,10 +88,11 @@ impl Streams {
         let until = Instant::now() + LEADER_PATIENCE;
         let mut num_replicas = self.usual_replicas();
         loop {
-            let config = StreamConfig {
+            let mut config = StreamConfig {
                 num_replicas,
                 ..config.clone()
             };
+            set_wanted(&mut config, REPLICAS);
             match self.create_stream(account, config, false).await {
                 Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
                 Err(Error::NotAvailable | Error::OutcomeUnknown)
@@ -104,7 +106,7 @@ impl Streams {
                     tracing::warn!(
                         account,
                         stream,
-                        "creating stream with one replica: the cluster has fewer than three nodes"
+                        "creating stream with one replica until the cluster has three nodes"
                     );
                     return Ok(());
                 }
@@ -120,6 +122,9 @@ impl Streams {
     /// There is none, and none can be made; or nobody can say.
     #[crate::boxed]
     pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
         match self.look_up(account, &config.name).await {
             Err(Error::StreamNotFound) => {}
             found => return self.when_usable(found?).await,

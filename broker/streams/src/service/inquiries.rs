@@ -25,7 +25,7 @@ impl Streams {
         stream: &str,
         name: &str,
     ) -> Result<ConsumerInfo, Error> {
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
         let (id, _) = self
             .existing(&lane, placed.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -43,7 +43,7 @@ impl Streams {
         name: &str,
         count: u64,
     ) -> Result<(), Error> {
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
         let (id, _) = self
             .existing(&lane, placed.id, name)
             .ok_or(Error::ConsumerNotFound)?;
@@ -64,7 +64,7 @@ impl Streams {
         offset: usize,
         limit: usize,
     ) -> Result<Page<Arc<str>>, Error> {
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_whole(account, stream)?;
         Ok(page(
             consumers_of(&lane, placed.id),
             offset,
@@ -81,7 +81,7 @@ impl Streams {
         offset: usize,
         limit: usize,
     ) -> Result<Page<ConsumerInfo>, Error> {
-        let (placed, lane) = self.locate(account, stream)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
         let (keys, term) = (keys_of(&lane, placed.id, offset, limit), lane.way.term());
         let answers = ask_each(&lane, &keys, Engine::describe).await?;
         let items = try_join_all(answers.into_iter().map(answered)).await?;

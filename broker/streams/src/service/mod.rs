@@ -1,6 +1,7 @@
 //! The service: what fronts call, and what they are told.
 
 mod again;
+pub mod calls;
 mod cleaner;
 mod cluster;
 mod consumers;
@@ -18,6 +19,7 @@ pub mod messages;
 mod onward;
 mod own;
 mod reconcile;
+pub mod replication;
 mod start;
 mod steward;
 mod streams;
@@ -48,7 +50,7 @@ pub use self::own::{Chain, Lead};
 pub use self::start::{Cluster, MembersChanged, Options, Parts, StartError};
 pub(crate) use self::steward::balance::Led;
 pub use self::steward::groups::{GroupInfo, GroupUse, Member, Placement, StepDownError};
-pub use self::steward::level::{LEVEL, Level2};
+pub use self::steward::level::{LEVEL, Level2, Level4};
 pub use self::steward::nodes::{Evened, NodeError, NodeInfo, NodeOrder};
 use self::turns::Turns;
 use crate::clock::Clock;
@@ -104,6 +106,7 @@ pub struct Streams {
     /// One at a time takes over what changed about names.
     following: Mutex<()>,
     gate: steward::level::Gate,
+    handlers: calls::Handlers,
     /// Those that follow the cluster: they end first.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one that opens and gives up groups, which ends by itself when the node is stopping.
@@ -210,8 +213,13 @@ impl Streams {
     }
 
     /// Accounts have these limits from now on, and those that are not named the default ones.
-    pub fn set_account_limits(&self, limits: &[(Box<str>, AccountLimits)]) {
-        self.registry.set_limits(limits);
+    pub fn set_account_limits(&self, default: AccountLimits, limits: &[(Box<str>, AccountLimits)]) {
+        self.registry.set_limits(default, limits);
+    }
+
+    /// Whether the account may create streams and store messages. Takes a lock: do not call it per message.
+    pub fn is_enabled(&self, account: &str) -> bool {
+        self.registry.usage(account).is_enabled()
     }
 
     /// Puts other bounds of what the streams of all accounts may hold in force; -1: no limit. What is stored stays.

@@ -52,7 +52,11 @@ impl Streams {
         let Some(placed) = self.meta.with(|names| names.get(placed.id)) else {
             return;
         };
-        if let Err(error) = self.reconcile_one(lane, &placed).await {
+        let reconciled = async {
+            self.reconcile_one(lane, &placed).await?;
+            self.grow(&placed).await
+        };
+        if let Err(error) = reconciled.await {
             tracing::warn!(stream = %placed.config.name, account = %placed.account, %error, "failed to reconcile stream");
         }
     }

@@ -81,6 +81,8 @@ pub enum StartError {
     NoNumber,
     #[error("data directory is stale: it was rolled back")]
     RolledBack,
+    #[error("the data directory uses format version {0}: start a newer release")]
+    NewerFormat(u32),
     #[error("forced recovery failed: {0}")]
     Recovery(String),
     #[error("cannot start thread: {0}")]
@@ -224,11 +226,17 @@ impl Streams {
             turns: Turns::new(),
             following: Mutex::default(),
             gate: Default::default(),
+            handlers: Default::default(),
             tasks: Mutex::default(),
             follower: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
         });
+        let level = streams.load_level();
+        if level > super::LEVEL {
+            streams.meta_group.shutdown().await;
+            return Err(StartError::NewerFormat(level));
+        }
         match cluster {
             None => streams.start_alone().await?,
             Some(cluster) => streams.start_in(cluster, is_announced).await,

@@ -160,7 +160,7 @@ impl Streams {
 
     /// Removes messages; how many.
     pub async fn purge(&self, account: &str, name: &str, purge: PurgeOptions) -> Result<u64, Error> {
-        let (placed, lane) = self.locate(account, name)?;
+        let (placed, lane) = self.locate_arrived(account, name).await?;
         let mut below_seq = purge.below_seq;
         if below_seq == 0 && purge.keep == 0 && purge.filter.is_some() {
             // It takes several steps, and what comes meanwhile stays.
@@ -185,7 +185,7 @@ impl Streams {
         seq: u64,
         _erase: bool,
     ) -> Result<(), Error> {
-        let (placed, lane) = self.locate(account, name)?;
+        let (placed, lane) = self.locate_arrived(account, name).await?;
         let command = Command::DeleteMessage {
             stream: placed.id,
             seq,
@@ -223,7 +223,7 @@ impl Streams {
         name: &str,
         options: &InfoOptions,
     ) -> Result<StreamInfo, Error> {
-        let (placed, lane) = self.locate(account, name)?;
+        let (placed, lane) = self.locate_arrived(account, name).await?;
         let cluster = self.cluster_info(lane.number());
         let describe = |view: &mut View| described(view, placed.id, options);
         let info = lane.look(describe).await?;
@@ -429,6 +429,9 @@ impl Streams {
 fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<StreamInfo, Error> {
     let state = summary(view, id)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
+    if !stream.is_whole() {
+        return Err(Error::NotAvailable);
+    }
     let mut info = StreamInfo {
         config: (*stream.config).clone(),
         created_ns: stream.created_ns,

@@ -61,13 +61,21 @@ impl Tail {
     /// [`Error::NotAvailable`]: the stream has left this replica (it moved, the replica was given up, the node stops): begin anew
     /// at [`position`](Tail::position). [`Error::StreamNotFound`]: it was deleted. [`Error::TooManyRequests`]: too many wait for old
     /// messages; it can be called again.
-    #[crate::boxed]
     pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(most, u64::MAX).await
+    }
+
+    /// Like [`next`](Tail::next), but returns no messages instead of waiting if the position is past `seq`.
+    #[crate::boxed]
+    pub(crate) async fn next_or_past(&mut self, most: usize, seq: u64) -> Result<Vec<StoredMessage>, Error> {
         let mut tries = 0;
         loop {
             let lane = self.lane()?;
             let found = self.find(&lane, most.clamp(1, MOST)).await?;
             if found.is_empty() {
+                if self.next_seq > seq {
+                    return Ok(Vec::new());
+                }
                 // Who waits keeps no replica that is given up.
                 drop(lane);
                 self.grown().await?;

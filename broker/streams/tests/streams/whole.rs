@@ -208,7 +208,9 @@ async fn nothing_overtakes_what_a_chain_has_lost() {
     let (one, two) = (next(b"1"), next(b"2"));
     assert_eq!((two.await, one.await), (stored(2), stored(1)));
     assert!(bench.streams.may_go_on(&chain, &stream));
-    bench.streams.set_account_limits(&[(ACCOUNT.into(), limit(500))]);
+    bench
+        .streams
+        .set_account_limits(AccountLimits::default(), &[(ACCOUNT.into(), limit(500))]);
     let (long, short) = (next(&[b'x'; 1000]), next(b"3"));
     assert_eq!(short.await, Err(Error::NotAvailable));
     assert_eq!(long.await, Err(Error::AccountResourcesExceeded));

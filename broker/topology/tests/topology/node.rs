@@ -1,15 +1,15 @@
 //! Nodes in this process: streams on a simulated disk, with topologies on them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{LogStore, StateStore};
 use mainstem_streams::{
-    Advisory, Asked, Clock, Cluster, ConsumerRef, Delivery, FrontId, Options, Outlet, Parts, Published, Room,
-    Said, Sleep, Status, StreamRef, Streams, SystemClock, Target,
+    Advisory, Clock, Cluster, ConsumerRef, Delivery, FrontId, Options, Outlet, Parts, Published, Room, Said,
+    Service, Sleep, Status, StreamRef, Streams, SystemClock, Target,
 };
 use mainstem_topology::{Destination, Exchange, Message, Refusal, Topologies, Topology};
 use tokio::runtime::Handle;
@@ -17,17 +17,10 @@ use wire_amqp::{Properties, Table, Value};
 
 pub const ACCOUNT: &str = "A";
 
-/// Has other nodes' questions answered; nothing else is said here.
-#[derive(Default)]
-pub struct Front(OnceLock<Weak<Topologies>>);
+/// Ignores everything.
+struct Front;
 
 impl Outlet for Front {
-    fn asked(&self, question: Bytes) -> Asked {
-        assert!(Topologies::is_question(&question));
-        let topologies = self.0.get().and_then(Weak::upgrade);
-        Box::pin(async move { topologies?.answer(question).await })
-    }
-
     fn deliver(&self, _to: &Target, _consumer: &ConsumerRef, _deliveries: &[Delivery<'_>]) -> Room {
         Room::More
     }
@@ -106,18 +99,18 @@ impl Node {
         if let Some(cluster) = &cluster {
             options.raft.node_id = cluster.transport.node_id();
         }
-        let (front, clock) = (Arc::new(Front::default()), Arc::new(Ahead::default()));
+        let clock = Arc::new(Ahead::default());
         let parts = Parts {
             log,
             state,
             options,
-            outlet: Arc::clone(&front) as Arc<dyn Outlet>,
+            outlet: Arc::new(Front),
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             cluster,
         };
         let streams = Streams::start(parts).await.unwrap();
         let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
-        front.0.set(Arc::downgrade(&topologies)).unwrap();
+        streams.serve(Service::Topology, &topologies, Topologies::answer);
         Self {
             streams,
             topologies,

@@ -22,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// Time between two tries.
 const PAUSE: Duration = Duration::from_millis(20);
 
-const VERSION: u8 = 1;
+const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
 const TOO_NEW: u8 = 1;
 const ENABLED: u8 = 2;
 

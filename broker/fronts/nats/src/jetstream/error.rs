@@ -203,6 +203,7 @@ fn codes(error: &Error) -> (u16, u16) {
         Error::MemoryExceeded => (500, 10028),
         Error::InsufficientResources => (503, 10023),
         Error::AccountResourcesExceeded => (400, 10002),
+        Error::AccountDisabled => (503, 10039),
         Error::NotAvailable | Error::Moving | Error::NodeGone | Error::NodeRolledBack => (503, UNAVAILABLE),
         Error::OutcomeUnknown => (UNANSWERED, 0),
         Error::StreamSealed => (400, 10109),

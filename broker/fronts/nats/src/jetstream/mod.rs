@@ -43,13 +43,13 @@ mod subject;
 mod tap;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::{Gate, Injection, Source, Tap, TapId};
 pub(crate) use mainstem_record::headers;
-use mainstem_streams::Streams;
+use mainstem_streams::{Service, Streams};
 use tokio::runtime::Handle;
 
 use crate::front::Front;
@@ -73,7 +73,6 @@ const GATES: usize = 1024;
 
 /// JetStream, as this front serves it.
 pub struct JetStream {
-    this: Weak<JetStream>,
     front: Arc<Front>,
     config: JetStreamConfig,
     /// What the configuration says now of memory and of the store, in bytes: monitoring shows it.
@@ -112,8 +111,7 @@ impl JetStream {
     /// The front's half. It is what streams want as their outlet; nothing is served before [`JetStream::open`].
     pub fn new(front: &Arc<Front>, config: JetStreamConfig) -> Arc<Self> {
         let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
-        let jetstream = Arc::new_cyclic(|this| Self {
-            this: Weak::clone(this),
+        let jetstream = Arc::new(Self {
             front: Arc::clone(front),
             bounds,
             config,
@@ -135,6 +133,7 @@ impl JetStream {
     /// Begins to serve `streams`. Requests are worked on by tasks of `runtime`.
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
         self.hold.runtime.get_or_init(|| runtime.clone());
+        streams.serve(Service::JetStream, self, elsewhere::asked);
         self.streams.store(Some(streams));
         api::start(self, runtime);
         self.tap_accounts(&self.config.accounts);

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::{Gate, Injection, Node};
 use mainstem_streams::{
-    Advisory, Asked, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored,
-    StreamRef, Target,
+    Advisory, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored, StreamRef,
+    Target,
 };
 
 use super::asker::Asker;
 use super::error::ApiError;
 use super::headers::Builder;
-use super::{JetStream, ack, advisory, elsewhere, pull, status};
+use super::{JetStream, ack, advisory, pull, status};
 
 /// Bodies from this size on are referenced instead of copied. A reference holds on to the whole frame it points into.
 const SHARED_BYTES: usize = 16 << 10;
@@ -123,11 +123,6 @@ impl Outlet for JetStream {
         let mut injection = Injection::new(&account).captured();
         injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
         self.front.node.inject(injection);
-    }
-
-    fn asked(&self, question: Bytes) -> Asked {
-        let jetstream = self.this.upgrade();
-        Box::pin(async move { elsewhere::asked(jetstream?, question).await })
     }
 }
 

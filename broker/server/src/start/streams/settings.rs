@@ -64,6 +64,7 @@ pub(super) fn service_options(options: &StreamsOptions, bounds: &Bounds) -> main
         max_memory_bytes: signed(Some(bounds.memory_bytes)),
         max_store_bytes: signed(Some(bounds.store_bytes)),
         account_limits: account_limits(options),
+        default_limits: default_limits(options),
         ..mainstem_streams::Options::default()
     }
 }
@@ -78,6 +79,13 @@ fn request_limits(options: &StreamsOptions) -> RequestLimits {
     }
 }
 
+pub(super) fn default_limits(options: &StreamsOptions) -> AccountLimits {
+    AccountLimits {
+        enabled: options.others_enabled,
+        ..AccountLimits::default()
+    }
+}
+
 pub(super) fn account_limits(options: &StreamsOptions) -> Vec<(Box<str>, AccountLimits)> {
     let accounts = options.accounts.iter();
     accounts
@@ -88,6 +96,7 @@ pub(super) fn account_limits(options: &StreamsOptions) -> Vec<(Box<str>, Account
 fn limits(account: &AccountStreams) -> AccountLimits {
     let count = |count: Option<u32>| count.map_or(-1, i64::from);
     AccountLimits {
+        enabled: account.enabled,
         max_memory_bytes: signed(account.max_memory_bytes),
         max_store_bytes: signed(account.max_store_bytes),
         max_streams: count(account.max_streams),

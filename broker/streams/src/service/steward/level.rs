@@ -1,10 +1,10 @@
-//! Which formats all nodes of the cluster understand, and which are in use.
+//! Format versions: which one all nodes support, and which one is active.
 //!
-//! The level in use stands in the group of names. It is raised when somebody first needs it and every node has said that it
-//! understands it; until then, going back to an earlier version works. From then on earlier versions are turned away.
+//! The active version is stored in the metadata group. It is raised when a feature first needs it and every node has announced
+//! support; until then a downgrade works, and afterwards older nodes are rejected. A new cluster starts with the newest version.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::error::Error;
@@ -13,76 +13,124 @@ use crate::service::Streams;
 
 /// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
 /// would be an entry that stops the group.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 
 /// Between two tries to raise the level for those who do not wait for that.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Shows that level 2 is in use: writers, transactions, compaction, and messages that streams share.
+/// Proof that format version `N`, or a later one, is active.
 #[derive(Clone, Copy, Debug)]
-pub struct Level2(());
+pub struct Level<const N: u32>(());
 
-/// What this node has found out about level 2.
+/// Idempotent producers, transactions, compaction, and messages that streams share.
+pub type Level2 = Level<2>;
+/// Durable routing across protocols, and protobuf calls between nodes.
+pub type Level4 = Level<4>;
+
 #[derive(Default)]
 pub(in crate::service) struct Gate {
-    is_open: AtomicBool,
-    is_tried: AtomicBool,
+    /// A lock-free copy of the active version.
+    active: AtomicU32,
+    /// Bit `N` is set while a background task tries to activate version `N`.
+    activating: AtomicU32,
+    /// This process bootstrapped the cluster.
+    pub(super) is_founder: AtomicBool,
 }
 
 impl Streams {
-    /// Takes level 2 into use, unless it is. `None`: some node is not known to understand it.
+    /// Activates format version 2 if necessary. `None`: some node is not known to support it.
     ///
     /// # Errors
-    /// The group of names does not answer.
+    /// The metadata group is unavailable.
     pub async fn level_2(&self) -> Result<Option<Level2>, Error> {
-        let is_used = || self.meta.with_members(|members| members.level >= 2);
-        if self.gate.is_open.load(Ordering::Relaxed) {
-            return Ok(Some(Level2(())));
+        self.level().await
+    }
+
+    /// Like [`level_2`](Streams::level_2), for version 4.
+    pub async fn level_4(&self) -> Result<Option<Level4>, Error> {
+        self.level().await
+    }
+
+    /// Never waits: if version 2 is not active, activation starts in the background. Call it on a runtime.
+    pub fn try_level_2(self: &Arc<Self>) -> Option<Level2> {
+        self.try_level()
+    }
+
+    /// Like [`try_level_2`](Streams::try_level_2), for version 4.
+    pub fn try_level_4(self: &Arc<Self>) -> Option<Level4> {
+        self.try_level()
+    }
+
+    async fn level<const N: u32>(&self) -> Result<Option<Level<N>>, Error> {
+        let is_active = self.gate.active.load(Ordering::Relaxed) >= N || self.activate(N).await?;
+        Ok(is_active.then_some(Level(())))
+    }
+
+    fn try_level<const N: u32>(self: &Arc<Self>) -> Option<Level<N>> {
+        if self.gate.active.load(Ordering::Relaxed) >= N {
+            return Some(Level(()));
         }
-        if !is_used() {
-            if self.has_older_peer() {
-                return Ok(None);
+        let (activating, bit) = (&self.gate.activating, 1 << N);
+        // The load keeps publishers in a mixed cluster from writing to a shared cache line.
+        if activating.load(Ordering::Relaxed) & bit == 0
+            && activating.fetch_or(bit, Ordering::Relaxed) & bit == 0
+        {
+            let streams = Arc::clone(self);
+            tokio::spawn(async move {
+                if streams.activate(N).await != Ok(true) {
+                    let _ = tokio::time::timeout(AGAIN, streams.stops()).await;
+                    streams.gate.activating.fetch_and(!bit, Ordering::Relaxed);
+                }
+            });
+        }
+        None
+    }
+
+    #[crate::boxed]
+    async fn activate(&self, level: u32) -> Result<bool, Error> {
+        if self.load_level() < level {
+            if self.has_peer_below(level) {
+                return Ok(false);
             }
             // Another node may have raised it, or have joined.
             self.refresh().await?;
         }
-        if !is_used() {
-            if self.cluster_level() < 2 {
-                return Ok(None);
+        if self.load_level() < level {
+            if self.cluster_level() < level {
+                return Ok(false);
             }
-            self.change_names(&MetaCommand::UseLevel(2)).await?;
+            self.change_names(&MetaCommand::UseLevel(level)).await?;
+            self.gate.active.fetch_max(level, Ordering::Relaxed);
             tracing::info!(
-                "format version 2 is now in use: releases that support only format version 1 can no longer \
-                 join"
+                "format version {level} is now in use: releases that do not support it can no longer join"
             );
         }
-        self.gate.is_open.store(true, Ordering::Relaxed);
-        Ok(Some(Level2(())))
+        Ok(true)
     }
 
-    /// The same for who can do without it, and does not wait: it may be there the next time. Call it on a runtime.
-    pub fn try_level_2(self: &Arc<Self>) -> Option<Level2> {
-        let is_open = self.gate.is_open.load(Ordering::Relaxed);
-        if !is_open && !self.gate.is_tried.swap(true, Ordering::Relaxed) {
-            let streams = Arc::clone(self);
-            tokio::spawn(async move {
-                if !matches!(streams.level_2().await, Ok(Some(_))) {
-                    // Either way it has been long enough.
-                    let _ = tokio::time::timeout(AGAIN, streams.stops()).await;
-                    streams.gate.is_tried.store(false, Ordering::Relaxed);
-                }
-            });
+    /// A new cluster has no release to go back to, and a later activation would have to wait for any node that is down.
+    pub(super) async fn activate_if_founder(&self) {
+        if self.gate.is_founder.load(Ordering::Relaxed)
+            && self.is_known()
+            && self.activate(LEVEL).await == Ok(true)
+        {
+            self.gate.is_founder.store(false, Ordering::Relaxed);
         }
-        is_open.then_some(Level2(()))
     }
 
-    /// A node is there that understands less, whether it has streams or not.
-    fn has_older_peer(&self) -> bool {
+    /// Reads the active version from the local metadata.
+    pub(in crate::service) fn load_level(&self) -> u32 {
+        let level = self.meta.with_members(|members| members.level);
+        self.gate.active.fetch_max(level, Ordering::Relaxed).max(level)
+    }
+
+    /// Also counts nodes without streams, which are not members.
+    fn has_peer_below(&self, level: u32) -> bool {
         self.peers.as_ref().is_some_and(|peers| {
             let others = peers.transport().peers();
             others
                 .iter()
-                .any(|other| peers.is_connected(other.id) && self.level_of(other.id) < 2)
+                .any(|other| peers.is_connected(other.id) && self.level_of(other.id) < level)
         })
     }
 

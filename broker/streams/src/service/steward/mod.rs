@@ -109,7 +109,9 @@ impl Streams {
     ) -> Result<(), mainstem_raft::MemberError> {
         let mut founders = others;
         founders.insert(self.node_id(), self.own_address.to_string());
-        self.meta_group.begin(founders).await
+        self.meta_group.begin(founders).await?;
+        self.gate.is_founder.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Another node wants to be part of the cluster. This node leads the group of names, or says that it does not.
@@ -310,6 +312,7 @@ async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
         let next = Instant::now() + LOOK;
         while Instant::now() < next {
             let Some(now) = streams.upgrade() else { return };
+            now.activate_if_founder().await;
             now.spread_leaders(&mut not_before).await;
             // Nodes that begin a cluster come one after the other: until all vote, the loss of one may leave no majority.
             if now.is_young() && now.meta_way.leader() == Leader::Here {

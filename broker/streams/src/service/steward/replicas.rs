@@ -48,9 +48,7 @@ impl Streams {
     pub(in crate::service) fn shut_out(&self) {
         if let Some(peers) = &self.peers {
             peers.transport().set_gone(self.meta.with_members(Members::gone));
-            peers
-                .transport()
-                .require_level(self.meta.with_members(|members| members.level));
+            peers.transport().require_level(self.load_level());
         }
     }
 

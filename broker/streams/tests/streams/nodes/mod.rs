@@ -54,6 +54,7 @@ impl Plan {
     pub fn transport(&self, id: u64) -> Arc<Transport> {
         Transport::new(mainstem_transport::Options {
             node_id: id,
+            level: mainstem_streams::LEVEL,
             cluster: "test".into(),
             name: format!("n{id}"),
             ..mainstem_transport::Options::default()

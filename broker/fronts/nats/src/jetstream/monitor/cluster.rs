@@ -131,9 +131,13 @@ fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
         return None;
     }
     let groups = streams.groups();
-    if let Some(without) = groups.iter().find(|group| group.leader.is_none()) {
-        return Some(format!("JetStream group {} has no leader", without.name));
+    // A stalled group comes first: what stalls it can also keep the new leaders of other groups from taking over.
+    if let Some(stalled) = groups
+        .iter()
+        .find(|group| group.is_stalled && group.leader.is_some())
+    {
+        return Some(format!("JetStream group {} cannot commit", stalled.name));
     }
-    let stalled = groups.iter().find(|group| group.is_stalled)?;
-    Some(format!("JetStream group {} cannot commit", stalled.name))
+    let without = groups.iter().find(|group| group.leader.is_none())?;
+    Some(format!("JetStream group {} has no leader", without.name))
 }

@@ -1,6 +1,6 @@
 //! `SERVER.REMOVE`, `STREAM.PEER.REMOVE`, and our own `NODE.*`: what is to become of nodes.
 
-use mainstem_streams::{NodeError, NodeInfo, NodeOrder, NodeState};
+use mainstem_streams::{NodeError, NodeInfo, NodeOrder, NodeState, Replication};
 use serde::Serialize;
 
 use super::leaders::require_cluster;
@@ -15,6 +15,7 @@ use crate::jetstream::subject::NodeVerb;
 #[derive(Debug, Default, Serialize)]
 struct Nodes {
     nodes: Vec<Node>,
+    replication: Replication,
 }
 
 #[derive(Debug, Serialize)]
@@ -86,6 +87,7 @@ async fn list(context: &Context<'_>) -> Result<Nodes, ApiError> {
     let nodes = context.streams.node_list().await?;
     Ok(Nodes {
         nodes: nodes.into_iter().map(Node::from).collect(),
+        replication: context.streams.replication(),
     })
 }
 

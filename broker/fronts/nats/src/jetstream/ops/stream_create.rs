@@ -52,7 +52,8 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let json: StreamConfig = context.read()?;
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
-    let config = checked(json)?;
+    let mut config = checked(json)?;
+    context.streams.keep_wanted_replicas(context.account, &mut config);
     let info = context
         .streams
         .update_stream(context.account, config, pedantic)

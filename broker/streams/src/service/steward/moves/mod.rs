@@ -180,6 +180,27 @@ impl Streams {
         }
     }
 
+    /// Like `locate`, but waits for the local replica to apply the end of the stream's last move. The metadata may name the new group
+    /// before that, while this node still routes requests to itself as the leader of the old one.
+    #[crate::boxed]
+    pub(in crate::service) async fn locate_arrived(
+        &self,
+        account: &str,
+        stream: &str,
+    ) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
+        let (placed, lane) = self.locate(account, stream)?;
+        let came_by = placed.moves.came_by;
+        let has_arrived = |view: &mut View| match view.stream(placed.id).map(|stream| stream.passage) {
+            Some(Passage::Here) => true,
+            Some(Passage::Frozen(number)) => number > came_by,
+            _ => false,
+        };
+        if came_by == 0 || lane.machine.with(has_arrived) {
+            return Ok((placed, lane));
+        }
+        self.caught_up(account, stream).await
+    }
+
     async fn take_step(&self, lane: &Lane, stream: StreamId, number: u64, step: Step) -> bool {
         let command = Command::Moving { stream, number, step };
         match lane.door.call(&command).await {

@@ -1,0 +1,162 @@
+//! Streams that have fewer replicas than they should: recording the wanted count, growing to it, and reporting.
+
+use std::collections::HashMap;
+
+use serde::Serialize;
+
+use super::Streams;
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::meta::{MetaCommand, Placed};
+
+/// Replicas of the streams that frontends create.
+pub(super) const REPLICAS: i32 = 3;
+
+/// Metadata key of the wanted count, present only if it differs from [`implied`].
+const WANTED_KEY: &str = "mainstem.replicas";
+/// Metadata key that marks a topic's partitions.
+const TOPIC_KEY: &str = "mainstem.topic";
+/// Name prefixes of queues and internal streams. Earlier releases recorded no wanted count for them.
+const MANAGED: [&str; 6] = [
+    "$QUEUE_",
+    "$MQTT_",
+    "$KAFKA_offsets",
+    "$EXCHANGES",
+    "$POLICIES",
+    "$MAINSTEM_",
+];
+const MAX_LISTED: usize = 100;
+
+/// The cluster's replica shortfall, from this node's metadata. A replica on a node that is only offline still counts.
+#[derive(Debug, Default, Serialize)]
+pub struct Replication {
+    pub under_replicated: u64,
+    /// The first of the under-replicated streams.
+    pub streams: Vec<UnderReplicated>,
+    /// Topic partitions with one replica, which may be deliberate. They are not grown.
+    pub single_replica_partitions: u64,
+    /// The first of those partitions.
+    pub partitions: Vec<UnderReplicated>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct UnderReplicated {
+    pub account: String,
+    pub stream: String,
+    pub replicas: i32,
+    pub wanted: i32,
+}
+
+fn implied(config: &StreamConfig) -> i32 {
+    let is_managed = MANAGED.iter().any(|prefix| config.name.starts_with(prefix));
+    if is_managed && config.num_replicas <= 1 {
+        REPLICAS
+    } else {
+        config.num_replicas.max(1)
+    }
+}
+
+fn wanted(config: &StreamConfig) -> i32 {
+    let recorded = config
+        .metadata
+        .get(WANTED_KEY)
+        .and_then(|count| count.parse().ok());
+    let recorded = recorded.filter(|count| (config.num_replicas..=REPLICAS).contains(count));
+    recorded.unwrap_or_else(|| implied(config))
+}
+
+pub(super) fn set_wanted(config: &mut StreamConfig, count: i32) {
+    if count == implied(config) {
+        config.metadata.remove(WANTED_KEY);
+    } else {
+        config
+            .metadata
+            .insert(WANTED_KEY.into(), count.to_string().into());
+    }
+}
+
+impl Streams {
+    /// Prepares an operator's update: a changed replica count becomes the wanted one, and any other update keeps the wanted count.
+    pub fn keep_wanted_replicas(&self, account: &str, config: &mut StreamConfig) {
+        let count = config.num_replicas.max(1);
+        let unchanged = self
+            .config(account, &config.name)
+            .filter(|old| old.num_replicas == count);
+        set_wanted(config, unchanged.map_or(count, |old| wanted(&old)));
+    }
+
+    /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller leads
+    /// the stream and holds its turn.
+    #[crate::boxed]
+    pub(super) async fn grow(&self, placed: &Placed) -> Result<(), Error> {
+        let replicas = wanted(&placed.config);
+        let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
+        if !self.is_clustered() || replicas <= placed.config.num_replicas || nodes() < replicas {
+            return Ok(());
+        }
+        let mut config = StreamConfig::clone(&placed.config);
+        config.num_replicas = replicas;
+        set_wanted(&mut config, replicas);
+        let limits = self.stream_limits(&placed.account, &config);
+        if config.validate(&limits, false).is_err() || self.check_placement(&config).is_err() {
+            return Ok(());
+        }
+        tracing::info!(
+            account = &*placed.account,
+            stream = &*config.name,
+            replicas,
+            "adding replicas to stream"
+        );
+        let grown = self
+            .change_stream(&MetaCommand::Update {
+                id: placed.id,
+                config,
+            })
+            .await?;
+        self.apply_newest_config(grown).await
+    }
+
+    pub fn replication(&self) -> Replication {
+        let mut report = Replication::default();
+        if !self.is_clustered() {
+            return report;
+        }
+        self.meta.with_all(|names, members| {
+            let mut sizes = HashMap::new();
+            for group in members.groups() {
+                sizes.insert(
+                    group.id,
+                    group.members.iter().filter(|id| members.is_there(**id)).count() as i32,
+                );
+            }
+            // A cluster of one node is deliberate: it cannot be a larger one that is still forming.
+            let has_peers = members.nodes().count() > 1;
+            for placed in names.all() {
+                let config = &placed.config;
+                let replicas = sizes.get(&placed.group).copied().unwrap_or(1);
+                let wanted = if has_peers {
+                    wanted(config)
+                } else {
+                    config.num_replicas
+                };
+                let (count, list) = if replicas < wanted {
+                    (&mut report.under_replicated, &mut report.streams)
+                } else if has_peers && replicas == 1 && config.metadata.contains_key(TOPIC_KEY) {
+                    (&mut report.single_replica_partitions, &mut report.partitions)
+                } else {
+                    continue;
+                };
+                *count += 1;
+                if list.len() < MAX_LISTED {
+                    list.push(UnderReplicated {
+                        account: placed.account.to_string(),
+                        stream: config.name.to_string(),
+                        replicas,
+                        wanted,
+                    });
+                }
+            }
+        });
+        report
+    }
+}

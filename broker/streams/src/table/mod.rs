@@ -1,0 +1,115 @@
+//! Key-value state on a stream. A row is a message: its subject is the key and its sequence the version.
+
+mod read;
+mod watch;
+
+use bytes::Bytes;
+use mainstem_record::{Native, Origin, Record, Truncated};
+
+pub use self::read::{Mode, Page, Query, Scan};
+pub use self::watch::Watch;
+use crate::command::{Conditions, Publish};
+use crate::{Error, PurgeOptions, StoredMessage, Streams};
+
+/// A table that each account has. Its owner creates the stream, with one message per subject.
+#[derive(Clone, Copy)]
+pub struct Schema {
+    pub stream: &'static str,
+    pub origin: Origin,
+    /// Without it, only nodes with a replica can read the table.
+    pub remote: Option<Remote>,
+}
+
+/// Encodes reads for the owner's [`Service`](crate::Service) on the leader, which answers with [`Table::read_local`].
+#[derive(Clone, Copy)]
+pub struct Remote {
+    pub request: fn(account: &str, stream: &str, query: &Query) -> Bytes,
+    pub response: fn(&Bytes) -> Result<Page, Truncated>,
+}
+
+/// The condition of a write.
+#[derive(Clone, Copy, Debug)]
+pub enum Expected {
+    /// The row has this version; 0: it does not exist.
+    Row(u64),
+    /// This is the table's last sequence.
+    Table(u64),
+}
+
+/// One account's table.
+#[derive(Clone, Copy)]
+pub struct Table<'a> {
+    streams: &'a Streams,
+    account: &'a str,
+    schema: Schema,
+}
+
+impl Schema {
+    pub fn of<'a>(self, streams: &'a Streams, account: &'a str) -> Table<'a> {
+        Table {
+            streams,
+            account,
+            schema: self,
+        }
+    }
+
+    /// The message of a [`Table::compare_and_set`], for callers that pipeline their writes.
+    pub fn row<'a>(self, key: &'a str, value: &'a [u8], expected: Expected) -> Publish<'a> {
+        let mut conditions = Conditions::default();
+        match expected {
+            Expected::Row(seq) => conditions.expected_last_subject_seq = Some(seq),
+            Expected::Table(seq) => conditions.expected_last_seq = Some(seq),
+        }
+        let record = Record::Native(Native {
+            origin: self.origin,
+            subject: key.as_bytes(),
+            payload: value,
+            ..Native::default()
+        });
+        Publish { conditions, record }
+    }
+}
+
+impl Table<'_> {
+    /// The row, at least as new as any write acknowledged before this call.
+    pub async fn get(self, key: &str) -> Result<Option<StoredMessage>, Error> {
+        Ok(self.scan(Some(key)).collect().await?.pop())
+    }
+
+    /// Writes a row and returns its version.
+    ///
+    /// # Errors
+    /// [`Error::WrongLastSequence`] on a conflict; otherwise as [`Streams::store`].
+    pub async fn compare_and_set(self, key: &str, value: &[u8], expected: Expected) -> Result<u64, Error> {
+        let stream = self.streams.find(self.account, self.schema.stream)?;
+        let row = self.schema.row(key, value, expected);
+        Ok(self.streams.store(&stream, &row).await?.seq)
+    }
+
+    /// Removes the row with this version, unless it was replaced or removed. Needs a local replica.
+    pub async fn remove(self, version: u64) -> Result<(), Error> {
+        match self
+            .streams
+            .delete_message(self.account, self.schema.stream, version, false)
+            .await
+        {
+            Err(Error::SequenceNotFound { .. }) => Ok(()),
+            // A sequence below the first one.
+            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// Removes the matching rows and returns their number. Needs a local replica.
+    pub async fn purge(self, filter: &str) -> Result<u64, Error> {
+        let purge = PurgeOptions {
+            filter: Some(filter.into()),
+            ..PurgeOptions::default()
+        };
+        self.streams.purge(self.account, self.schema.stream, purge).await
+    }
+
+    fn is_local(self) -> bool {
+        self.streams.has_replica(self.account, self.schema.stream)
+    }
+}

@@ -1,0 +1,178 @@
+//! Reading a table in bounded pages, from the local replica or from the leader.
+
+use std::time::Duration;
+
+use super::Table;
+use crate::{Error, GetBatch, StoredMessage};
+
+/// Approximate size limit of a page of [`Mode::Last`].
+const PAGE_BYTES: usize = 8 << 20;
+/// The longest [`Mode::Wait`]. A call between nodes times out after ten seconds.
+const WAIT: Duration = Duration::from_secs(5);
+
+/// The numbers are sent between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// The next messages, in order.
+    #[default]
+    Next = 0,
+    /// The last message of each subject.
+    Last = 1,
+    /// Only the last sequence.
+    End = 2,
+    /// The next messages of all subjects; waits if there are none yet.
+    Wait = 3,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Query {
+    pub mode: Mode,
+    /// Filters; none: all subjects.
+    pub subjects: Vec<Box<str>>,
+    /// First sequence.
+    pub from: u64,
+    /// For [`Mode::Last`]: the state as of this sequence; 0: now.
+    pub up_to: u64,
+    /// Maximum number of messages; 0: a full page.
+    pub most: usize,
+    /// Include every write acknowledged before the read.
+    pub is_fresh: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    pub messages: Vec<StoredMessage>,
+    /// The sequence at which to continue.
+    pub next: u64,
+    /// The stream's last sequence at the start of the read.
+    pub last_seq: u64,
+    /// There is more, or rows were replaced during the read.
+    pub is_cut: bool,
+}
+
+/// Iterates over rows with one page in memory. A row replaced meanwhile may appear twice, the newer one last, but is never missed.
+pub struct Scan<'a> {
+    table: Table<'a>,
+    query: Option<Query>,
+    page: std::vec::IntoIter<StoredMessage>,
+}
+
+impl<'a> Table<'a> {
+    /// The matching rows, or all, including every write acknowledged before the first read.
+    pub fn scan(self, filter: Option<&str>) -> Scan<'a> {
+        let query = Query {
+            subjects: filter.into_iter().map(Box::from).collect(),
+            is_fresh: true,
+            ..Query::default()
+        };
+        Scan {
+            table: self,
+            query: Some(query),
+            page: Vec::new().into_iter(),
+        }
+    }
+
+    pub async fn read(self, query: &Query) -> Result<Page, Error> {
+        if let Some(remote) = self.schema.remote
+            && !self.is_local()
+        {
+            let stream = self.streams.look_up(self.account, self.schema.stream).await?;
+            let request = (remote.request)(self.account, self.schema.stream, query);
+            if let Some(response) = self.streams.ask_leader(&stream, request).await? {
+                return (remote.response)(&response).map_err(|_| Error::NotAvailable);
+            }
+        }
+        self.read_local(query).await
+    }
+
+    pub async fn read_local(self, query: &Query) -> Result<Page, Error> {
+        let Self {
+            streams,
+            account,
+            schema,
+        } = self;
+        if query.is_fresh {
+            streams.catch_up(account, schema.stream).await?;
+        }
+        let mut tail = streams.tail(account, schema.stream, query.from)?;
+        let mut page = Page {
+            next: query.from,
+            last_seq: tail.last_seq(),
+            ..Page::default()
+        };
+        match query.mode {
+            Mode::End => {}
+            Mode::Wait => {
+                if let Ok(found) = tokio::time::timeout(WAIT, tail.next_or_past(query.most, query.from)).await
+                {
+                    page.messages = found?;
+                }
+                page.next = tail.position();
+            }
+            Mode::Next | Mode::Last => self.fill(&mut page, query).await?,
+        }
+        Ok(page)
+    }
+
+    async fn fill(self, page: &mut Page, query: &Query) -> Result<(), Error> {
+        let get = GetBatch {
+            subjects: query.subjects.clone(),
+            multi_last: query.mode == Mode::Last,
+            seq: query.from,
+            up_to_seq: query.up_to,
+            batch: query.most,
+            ..GetBatch::default()
+        };
+        let mut batch = self
+            .streams
+            .get_batch(self.account, self.schema.stream, &get)
+            .await?;
+        let size = |row: &StoredMessage| row.subject.len() + row.headers.len() + row.payload.len();
+        let mut bytes = 0;
+        while bytes < PAGE_BYTES {
+            let found = batch.read().await?;
+            page.is_cut = !get.multi_last && batch.lacks_some();
+            let Some(last) = found.last() else {
+                page.next = page.next.max(page.last_seq + 1);
+                return Ok(());
+            };
+            page.next = last.seq + 1;
+            bytes += found.iter().map(size).sum::<usize>();
+            page.messages.extend(found);
+            if !get.multi_last {
+                return Ok(());
+            }
+        }
+        page.is_cut = true;
+        Ok(())
+    }
+}
+
+impl Scan<'_> {
+    pub async fn next(&mut self) -> Result<Option<StoredMessage>, Error> {
+        while self.page.len() == 0
+            && let Some(query) = self.query.take()
+        {
+            if !query.is_fresh {
+                tokio::task::yield_now().await;
+            }
+            let page = self.table.read(&query).await?;
+            self.query = page.is_cut.then_some(Query {
+                from: page.next,
+                is_fresh: false,
+                ..query
+            });
+            self.page = page.messages.into_iter();
+        }
+        Ok(self.page.next())
+    }
+
+    /// For filters that match few rows.
+    pub async fn collect(mut self) -> Result<Vec<StoredMessage>, Error> {
+        let mut rows = Vec::new();
+        while let Some(row) = self.next().await? {
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+}
