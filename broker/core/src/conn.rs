@@ -176,6 +176,11 @@ impl Conn {
         self.echo.get()
     }
 
+    /// Stops reading from the connection while the tap [is full](Tap::is_full).
+    pub fn pause_while_full(&self, tap: Arc<dyn Tap>) {
+        *self.stall.borrow_mut() = Some(Stall::Tap(tap));
+    }
+
     pub fn set_echo(&self, echo: bool) {
         self.echo.set(echo);
     }
@@ -240,6 +245,14 @@ impl Conn {
         });
     }
 
+    /// Its principal, if any permissions apply.
+    pub fn restricted_principal(&self) -> Option<Principal> {
+        self.rights
+            .borrow()
+            .as_ref()
+            .map(|rights| rights.principal.clone())
+    }
+
     /// As [`Principal::may_subscribe`].
     pub fn may_subscribe(&self, filter: &[u8], queue: Option<&[u8]>) -> bool {
         match &*self.rights.borrow() {
@@ -280,6 +293,11 @@ impl Conn {
         !subject::is_reserved(subject) && self.authorize_publish(subject, 0)
     }
 
+    /// As [`may_publish`](Self::may_publish), and uses up a response. For messages that bypass [`Publisher`](crate::Publisher).
+    pub fn admit_publish(&self, subject: &[u8]) -> bool {
+        !subject::is_reserved(subject) && self.authorize_publish(subject, 1)
+    }
+
     /// Checks the permissions, and counts `messages` against `allow_responses`.
     pub(crate) fn authorize_publish(&self, subject: &[u8], messages: i64) -> bool {
         let mut rights = self.rights.borrow_mut();
@@ -297,6 +315,11 @@ impl Conn {
 
     /// Remembers the reply subjects of requests that were just delivered, where the user may answer them.
     pub(crate) fn expect_answers(&self, run: &Run<'_>) {
+        self.expect_responses(|| run.entries.iter().map(|entry| run.reply(entry)));
+    }
+
+    /// The same for stored requests, whose reply subjects the frontend decodes. Calls `replies` only with `allow_responses`.
+    pub fn expect_responses<I: IntoIterator<Item: AsRef<[u8]>>>(&self, replies: impl FnOnce() -> I) {
         let mut rights = self.rights.borrow_mut();
         let Some(rights) = rights.as_deref_mut() else {
             return;
@@ -304,9 +327,10 @@ impl Conn {
         let Some(bounds) = rights.permissions.responses() else {
             return;
         };
-        for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
-            let reply = run.reply(entry);
-            if rights.permissions.may_publish(reply) {
+        for reply in replies() {
+            let reply = reply.as_ref();
+            let reply = subject::split_correlated(reply).map_or(reply, |(_, subject)| subject);
+            if reply.is_empty() || rights.permissions.may_publish(reply) {
                 continue;
             }
             if rights.replies.len() >= MAX_OPEN_REPLIES {

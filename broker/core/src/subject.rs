@@ -64,12 +64,24 @@ pub(crate) fn split_at_queue(subject: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(subject.split_at(PREFIX.len() + name))
 }
 
-/// Whether only the broker publishes to the subject. That includes a queue's copies of topic messages.
+/// Whether only the broker publishes to the subject. That includes a queue's copies of topic messages, and delay queues.
 #[inline]
 pub fn is_reserved(subject: &[u8]) -> bool {
     subject.first() == Some(&b'$')
         && (is_internal(subject)
+            || subject.starts_with(b"$QUEUE.amq%2Edelay%2E")
             || split_at_queue(subject).is_some_and(|(_, rest)| rest.starts_with(b".topic.")))
+}
+
+/// Starts a reply subject that carries a correlation ID: one token with the ID follows, and then the real subject.
+pub const CORRELATED: &[u8] = b"_CORRELATED.";
+
+/// Splits a [`CORRELATED`] subject into the encoded ID and the real subject.
+#[inline]
+pub fn split_correlated(subject: &[u8]) -> Option<(&[u8], &[u8])> {
+    let rest = subject.strip_prefix(CORRELATED)?;
+    let end = rest.iter().position(|&byte| byte == SEPARATOR)?;
+    Some((&rest[..end], &rest[end + 1..]))
 }
 
 /// No token is a wildcard.

@@ -130,6 +130,9 @@ impl<'a> Record<'a> {
 }
 
 impl Native<'_> {
+    /// As [`properties`](Self::properties), exempts the headers from the 64 KiB limit of streams. Requires format 4.
+    pub const LONG_HEADERS: &'static [u8] = &[1];
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(NATIVE);
         out.put_u8(self.origin.0);

@@ -1,8 +1,10 @@
 //! MSG and HMSG frames for the core.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use mainstem_core::{Encoder, Entry, LONG_SUBJECT_BYTES, Run};
+use mainstem_message::{nats, reply};
 use wire_nats::encode;
 
 /// Subjects that clients are sent are no longer: some cut their connection at a line above `max_control_line`. Other protocols
@@ -35,6 +37,29 @@ pub static WITH_HEADERS: NatsEncoder = NatsEncoder { headers: true };
 /// For clients that do not.
 pub static WITHOUT_HEADERS: NatsEncoder = NatsEncoder { headers: false };
 
+impl NatsEncoder {
+    /// Writes the control line and the decoded `headers` of a message whose block has tags.
+    fn converted_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8], headers: &[u8]) {
+        let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
+        let headers = if self.headers { headers } else { b"" };
+        let room = MAX_SUBJECT_BYTES
+            .load(Ordering::Relaxed)
+            .saturating_sub(run.subject.len());
+        let correlated = reply::correlate(block, run.reply(entry)).filter(|reply| reply.len() <= room);
+        let reply = correlated.as_deref().unwrap_or(run.reply(entry));
+        let header_len = (!headers.is_empty()).then_some(headers.len());
+        encode::message_line(
+            out,
+            run.subject,
+            id,
+            reply,
+            header_len,
+            headers.len() + payload.len(),
+        );
+        out.extend_from_slice(headers);
+    }
+}
+
 impl Encoder for NatsEncoder {
     fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
         // Messages of one run differ in little; where only the body does, the line before is copied again.
@@ -63,6 +88,12 @@ impl Encoder for NatsEncoder {
 
     fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
         let header_len = entry.header_len as usize;
+        if header_len > 0
+            && let Cow::Owned(headers) = nats::decode(&run.body(entry)[..header_len])
+        {
+            self.converted_head(out, run, entry, id, &headers);
+            return header_len;
+        }
         let skipped = if self.headers { 0 } else { header_len };
         let shown = (self.headers && header_len > 0).then_some(header_len);
         encode::message_line(

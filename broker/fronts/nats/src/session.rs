@@ -9,6 +9,8 @@ use bytes::Bytes;
 use mainstem_core::auth::{Connected, Pending};
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_front::Progress;
+use mainstem_message::nats;
+use mainstem_message::reply::Correlated;
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, encode, parse};
 
 use crate::config::NatsConfig;
@@ -242,6 +244,46 @@ fn publish<'a>(
         publisher.end_run();
         return ops::publish::reply_forbidden(connection, conn, message.reply);
     }
+    if message.subject.starts_with(subject::CORRELATED)
+        || (message.header_len > 0 && nats::needs_encoding(&message.body[..message.header_len]))
+    {
+        publisher.end_run();
+        return send_converted(connection, conn, mode, *message);
+    }
+    send(connection, conn, publisher, mode, message);
+}
+
+/// Sends a message whose headers need tags, or whose subject carries a correlation ID.
+#[cold]
+fn send_converted(connection: &Connection, conn: &Rc<Conn>, mode: &Mode, message: Publish<'_>) {
+    let (headers, payload) = message.body.split_at(message.header_len);
+    let (mut subject, mut block) = (message.subject, nats::encode(headers));
+    let correlated = Correlated::of_subject(subject);
+    if let Some(correlated) = &correlated {
+        subject = &correlated.subject;
+        block = correlated.apply(&block);
+    }
+    let buffer = [message.reply, &block, payload].concat();
+    let (reply, body) = buffer.split_at(message.reply.len());
+    let converted = Publish {
+        subject,
+        reply,
+        header_len: block.len(),
+        has_header: true,
+        body,
+    };
+    let mut publisher = Publisher::new(&connection.local.worker, conn, &buffer, None);
+    send(connection, conn, &mut publisher, mode, &converted);
+}
+
+#[inline(always)]
+fn send<'a>(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    publisher: &mut Publisher<'a>,
+    mode: &Mode,
+    message: &Publish<'a>,
+) {
     if message.header_len > 0
         && journey::is_wanted(&message.body[..message.header_len])
         && journey::publish(connection, conn, publisher, *message)

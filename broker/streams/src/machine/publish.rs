@@ -36,6 +36,7 @@ pub(super) struct Place {
 pub(super) struct Message<'a> {
     subject: &'a [u8],
     headers_len: usize,
+    allows_long_headers: bool,
     body_len: usize,
     /// Sequences that it takes.
     pub(super) count: u32,
@@ -48,6 +49,7 @@ impl<'a> Message<'a> {
             Record::Native(native) => Some(Self {
                 subject: native.subject,
                 headers_len: native.headers.len(),
+                allows_long_headers: native.properties == mainstem_record::Native::LONG_HEADERS,
                 body_len: native.payload.len(),
                 count: 1,
                 whole: false,
@@ -55,6 +57,7 @@ impl<'a> Message<'a> {
             Record::Batch(batch) => Some(Self {
                 subject: batch.subject,
                 headers_len: 0,
+                allows_long_headers: false,
                 body_len: batch.first_bytes(),
                 count: batch.messages.max(1),
                 whole: true,
@@ -64,7 +67,7 @@ impl<'a> Message<'a> {
     }
 
     /// What is accounted for it, in all: as nats-server counts.
-    fn size(&self, storage: Storage) -> u64 {
+    pub(super) fn size(&self, storage: Storage) -> u64 {
         let bytes = (self.subject.len() + self.headers_len + self.body_len) as u64;
         match storage {
             Storage::Memory => bytes + 16,
@@ -86,6 +89,9 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::BadRequest));
         };
         let conditions = &publish.conditions;
+        if let Some(link) = conditions.link {
+            return self.publish_linked(cx, place, *publish, link);
+        }
         if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
@@ -202,7 +208,8 @@ impl StreamState {
         if (message.headers_len + message.body_len) as u64 > max {
             return Some(Error::MessageTooLarge);
         }
-        (message.headers_len > MAX_HEADER_BYTES).then_some(Error::HeaderTooLarge)
+        (message.headers_len > MAX_HEADER_BYTES && !message.allows_long_headers)
+            .then_some(Error::HeaderTooLarge)
     }
 
     /// Whether a message fits where limits refuse new ones.

@@ -327,7 +327,9 @@ pub(crate) struct StoredMessage {
 impl StoredMessage {
     pub(crate) fn new(message: streams::StoredMessage, headers: bool) -> Self {
         let hdrs = if headers {
-            message.headers
+            mainstem_message::nats::decode(&message.headers)
+                .into_owned()
+                .into()
         } else {
             bytes::Bytes::new()
         };

@@ -1,0 +1,273 @@
+//! AMQP 0-9-1 properties. AMQP consumers receive exactly what an AMQP publisher sent, including the types of header values.
+
+mod deaths;
+
+use std::borrow::Cow;
+use std::collections::{HashMap, HashSet};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use wire_amqp::{MAX_SHORT_BYTES, Properties, ShortBytes, Table, Value};
+
+use crate::block::{self, Header, Tag, Writer};
+use crate::table::{
+    self, AMQP_PROPERTIES, CONTENT_TYPE, CORRELATION, DEATHS, DELAY, EXCHANGE, EXPIRATION, MESSAGE_ID,
+    OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY, USER_ID,
+};
+use crate::{reply, routing};
+
+const NO_PROPERTIES: [u8; 2] = [0, 0];
+
+/// The exchange and the routing key; `None` for a message published directly to its queue.
+pub type Place<'a> = Option<(&'a str, &'a [u8])>;
+
+/// The string properties under their common names.
+fn strings<'p, 'a>(of: &'p mut Properties<'a>) -> [(&'static str, &'p mut Option<ShortBytes<'a>>); 10] {
+    [
+        (CONTENT_TYPE, &mut of.content_type),
+        ("content-encoding", &mut of.content_encoding),
+        (CORRELATION, &mut of.correlation_id),
+        (REPLY_TO, &mut of.reply_to),
+        (EXPIRATION, &mut of.expiration),
+        (MESSAGE_ID, &mut of.message_id),
+        ("type", &mut of.kind),
+        (USER_ID, &mut of.user_id),
+        ("app-id", &mut of.app_id),
+        ("cluster-id", &mut of.cluster_id),
+    ]
+}
+
+/// The block for the encoded properties `raw`. The caller has validated `user_id`.
+pub fn encode(place: Place<'_>, raw: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::default();
+    if raw != NO_PROPERTIES {
+        let lines = to_lines(Properties::parse(raw).unwrap_or_default());
+        writer = Writer::without(&lines, |_| false);
+        // Earlier releases ignore tags and do not decode binary values.
+        let needs_tags = |header: Header<'_>| {
+            header.tag == Tag::User && table::is_property(&header.name)
+                || std::str::from_utf8(&header.value).is_err()
+        };
+        if block::headers(&lines).any(needs_tags) || from_lines(&lines) != raw {
+            writer.plain(AMQP_PROPERTIES, STANDARD_NO_PAD.encode(raw));
+        }
+    }
+    if let Some((exchange, key)) = place {
+        writer.property(EXCHANGE, exchange);
+        writer.property(ROUTING_KEY, key);
+    }
+    writer.finish()
+}
+
+/// A block with everything that other protocols can read.
+fn to_lines(mut properties: Properties<'_>) -> Vec<u8> {
+    let mut writer = Writer::default();
+    for (name, value) in strings(&mut properties) {
+        value.iter().for_each(|value| writer.property(name, value.0));
+    }
+    for (name, value) in [
+        (PRIORITY, properties.priority.map(u64::from)),
+        ("timestamp", properties.timestamp),
+    ] {
+        value
+            .iter()
+            .for_each(|value| writer.property(name, value.to_string()));
+    }
+    if let Some(mode) = properties.delivery_mode {
+        writer.property("persistent", if mode == 2 { "true" } else { "false" });
+    }
+    for (ShortBytes(name), value) in properties.headers.unwrap_or_default().iter() {
+        match to_bytes(name, value) {
+            // An ID that is too long for the native field is delivered, and echoed, as a header.
+            Some(id) if name == CORRELATION.as_bytes() && id.len() > MAX_SHORT_BYTES => {
+                writer.property(CORRELATION, id)
+            }
+            Some(value) if !name.is_empty() => writer.user(name, &value),
+            _ => {}
+        }
+    }
+    writer.finish()
+}
+
+/// `None` for values without a text form, such as tables.
+fn to_bytes<'a>(name: &[u8], value: Value<'a>) -> Option<Cow<'a, [u8]>> {
+    let text = match value {
+        Value::Text(bytes) | Value::Bytes(bytes) => return Some(bytes.into()),
+        Value::Array(array) if name == DEATHS.as_bytes() => deaths::from_array(array)?.to_json(),
+        Value::Bool(value) => value.to_string(),
+        Value::F32(value) => value.to_string(),
+        Value::F64(value) => value.to_string(),
+        value => value.integer()?.to_string(),
+    };
+    Some(text.into_bytes().into())
+}
+
+/// What an AMQP consumer receives besides the body.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Stored {
+    pub exchange: Vec<u8>,
+    pub routing_key: Vec<u8>,
+    /// Encoded.
+    pub properties: Vec<u8>,
+}
+
+impl Stored {
+    /// Decodes the block of a message in `queue`.
+    pub fn read(block: &[u8], queue: &str) -> Self {
+        let (exchange, routing_key) = routing::route(block).unwrap_or_else(|| (String::new(), queue.into()));
+        Self {
+            exchange: exchange.into_bytes(),
+            routing_key,
+            properties: from_original(block).unwrap_or_else(|| from_lines(block)),
+        }
+    }
+
+    /// The properties with `x-delivery-count` set to the number of earlier deliveries.
+    pub fn counted(&self, before: u64) -> Vec<u8> {
+        let count = Value::I64(i64::try_from(before).unwrap_or(i64::MAX));
+        with_fields(
+            Properties::parse(&self.properties).unwrap_or_default(),
+            &[(b"x-delivery-count", count)],
+        )
+    }
+}
+
+fn without_route(block: &[u8]) -> Vec<Header<'_>> {
+    let mut headers = table::common(block);
+    headers.retain(|header| !header.is_trusted(EXCHANGE) && !header.is_trusted(ROUTING_KEY));
+    headers
+}
+
+/// The publisher's own encoding, if the block has it, with the changes that the broker has made since.
+fn from_original(block: &[u8]) -> Option<Vec<u8>> {
+    let raw = STANDARD_NO_PAD
+        .decode(block::trusted(block, AMQP_PROPERTIES)?.value)
+        .ok()?;
+    let mut properties = Properties::parse(&raw).ok()?;
+    let published = to_lines(properties);
+    let published: HashMap<_, _> = block::headers(&published)
+        .map(|header| (header.name, header.value))
+        .collect();
+    let mut added = without_route(block);
+    if !added.iter().any(|header| header.is_trusted(EXPIRATION)) {
+        properties.expiration = None;
+    }
+    added.retain(|header| {
+        let is_updated = header.is(OFFSET) || header.is(DELAY) || crate::deaths::is_history(&header.name);
+        header.tag.is_trusted()
+            && published
+                .get(&*header.name)
+                .is_none_or(|value| is_updated && *value != header.value)
+    });
+    Some(with_headers(properties, &added))
+}
+
+fn from_lines(block: &[u8]) -> Vec<u8> {
+    let mut headers = without_route(block);
+    let is_from_amqp = reply::native(block).is_some_and(|to| to.is(REPLY_TO) && !to.value.starts_with(b"/"));
+    if !is_from_amqp && let Some(subject) = reply::subject(block) {
+        headers.retain(|header| !header.is(REPLY_TO) || header.tag == Tag::User);
+        let (name, value) = (REPLY_TO.as_bytes().into(), reply::to_routing_key(&subject).into());
+        headers.insert(
+            0,
+            Header {
+                tag: Tag::Property,
+                name,
+                value,
+            },
+        );
+    }
+    let mut properties = Properties::default();
+    let fields: Vec<_> = headers
+        .iter()
+        .filter(|&header| !set_property(&mut properties, header))
+        .cloned()
+        .collect();
+    properties.message_id = properties
+        .message_id
+        .or_else(|| short(table::message_id(&headers)?));
+    with_headers(properties, &fields)
+}
+
+fn short<'a>(header: &'a Header<'_>) -> Option<ShortBytes<'a>> {
+    (header.value.len() <= MAX_SHORT_BYTES).then_some(ShortBytes(&header.value))
+}
+
+/// Fills the property of the header's name. False if the header belongs in the table instead.
+fn set_property<'a>(properties: &mut Properties<'a>, header: &'a Header<'_>) -> bool {
+    fn fill<T>(field: &mut Option<T>, value: Option<T>) -> bool {
+        field.is_none() && value.map(|value| *field = Some(value)).is_some()
+    }
+    match &*header.name {
+        _ if !header.may_set_property() => false,
+        b"priority" => fill(&mut properties.priority, header.number()),
+        b"timestamp" => fill(&mut properties.timestamp, header.number()),
+        b"persistent" => fill(
+            &mut properties.delivery_mode,
+            Some(1 + u8::from(*header.value == *b"true")),
+        ),
+        _ => strings(properties)
+            .into_iter()
+            .any(|(name, field)| header.is(name) && fill(field, short(header))),
+    }
+}
+
+/// As [`with_fields`], restoring the types of the broker's own headers.
+fn with_headers(properties: Properties<'_>, headers: &[Header<'_>]) -> Vec<u8> {
+    let mut buffer = Vec::new();
+    let history = headers.iter().find(|header| header.is_trusted(DEATHS));
+    let history = history.and_then(|header| deaths::to_array(&header.value, &mut buffer));
+    let mut fields = Vec::new();
+    for header in headers {
+        let typed = if header.is_trusted(DEATHS) {
+            history
+        } else if header.is(OFFSET) || header.is(DELAY) {
+            header.number().map(Value::I64)
+        } else {
+            std::str::from_utf8(&header.value)
+                .is_err()
+                .then_some(Value::Bytes(&header.value))
+        };
+        fields.push((&*header.name, typed.unwrap_or(Value::Text(&header.value))));
+    }
+    with_fields(properties, &fields)
+}
+
+/// Encodes the properties with `fields` in their table, in place of any entries of the same names.
+fn with_fields(properties: Properties<'_>, fields: &[(&[u8], Value<'_>)]) -> Vec<u8> {
+    let (mut buffer, mut raw) = (Vec::new(), Vec::new());
+    let mut headers = properties.headers;
+    if !fields.is_empty() {
+        let replaced: HashSet<_> = headers
+            .iter()
+            .flat_map(|_| fields)
+            .map(|(name, _)| *name)
+            .collect();
+        let kept = headers
+            .unwrap_or_default()
+            .iter()
+            .map(|(name, value)| (name.0, value));
+        let all = kept
+            .filter(|(name, _)| !replaced.contains(name))
+            .chain(fields.iter().copied());
+        let all: Vec<_> = all
+            .map(|(name, value)| (String::from_utf8_lossy(name), value))
+            .collect();
+        let fitting = all.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
+        headers = Some(Table::build(
+            &mut buffer,
+            fitting.map(|(name, value)| (&**name, *value)),
+        ));
+    }
+    wire_amqp::encode::properties(
+        &mut raw,
+        &Properties {
+            headers,
+            ..properties
+        },
+    );
+    raw
+}
+
+#[cfg(test)]
+mod tests;

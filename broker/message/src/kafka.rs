@@ -1,0 +1,64 @@
+//! The key and the headers of a Kafka record.
+
+use std::borrow::Cow;
+
+use crate::block::{self, Tag, Writer};
+use crate::escape::{self, Part, is_printable};
+use crate::table::{self, CORRELATION, KEY, MQTT_CORRELATION};
+
+/// The block for a record. Null header values become empty.
+pub fn encode<'a>(
+    key: Option<&[u8]>,
+    headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+) -> Vec<u8> {
+    let mut writer = Writer::default();
+    if let Some(key) = key {
+        writer.property(KEY, key);
+    }
+    for (name, value) in headers {
+        let value = value.unwrap_or_default();
+        if name == CORRELATION.as_bytes() {
+            writer.property(CORRELATION, value);
+        } else if is_printable(name, Part::Name) && is_printable(value, Part::Value) {
+            writer.literal(name, value);
+        } else {
+            writer.user(name, value);
+        }
+    }
+    writer.finish()
+}
+
+/// A name and a value.
+pub type Header<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
+
+/// What a Kafka consumer receives besides the value.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Decoded<'a> {
+    pub key: Option<Cow<'a, [u8]>>,
+    pub headers: Vec<Header<'a>>,
+}
+
+pub fn decode(block: &[u8]) -> Decoded<'_> {
+    let mut decoded = Decoded::default();
+    for line in block::lines(block) {
+        let mut header = line.decode();
+        if header.is(KEY) && decoded.key.is_none() {
+            decoded.key = Some(header.value.clone());
+        }
+        match line.tag() {
+            Tag::Plain | Tag::Literal => decoded.headers.push((line.name.into(), line.raw_value().into())),
+            Tag::Property if header.is(KEY) || header.is_stored_mark() => {}
+            Tag::Property | Tag::User => {
+                let alias = table::alias(block, &header);
+                if header.is_trusted(MQTT_CORRELATION) {
+                    header.value = escape::encode(&header.value, Part::Value).into_owned().into();
+                }
+                let both = std::iter::once(header).chain(alias);
+                decoded
+                    .headers
+                    .extend(both.map(|header| (header.name, header.value)));
+            }
+        }
+    }
+    decoded
+}

@@ -1,0 +1,23 @@
+//! Conversion of message properties, user headers and reply addresses between protocols.
+//!
+//! Owns the format of header blocks, which the README describes. Does no I/O, and must not depend on streams or a frontend.
+
+pub mod amqp;
+mod block;
+pub mod deaths;
+mod escape;
+pub mod kafka;
+pub mod mqtt;
+pub mod nats;
+pub mod reply;
+mod routing;
+pub mod stomp;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use routing::{
+    due_ms, is_stored, priority, route, ttl_ms, with_delay_elapsed, with_due, with_key, with_offset,
+    with_qos, with_reply, with_route,
+};
+pub use table::{DELAY, OFFSET};

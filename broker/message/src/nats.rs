@@ -1,0 +1,79 @@
+//! NATS headers. [`decode`] returns exactly the bytes that [`encode`] was given, even malformed ones.
+
+use std::borrow::Cow;
+
+use crate::block::{self, FIRST_LINE, Header, LINE_END, LITERAL_PADDING, Line, Tag};
+use crate::escape::{self, Part};
+use crate::table::{self, MQTT_CORRELATION};
+
+/// Whether [`encode`] changes a client's headers. Does not allocate.
+pub fn needs_encoding(headers: &[u8]) -> bool {
+    block::split(headers)
+        .skip(1)
+        .filter_map(Line::parse)
+        .any(Line::is_ambiguous)
+}
+
+/// The block for a client's headers.
+pub fn encode(headers: &[u8]) -> Vec<u8> {
+    rewrite(headers, Line::is_ambiguous, |line, out| {
+        append(out, [line.name, b":", LITERAL_PADDING, line.rest]);
+    })
+}
+
+/// The headers for a client; borrowed if the block has no tags.
+pub fn decode(block: &[u8]) -> Cow<'_, [u8]> {
+    if !memchr::memchr_iter(b':', block).any(|at| block[at..].starts_with(b":  ")) {
+        return block.into();
+    }
+    let mut headers = rewrite(
+        block,
+        |line| line.tag() != Tag::Plain,
+        |line, out| {
+            if let Some(rest) = line.rest.strip_prefix(LITERAL_PADDING) {
+                return append(out, [line.name, b":", rest]);
+            }
+            let header = line.decode();
+            if !header.is_stored_mark() {
+                append_header(out, &header);
+                table::alias(block, &header)
+                    .iter()
+                    .for_each(|alias| append_header(out, alias));
+            }
+        },
+    );
+    if headers.strip_prefix(FIRST_LINE) == Some(LINE_END) {
+        headers.clear();
+    }
+    headers.into()
+}
+
+/// Copies a block, and lets `replace` write the selected lines.
+fn rewrite<'a>(
+    block: &'a [u8],
+    select: impl Fn(Line<'a>) -> bool,
+    replace: impl Fn(Line<'a>, &mut Vec<u8>),
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(block.len() + 32);
+    for (index, piece) in block::split(block).enumerate() {
+        match Line::parse(piece).filter(|line| index > 0 && select(*line)) {
+            Some(line) => replace(line, &mut out),
+            None => out.extend_from_slice(piece),
+        }
+    }
+    out
+}
+
+fn append_header(out: &mut Vec<u8>, header: &Header<'_>) {
+    let value = match header.is_trusted(MQTT_CORRELATION) {
+        // Always encoded, so that a client can echo any ID.
+        true => escape::encode(&header.value, Part::Value),
+        false => escape::printable(&header.value, Part::Value),
+    };
+    append(out, [&escape::printable(&header.name, Part::Name), b": ", &value]);
+}
+
+fn append<const N: usize>(out: &mut Vec<u8>, line: [&[u8]; N]) {
+    line.iter().for_each(|part| out.extend_from_slice(part));
+    out.extend_from_slice(LINE_END);
+}

@@ -1,0 +1,170 @@
+//! Reply addresses. Each is a subject, which MQTT writes as a topic, STOMP as a destination and AMQP as a routing key.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use mainstem_core::address;
+use mainstem_core::subject::{CORRELATED, is_reserved, is_valid_literal, split_correlated};
+
+use crate::block::{self, Header, Tag, Writer};
+use crate::escape;
+use crate::table::{self, CORRELATION, MQTT_CORRELATION, MQTT_RESPONSE_TOPIC, REPLY_TO};
+
+/// Starts the `reply_to` of an AMQP channel that uses direct reply-to.
+const DIRECT_KEY: &str = "amq.rabbitmq.reply-to.";
+/// Starts the subject that such a channel subscribes to.
+pub const DIRECT_INBOX: &str = "_INBOX.amqp.";
+/// Starts a `reply_to` that holds a subject. No queue has such a name, and AMQP frameworks pass it on unparsed.
+const SUBJECT_KEY: &str = "amq.rabbitmq.reply-to.subject.";
+const QUEUE: &[u8] = b"$QUEUE.";
+
+/// The longest reply subject that every protocol can express.
+const MAX_SUBJECT_BYTES: usize = wire_amqp::MAX_SHORT_BYTES - SUBJECT_KEY.len();
+/// The longest correlation ID that a reply subject carries.
+const MAX_CORRELATION_BYTES: usize = 256;
+
+/// The reply subject that a block names.
+pub fn subject(block: &[u8]) -> Option<Vec<u8>> {
+    resolve(block, b"")
+}
+
+/// The reply subject from a native field, else the message's `live` reply subject, else the one from a header.
+pub(crate) fn resolve(block: &[u8], live: &[u8]) -> Option<Vec<u8>> {
+    let live = split_correlated(live).map_or(live, |(_, subject)| subject);
+    match native(block) {
+        Some(header) => of_header(&header),
+        None if is_allowed(live) => Some(live.to_vec()),
+        None => addresses(block).find_map(|header| of_header(&header)),
+    }
+}
+
+/// The reply address, if the publisher set it in a native field.
+pub(crate) fn native(block: &[u8]) -> Option<Header<'_>> {
+    addresses(block).find(|header| header.tag == Tag::Property)
+}
+
+fn addresses(block: &[u8]) -> impl Iterator<Item = Header<'_>> {
+    block::lines(block)
+        .filter(|line| line.is(REPLY_TO) || line.is(MQTT_RESPONSE_TOPIC))
+        .map(block::Line::decode)
+}
+
+fn of_header(header: &Header<'_>) -> Option<Vec<u8>> {
+    let text = std::str::from_utf8(&header.value)
+        .ok()
+        .filter(|text| !text.is_empty())?;
+    let subject = match header.tag {
+        Tag::Plain | Tag::User => return None,
+        _ if header.is(MQTT_RESPONSE_TOPIC) => converted(b"", text, address::to_subject),
+        _ if text.starts_with('/') => of_destination(text)?,
+        Tag::Literal => return None,
+        Tag::Property => match (text.strip_prefix(SUBJECT_KEY), text.strip_prefix(DIRECT_KEY)) {
+            (Some(subject), _) => subject.into(),
+            (_, Some(channel)) => [DIRECT_INBOX, channel].concat().into(),
+            _ => converted(QUEUE, text, address::to_stream_name),
+        },
+    };
+    (subject.len() <= MAX_SUBJECT_BYTES && is_allowed(&subject)).then_some(subject)
+}
+
+pub(crate) fn of_destination(destination: &str) -> Option<Vec<u8>> {
+    let after = |prefixes: &[&str]| {
+        prefixes
+            .iter()
+            .find_map(|prefix| destination.strip_prefix(prefix))
+    };
+    if let Some(queue) = after(&["/queue/", "/amq/queue/"]) {
+        return Some(converted(
+            QUEUE,
+            &queue.replace("%2F", "/"),
+            address::to_stream_name,
+        ));
+    }
+    let topic = after(&["/topic/", "/reply-queue/", "/exchange/amq.topic/"])?;
+    (!topic.is_empty()).then(|| converted(b"", topic, address::dotted_to_subject))
+}
+
+fn converted(prefix: &[u8], name: &str, convert: fn(&[u8], &mut Vec<u8>)) -> Vec<u8> {
+    let mut subject = prefix.to_vec();
+    convert(name.as_bytes(), &mut subject);
+    subject
+}
+
+/// Excludes subjects through which a response would acknowledge a delivery, call an API or speak for a server.
+fn is_allowed(subject: &[u8]) -> bool {
+    let is_system = [&b"$"[..], b"_GR_.", b"_R_."]
+        .iter()
+        .any(|prefix| subject.starts_with(prefix));
+    is_valid_literal(subject) && !is_reserved(subject) && (!is_system || queue_of(subject).is_some())
+}
+
+fn queue_of(subject: &[u8]) -> Option<String> {
+    let token = subject
+        .strip_prefix(QUEUE)
+        .filter(|token| !token.contains(&b'.'))?;
+    String::from_utf8(escape::decode(token).into_owned()).ok()
+}
+
+/// The MQTT Response Topic.
+pub(crate) fn to_topic(subject: &[u8]) -> Option<String> {
+    let mut topic = Vec::new();
+    (address::to_topic(subject, &mut topic) && !topic.is_empty()).then(|| escape::text(topic).into_owned())
+}
+
+/// The STOMP `reply-to`.
+pub fn to_destination(subject: &[u8]) -> String {
+    if let Some(queue) = queue_of(subject) {
+        return format!("/amq/queue/{}", queue.replace('/', "%2F"));
+    }
+    let mut destination = b"/reply-queue/".to_vec();
+    address::subject_to_dotted(subject, &mut destination);
+    escape::text(destination).into_owned()
+}
+
+/// The AMQP `reply_to`: a routing key for the default exchange.
+pub(crate) fn to_routing_key(subject: &[u8]) -> Vec<u8> {
+    queue_of(subject).map_or_else(|| [SUBJECT_KEY.as_bytes(), subject].concat(), String::into_bytes)
+}
+
+/// The `amq.topic` key that a routing key for the default exchange stands for, if it holds a subject.
+pub fn topic_key(routing_key: &[u8]) -> Option<Vec<u8>> {
+    let mut key = Vec::new();
+    address::subject_to_dotted(routing_key.strip_prefix(SUBJECT_KEY.as_bytes())?, &mut key);
+    Some(key)
+}
+
+/// Adds the block's correlation ID to its reply subject, for a responder whose protocol cannot echo it.
+/// `None` if there is no such ID, or `reply` is something else, such as the acknowledgement subject of a delivery.
+pub fn correlate(block: &[u8], reply: &[u8]) -> Option<Vec<u8>> {
+    let id = table::native_correlation(block)?.value;
+    ((1..=MAX_CORRELATION_BYTES).contains(&id.len()) && subject(block)? == reply)
+        .then(|| [CORRELATED, URL_SAFE_NO_PAD.encode(id).as_bytes(), b".", reply].concat())
+}
+
+/// The target of a response that was sent to a subject from [`correlate`]. Permissions apply to the real subject.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Correlated {
+    pub subject: Vec<u8>,
+    id: Vec<u8>,
+}
+
+impl Correlated {
+    pub fn of_subject(subject: &[u8]) -> Option<Self> {
+        let (id, subject) = split_correlated(subject).filter(|(_, subject)| is_allowed(subject))?;
+        Some(Self {
+            subject: subject.to_vec(),
+            id: URL_SAFE_NO_PAD.decode(id).ok()?,
+        })
+    }
+
+    pub fn of_destination(destination: &str) -> Option<Self> {
+        let name = destination.strip_prefix("/reply-queue/")?;
+        Self::of_subject(&converted(b"", name, address::dotted_to_subject))
+    }
+
+    /// Sets the correlation ID in the response's block.
+    pub fn apply(&self, block: &[u8]) -> Vec<u8> {
+        let mut writer = Writer::without(block, |line| line.is(CORRELATION) || line.is(MQTT_CORRELATION));
+        writer.property(MQTT_CORRELATION, &self.id);
+        writer.finish()
+    }
+}

@@ -1,0 +1,120 @@
+//! The properties that the broker reads or adds while it routes and stores a message.
+
+use std::borrow::Cow;
+
+use crate::block::{self, Tag, Writer};
+use crate::reply;
+use crate::table::{
+    DELAY, DUE, EXCHANGE, EXPIRATION, KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY,
+};
+
+/// Marks a message that MQTT sessions receive from their stream, at QoS 1 or 2.
+pub fn with_qos(block: &[u8], qos: u8) -> Vec<u8> {
+    let mut writer = Writer::default();
+    writer.property(MQTT_QOS, [b'0' + qos]);
+    block::lines(block)
+        .filter(|line| !line.is_trusted(MQTT_QOS))
+        .for_each(|line| writer.copy(line));
+    writer.finish()
+}
+
+/// Whether MQTT sessions receive the message from their stream, and so skip its live copy.
+pub fn is_stored(block: &[u8]) -> bool {
+    matches!(
+        block.strip_prefix(b"NATS/1.0\r\nMQTT-QoS: "),
+        Some([b'1' | b'2', b'\r', b'\n', ..] | [b' ', b'1' | b'2', b'\r', b'\n', ..])
+    )
+}
+
+/// Sets the exchange and the routing key.
+pub fn with_route(block: &[u8], exchange: &str, key: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| {
+        line.is_trusted(EXCHANGE) || line.is_trusted(ROUTING_KEY)
+    });
+    writer.property(EXCHANGE, exchange);
+    writer.property(ROUTING_KEY, key);
+    writer.finish()
+}
+
+/// The exchange and the routing key; `None` if the message was published directly to its queue.
+pub fn route(block: &[u8]) -> Option<(String, Vec<u8>)> {
+    // Earlier releases appended the real route to whatever the client had sent.
+    let last = |name| {
+        Some(
+            block::lines(block)
+                .filter(|line| line.is_trusted(name))
+                .last()?
+                .decode()
+                .value,
+        )
+    };
+    let exchange = String::from_utf8_lossy(&last(EXCHANGE)?).into_owned();
+    Some((exchange, last(ROUTING_KEY).unwrap_or_default().into_owned()))
+}
+
+/// Records the reply subject of a core NATS request, for a copy that is stored.
+pub fn with_reply<'a>(block: &'a [u8], reply: &[u8]) -> Cow<'a, [u8]> {
+    if reply.is_empty() || reply::native(block).is_some() {
+        return block.into();
+    }
+    let Some(subject) = reply::resolve(b"", reply) else {
+        return block.into();
+    };
+    let mut writer = Writer::without(block, |_| false);
+    writer.property(REPLY_TO, reply::to_destination(&subject));
+    writer.finish().into()
+}
+
+/// Sets the Kafka record key.
+pub fn with_key(block: &[u8], key: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| line.is(KEY));
+    writer.property(KEY, key);
+    writer.finish()
+}
+
+/// Sets the position in a stream queue.
+pub fn with_offset(block: &[u8], offset: u64) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| line.is(OFFSET));
+    writer.plain(OFFSET, offset.to_string());
+    writer.finish()
+}
+
+/// Sets when a delayed message is due, in milliseconds since the Unix epoch.
+pub fn with_due(block: &[u8], due_ms: u64) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| line.is_trusted(DUE));
+    writer.plain(DUE, due_ms.to_string());
+    writer.finish()
+}
+
+pub fn due_ms(block: &[u8]) -> Option<u64> {
+    block::trusted(block, DUE)?.number()
+}
+
+/// Removes the due time and negates `x-delay`, as RabbitMQ does, so that no exchange delays the message again.
+pub fn with_delay_elapsed(block: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::default();
+    for line in block::lines(block).filter(|line| !line.is_trusted(DUE)) {
+        match line.is_trusted(DELAY) && !line.raw_value().starts_with(b"-") {
+            true => writer.plain(DELAY, [b"-", line.raw_value()].concat()),
+            false => writer.copy(line),
+        }
+    }
+    writer.finish()
+}
+
+/// The priority in a queue; 0 by default.
+pub fn priority(block: &[u8]) -> u8 {
+    block::trusted(block, PRIORITY)
+        .and_then(|header| header.number())
+        .unwrap_or_default()
+}
+
+/// How long the message may wait in a queue.
+pub fn ttl_ms(block: &[u8]) -> Option<u64> {
+    let header = block::lines(block).find(|line| is_ttl(*line))?.decode();
+    header.to_common().unwrap_or(header).number()
+}
+
+pub(crate) fn is_ttl(line: block::Line<'_>) -> bool {
+    line.is_trusted(EXPIRATION) || line.is(MQTT_EXPIRY) && line.tag() == Tag::Property
+}

@@ -1,0 +1,152 @@
+//! The conversion table: the names of properties in a block, who may set them, and which source wins.
+//!
+//! Common names are those of RabbitMQ's STOMP plugin. MQTT's fields are stored under names of their own and converted on read.
+
+use crate::block::{self, Header, Tag};
+
+pub(crate) const CONTENT_TYPE: &str = "content-type";
+pub(crate) const CORRELATION: &str = "correlation-id";
+pub(crate) const REPLY_TO: &str = "reply-to";
+/// In milliseconds.
+pub(crate) const EXPIRATION: &str = "expiration";
+pub(crate) const MESSAGE_ID: &str = "message-id";
+pub(crate) const PRIORITY: &str = "priority";
+pub(crate) const USER_ID: &str = "user-id";
+pub(crate) const KEY: &str = "Kafka-Key";
+
+pub(crate) const MQTT_CONTENT_TYPE: &str = "MQTT-Content-Type";
+pub(crate) const MQTT_CORRELATION: &str = "MQTT-Correlation-Data";
+pub(crate) const MQTT_RESPONSE_TOPIC: &str = "MQTT-Response-Topic";
+/// In seconds.
+pub(crate) const MQTT_EXPIRY: &str = "MQTT-Expiry";
+pub(crate) const MQTT_PAYLOAD_FORMAT: &str = "MQTT-Payload-Format";
+pub(crate) const MQTT_QOS: &str = "MQTT-QoS";
+pub(crate) const MQTT_RETAIN: &str = "MQTT-Retain";
+pub(crate) const MQTT_PUBLISHER: &str = "MQTT-Publisher";
+
+pub(crate) const EXCHANGE: &str = "AMQP-Exchange";
+pub(crate) const ROUTING_KEY: &str = "AMQP-Routing-Key";
+/// The encoded AMQP properties in base64, if the other lines do not reproduce them exactly.
+pub(crate) const AMQP_PROPERTIES: &str = "AMQP-Properties";
+/// When a delayed message is due, in milliseconds since the Unix epoch.
+pub(crate) const DUE: &str = "AMQP-Due";
+pub(crate) const DEATHS: &str = "x-death";
+/// How long a delayed-message exchange holds a message, in milliseconds.
+pub const DELAY: &str = "x-delay";
+/// A message's position in a stream queue.
+pub const OFFSET: &str = "x-stream-offset";
+
+pub(crate) const STOMP_MESSAGE_ID: &str = "amqp-message-id";
+const NATS_MESSAGE_ID: &str = "Nats-Msg-Id";
+
+/// Properties that the broker acts on or vouches for. A user header never sets them.
+const PROTECTED: [&str; 4] = [EXPIRATION, PRIORITY, USER_ID, DEATHS];
+
+/// Properties that only describe a message. A user header of the same name is the fallback for a missing native field.
+const DESCRIPTIVE: [&str; 11] = [
+    CONTENT_TYPE,
+    CORRELATION,
+    REPLY_TO,
+    MESSAGE_ID,
+    KEY,
+    "content-encoding",
+    "type",
+    "app-id",
+    "cluster-id",
+    "timestamp",
+    "persistent",
+];
+
+fn is_among(names: &[&str], name: &[u8]) -> bool {
+    names.iter().any(|known| known.as_bytes() == name)
+}
+
+pub(crate) fn has_reserved_prefix(name: &[u8]) -> bool {
+    name.starts_with(b"MQTT-") || name.starts_with(b"AMQP-")
+}
+
+/// Whether the meaning of this name depends on who wrote it.
+pub(crate) fn is_reserved(name: &[u8]) -> bool {
+    has_reserved_prefix(name) || is_among(&PROTECTED, name) || name == REPLY_TO.as_bytes()
+}
+
+pub(crate) fn is_property(name: &[u8]) -> bool {
+    is_reserved(name) || is_among(&DESCRIPTIVE, name)
+}
+
+impl Header<'_> {
+    /// Whether it may fill the AMQP property of its name.
+    pub(crate) fn may_set_property(&self) -> bool {
+        self.tag.is_trusted() || is_among(&DESCRIPTIVE, &self.name)
+    }
+
+    /// The lowest wins: native fields, then `MQTT-*` headers, then common names.
+    pub(crate) fn precedence(&self) -> u8 {
+        match self.tag {
+            Tag::Property => 0,
+            Tag::Plain | Tag::Literal if self.name.starts_with(b"MQTT-") => 1,
+            _ => 2,
+        }
+    }
+
+    /// An MQTT field under its common name and in its common unit.
+    pub(crate) fn to_common(&self) -> Option<Self> {
+        let (name, value) = match self.tag {
+            Tag::User => return None,
+            _ if self.is(MQTT_CONTENT_TYPE) => (CONTENT_TYPE, self.value.clone()),
+            _ if self.is(MQTT_CORRELATION) => (CORRELATION, self.value.clone()),
+            Tag::Property if self.is(MQTT_EXPIRY) => {
+                let ttl_ms = u64::from(self.number::<u32>()?) * 1000;
+                (EXPIRATION, ttl_ms.to_string().into_bytes().into())
+            }
+            _ => return None,
+        };
+        Some(Self {
+            tag: self.tag,
+            name: name.as_bytes().into(),
+            value,
+        })
+    }
+
+    /// Whether it was added by [`with_qos`](crate::with_qos), which no client sees.
+    pub(crate) fn is_stored_mark(&self) -> bool {
+        self.tag == Tag::Property && self.is(MQTT_QOS)
+    }
+}
+
+/// The headers for AMQP and STOMP readers: under common names, and in order of precedence.
+pub(crate) fn common(block: &[u8]) -> Vec<Header<'_>> {
+    let mut headers: Vec<_> = block::headers(block).collect();
+    headers.sort_by_key(Header::precedence);
+    headers.retain_mut(|header| {
+        if let Some(common) = header.to_common() {
+            *header = common;
+        }
+        let is_private = header.name.starts_with(b"MQTT-") || header.is(AMQP_PROPERTIES);
+        !(header.name.is_empty() || is_private && header.tag.is_trusted())
+    });
+    headers
+}
+
+pub(crate) fn message_id<'h, 'a>(headers: &'h [Header<'a>]) -> Option<&'h Header<'a>> {
+    let named = |name| headers.iter().find(|header| header.is(name));
+    [MESSAGE_ID, NATS_MESSAGE_ID].into_iter().find_map(named)
+}
+
+/// The correlation ID, if the publisher set it in a native field.
+pub(crate) fn native_correlation(block: &[u8]) -> Option<Header<'_>> {
+    let mut properties = block::lines(block).filter(|line| line.tag() == Tag::Property);
+    Some(
+        properties
+            .find(|line| line.is(CORRELATION) || line.is(MQTT_CORRELATION))?
+            .decode(),
+    )
+}
+
+/// What NATS and Kafka readers get in addition to a native MQTT field: its common name, unless a header has that name.
+pub(crate) fn alias<'a>(block: &[u8], header: &Header<'a>) -> Option<Header<'a>> {
+    let common = header.to_common().filter(|_| header.tag == Tag::Property)?;
+    block::lines(block)
+        .all(|line| *line.name != *common.name)
+        .then_some(common)
+}
