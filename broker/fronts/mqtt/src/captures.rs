@@ -14,7 +14,6 @@ use mainstem_streams::command::Conditions;
 use mainstem_streams::{FrontId, StreamRef};
 use wire_mqtt::QoS;
 
-use crate::headers;
 use crate::store::{self, KEPT, MESSAGES};
 use crate::wanted::Wanted;
 
@@ -160,7 +159,7 @@ impl Tap for Acknowledged {
         publishing::with(FrontId::MQTT, |batch| {
             for entry in waited {
                 let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-                let block = headers::with_qos(block, QoS::AtLeastOnce);
+                let block = mainstem_message::with_qos(block, QoS::AtLeastOnce as u8);
                 let message = store::message(&subject, &block, payload, Conditions::default());
                 // Its stream says whether there is room, and its publisher is told.
                 if let Ok(mut publishing) =

@@ -4,10 +4,10 @@ use std::cell::RefCell;
 
 use mainstem_core::{Encoder, Entry, Run};
 use mainstem_front::address;
+use mainstem_message::mqtt;
 use wire_mqtt::{Property, QoS, Version, encode};
 
 use crate::client::{Alias, Aliases, Options};
-use crate::headers;
 
 /// How deliveries are written to clients of one kind. It has a value, so that each kind has an address of its own.
 pub(crate) struct PublishEncoder(Version);
@@ -77,28 +77,20 @@ impl PublishEncoder {
         options: Options,
     ) {
         let header_len = entry.header_len as usize;
-        let (mut retain, mut has_response_topic, mut properties) = (false, false, Vec::new());
+        let (mut retain, mut properties) = (false, Vec::new());
         alias.encode(&mut properties);
         if options.subscription_id != 0 {
             encode::subscription_id(&mut properties, options.subscription_id);
         }
-        if header_len > 0 && (self.0 == Version::V5 || options.retain_as_published) {
-            let said = headers::read(&run.body(entry)[..header_len]);
-            retain = options.retain_as_published && said.retain;
-            if let Some(seconds) = said.expiry_s {
+        if (header_len > 0 || !entry.reply.is_empty())
+            && (self.0 == Version::V5 || options.retain_as_published)
+        {
+            let decoded = mqtt::decode(&run.body(entry)[..header_len], run.reply(entry));
+            retain = options.retain_as_published && decoded.envelope.retain;
+            if let Some(seconds) = decoded.expiry_s {
                 encode::property(&mut properties, &Property::ExpiryS(seconds));
             }
-            properties.extend_from_slice(&said.properties);
-            has_response_topic = said.has_response_topic;
-        }
-        let reply = run.reply(entry);
-        if self.0 == Version::V5 && !reply.is_empty() && !has_response_topic {
-            let mut topic = Vec::new();
-            if address::to_topic(reply, &mut topic)
-                && let Ok(topic) = std::str::from_utf8(&topic)
-            {
-                encode::property(&mut properties, &Property::ResponseTopic(topic));
-            }
+            properties.extend_from_slice(&decoded.properties);
         }
         let head = encode::Head {
             dup: false,

@@ -5,12 +5,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
+use mainstem_message::{mqtt, reply};
 use mainstem_streams::StoredMessage;
 use wire_mqtt::{Property, QoS, Version, encode};
 
 use crate::client::Alias;
+use crate::encoder;
 use crate::shares::Held;
-use crate::{encoder, headers};
 
 /// Sequences of retained messages have this bit: they are of another stream.
 pub(crate) const OF_RETAINED: u64 = 1 << 63;
@@ -37,6 +38,8 @@ pub(crate) struct Message {
     pub(crate) is_retained: bool,
     /// The mark of the client that published it, if that matters.
     pub(crate) publisher: Option<u32>,
+    /// The subject of the response topic.
+    pub(crate) reply: Option<Vec<u8>>,
     expires_at_ms: Option<u64>,
     properties: Vec<u8>,
     pub(crate) payload: Bytes,
@@ -66,7 +69,7 @@ impl Message {
     /// `prefix` stands before the subject in the stream.
     pub(crate) fn new(stored: &StoredMessage, prefix: &str, is_retained: bool) -> Self {
         let subject = stored.subject.get(prefix.len()..).unwrap_or_default();
-        let said = headers::read(&stored.headers);
+        let decoded = mqtt::decode(&stored.headers, b"");
         let mut topic = Vec::with_capacity(subject.len());
         encoder::set_topic(subject, &mut topic);
         let expires = |seconds: u32| stored.timestamp_ns / 1_000_000 + u64::from(seconds) * 1_000;
@@ -74,12 +77,15 @@ impl Message {
             seq: stored.seq | if is_retained { OF_RETAINED } else { 0 },
             subject: subject.into(),
             topic: topic.into(),
-            qos: said.qos,
-            was_retained: said.retain,
+            qos: decoded.envelope.qos,
+            was_retained: decoded.envelope.retain,
             is_retained,
-            publisher: said.publisher,
-            expires_at_ms: said.expiry_s.map(expires),
-            properties: said.properties,
+            publisher: decoded.envelope.publisher,
+            reply: (!decoded.properties.is_empty())
+                .then(|| reply::subject(&stored.headers))
+                .flatten(),
+            expires_at_ms: decoded.expiry_s.map(expires),
+            properties: decoded.properties,
             payload: stored.payload.clone(),
         }
     }

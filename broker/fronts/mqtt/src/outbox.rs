@@ -247,7 +247,10 @@ pub(crate) fn write(
     });
     match outcome {
         None => {}
-        Some(Ok(())) => connection.local.own.traffic.gave(1),
+        Some(Ok(())) => {
+            conn.expect_responses(|| &message.reply);
+            connection.local.own.traffic.gave(1);
+        }
         Some(Err(Undeliverable::Denied)) => shares::decline(connection, id),
         Some(Err(Undeliverable::NoTopic)) => shares::done(connection, id),
         Some(Err(Undeliverable::TooLarge)) => {

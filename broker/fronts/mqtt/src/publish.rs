@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_front::address;
+use mainstem_message::mqtt::{self, Envelope};
 use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 use crate::front::count;
-use crate::headers::Marks;
 use crate::inside::is_inside;
 use crate::saved::{self, After};
 use crate::storing::{self, Accepted};
@@ -193,13 +193,12 @@ pub(crate) fn publish(
         }
         Err(reason) => return Err(reason),
     };
-    let marks = Marks {
+    let envelope = Envelope {
         qos: packet.qos,
         retain: packet.retain,
         publisher,
-        properties: packet.properties,
     };
-    let headers = marks.to_headers();
+    let headers = mqtt::encode(envelope, packet.properties.iter());
     let code = match packet.qos == QoS::AtLeastOnce && is_for_nobody(connection, &subject) {
         true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
         false => ReasonCode::SUCCESS,

@@ -20,7 +20,7 @@ use crate::front::count;
 use crate::scram::Scram;
 use crate::store::Shelf;
 use crate::tickets::{Kind, Told};
-use crate::{connect, encoder, headers, outbox, publish, saved, scram, shares, storing, subscribe};
+use crate::{connect, encoder, outbox, publish, saved, scram, shares, storing, subscribe};
 
 /// How often the session of a client that stays is written, so that no messages are kept for it that it has.
 const SAVED_EVERY: Duration = Duration::from_secs(300);
@@ -277,7 +277,7 @@ pub(crate) fn pick(
     }
     // Its session gets it from the stream.
     let is_fed = |entry: &Entry| {
-        let is_stored = || headers::is_stored(&run.body(entry)[..entry.header_len as usize]);
+        let is_stored = || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize]);
         let is_acknowledged =
             |shelf: &Arc<Shelf>| shelf.captured.is_acknowledged(run.subject, run.reply(entry));
         is_stored() || client.shelf.as_ref().is_some_and(is_acknowledged)

@@ -6,10 +6,10 @@ use mainstem_core::account::Account;
 use mainstem_core::auth::{Access, Principal};
 use mainstem_core::{Injection, Node};
 use mainstem_front::address;
+use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::{Reader, Truncated, Writer};
 use wire_mqtt::QoS;
 
-use crate::headers::Marks;
 use crate::publish::{API_PREFIX, is_reserved};
 use crate::record::{number, text};
 
@@ -43,16 +43,15 @@ impl Authorized {
 
 impl From<&wire_mqtt::Will<'_>> for Will {
     fn from(will: &wire_mqtt::Will<'_>) -> Self {
-        let marks = Marks {
+        let envelope = Envelope {
             qos: will.qos,
             retain: will.retain,
             publisher: None,
-            properties: will.properties,
         };
         Self {
             topic: will.topic.into(),
             payload: will.payload.into(),
-            headers: marks.to_headers().into(),
+            headers: mqtt::encode(envelope, will.properties.iter()).into(),
             qos: will.qos,
             retain: will.retain,
             delay_s: will.delay_s,
