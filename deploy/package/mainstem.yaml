@@ -5,7 +5,7 @@
 data_dir: /var/lib/mainstem
 
 # Authentication. Without users, anyone can connect to port 4222, and MQTT, STOMP, AMQP and Kafka listen on loopback only.
-# Restart the service after adding the first user.
+# To import users from mosquitto or RabbitMQ, see `mainstem user import` and `mainstem definitions import`.
 #auth:
 #  users:
 #    - name: alice

@@ -9,6 +9,7 @@ mod bridge;
 mod cluster;
 mod desk;
 pub mod exit;
+pub mod import;
 pub mod kafka;
 mod kv;
 pub mod mqtt;

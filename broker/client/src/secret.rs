@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use mainstem_core::auth::{BadHash, check_stored};
 use mainstem_core::config::{AuthConfig, Credential};
 
 /// No password is longer than that.
@@ -45,6 +46,18 @@ pub fn argument(text: &str) -> Result<String, &'static str> {
     read(text)
         .map(str::to_owned)
         .ok_or("the flag or its environment variable is empty: set a value or omit it")
+}
+
+/// Checks a configured password or token that looks like a hash. As in nats-server, a malformed bcrypt hash is accepted and
+/// matches no password.
+///
+/// # Errors
+/// The hash is malformed or its format is not supported.
+pub fn check_hash(stored: &str) -> Result<(), String> {
+    match check_stored(stored) {
+        Ok(()) | Err(BadHash::Bcrypt) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Nobody who types the secret would type all of it.

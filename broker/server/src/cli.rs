@@ -165,7 +165,7 @@ pub fn command() -> Command {
         ))
         .subcommand(explained::<User>(
             "user",
-            "Add, update or remove users in a users file",
+            "Add, update, remove or import users in a users file",
         ))
         .subcommand(
             Command::new("nats-server")

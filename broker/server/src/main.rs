@@ -69,6 +69,9 @@ fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
     match mode {
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
+            for warning in &options.warnings {
+                eprintln!("warning: {warning}");
+            }
             start::check(&options).map_err(|error| Failure::new(error.exit(), error.to_string()))?;
             eprintln!("the configuration is valid");
             Ok(Exit::Ok.into())

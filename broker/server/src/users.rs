@@ -3,6 +3,7 @@
 mod command;
 mod edit;
 mod file;
+mod import;
 mod line;
 
 pub use command::{User, run};

@@ -194,7 +194,7 @@ pub struct Definitions {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum DefinitionsVerb {
-    /// Import queues, exchanges, bindings and policies exported by RabbitMQ or Mainstem
+    /// Import queues, exchanges, bindings and policies exported by RabbitMQ or Mainstem, and print its users as configuration
     Import {
         /// Read from standard input if omitted
         file: Option<PathBuf>,

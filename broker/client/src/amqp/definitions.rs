@@ -1,18 +1,17 @@
 //! `mainstem definitions`: queues, exchanges, bindings and policies in the JSON of `rabbitmqctl export_definitions`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
+use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
+use crate::import::rabbitmq::{self, DEFAULT_VHOST, items, vhost_of};
 use crate::{Server, tame};
-
-/// The virtual host that each broker has. Here it is the user's own account.
-const OWN: &str = "/";
 
 /// What is made, in this order, and by which request.
 const KINDS: [(&str, &str); 4] = [
@@ -47,19 +46,25 @@ impl Server {
 
     /// Makes all that can be made, and says what can not.
     async fn import(&self, definitions: &Value, account: Option<&str>, vhost: Option<&str>) -> Result<()> {
-        if !definitions.is_object() || KINDS.iter().all(|(kind, _)| definitions[kind].is_null()) {
+        if definitions["permissions"].is_null() && KINDS.iter().all(|(kind, _)| definitions[kind].is_null()) {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
         let (mut made, mut failed) = ([0_usize; KINDS.len()], 0);
+        let is_selected = |item: &&Value| vhost.is_none_or(|only| only == vhost_of(item));
+        let mut own_account = GLOBAL_ACCOUNT.to_owned();
         for ((kind, verb), made) in KINDS.iter().zip(&mut made) {
-            for item in definitions[kind].as_array().into_iter().flatten() {
-                let of = item["vhost"].as_str().unwrap_or(OWN);
-                if vhost.is_some_and(|only| only != of) || is_predeclared(kind, item) {
+            for item in items(definitions, kind).iter().filter(is_selected) {
+                if is_predeclared(kind, item) {
                     continue;
                 }
-                let account = account.or(Some(of).filter(|of| *of != OWN));
+                let account = account_of(item, account);
                 match self.ask_amqp(verb, account, item.clone()).await {
-                    Ok(_) => *made += 1,
+                    Ok(answer) => {
+                        *made += 1;
+                        if let (None, Some(name)) = (account, answer["queues"][0]["account"].as_str()) {
+                            name.clone_into(&mut own_account);
+                        }
+                    }
                     Err(error) => {
                         failed += 1;
                         eprintln!("{}: {error:#}", describe(kind, item));
@@ -68,10 +73,27 @@ impl Server {
             }
         }
         let [policies, exchanges, queues, bindings] = made;
-        let users = users(definitions, vhost);
+        let parameters = items(definitions, "parameters").iter().filter(is_selected);
+        let mut warnings: Vec<String> = parameters
+            .map(|item| {
+                let [component, name] = ["component", "name"].map(|field| tame::cell(&item[field]));
+                format!("{component} {name} is not supported and was skipped")
+            })
+            .collect();
+        let accounts: BTreeMap<&str, &str> = ["permissions", "queues", "exchanges"]
+            .into_iter()
+            .flat_map(|kind| items(definitions, kind))
+            .filter(is_selected)
+            .map(|item| (vhost_of(item), account_of(item, account).unwrap_or(&own_account)))
+            .collect();
+        let users = rabbitmq::auth_yaml(definitions, &accounts, &mut warnings);
+        for warning in &warnings {
+            eprintln!("warning: {warning}");
+        }
         if self.as_json {
             let done = json!({
                 "policies": policies, "exchanges": exchanges, "queues": queues, "bindings": bindings, "failed": failed,
+                "configuration": users, "warnings": warnings,
             });
             crate::desk::print_json(&done)?;
         } else {
@@ -79,7 +101,7 @@ impl Server {
                 "{queues} queues, {exchanges} exchanges, {bindings} bindings and {policies} policies imported"
             );
             if !users.is_empty() {
-                eprintln!("users are not imported; add these to the configuration and set their passwords:");
+                eprintln!("to import the users, add this to the configuration:");
                 std::io::stdout().lock().write_all(users.as_bytes())?;
             }
         }
@@ -90,7 +112,7 @@ impl Server {
     }
 
     async fn export(&self, account: Option<&str>) -> Result<Value> {
-        let vhost = account.unwrap_or(OWN);
+        let vhost = account.unwrap_or(DEFAULT_VHOST);
         let queues = self.all_of("QUEUE.LIST", account, json!({}), "queues").await?;
         let queues = queues
             .into_iter()
@@ -173,66 +195,14 @@ fn describe(kind: &str, item: &Value) -> String {
     }
 }
 
-/// The users of a file as configuration: one for each virtual host that a user may use.
-fn users(definitions: &Value, vhost: Option<&str>) -> String {
-    let rights = definitions["permissions"].as_array().into_iter().flatten();
-    let of = |right: &Value| right["vhost"].as_str().unwrap_or(OWN).to_owned();
-    let rights: Vec<&Value> = rights
-        .filter(|right| vhost.is_none_or(|only| only == of(right)))
-        .collect();
-    if rights.is_empty() {
-        return String::new();
-    }
-    // JSON's texts are YAML's as well.
-    let text = |value: &Value| tame::json(&value.to_string());
-    let mut out = "auth:\n".to_owned();
-    let accounts: BTreeSet<String> = rights
-        .iter()
-        .map(|right| of(right))
-        .filter(|of| of != OWN)
-        .collect();
-    if !accounts.is_empty() {
-        out += "  accounts:\n";
-    }
-    for account in accounts {
-        out += &format!("    - name: {}\n", text(&account.into()));
-    }
-    out += "  users:\n";
-    for right in rights {
-        out += &format!("    - name: {}\n", text(&right["user"]));
-        if of(right) != OWN {
-            out += &format!("      account: {}\n", text(&right["vhost"]));
-        }
-        let had = ["configure", "write", "read"].map(|name| format!("{name} {}", text(&right[name])));
-        out += &format!(
-            "      password:    # set a password; the user had permissions on {}\n",
-            had.join(", ")
-        );
-    }
-    out
+/// The account that an item is imported into; `None` is the importing user's own.
+fn account_of<'a>(item: &'a Value, chosen: Option<&'a str>) -> Option<&'a str> {
+    chosen.or(Some(vhost_of(item)).filter(|vhost| *vhost != DEFAULT_VHOST))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn users_are_printed_without_secrets() {
-        let definitions = json!({
-            "users": [{ "name": "a", "password_hash": "s3cret" }],
-            "permissions": [
-                { "user": "a", "vhost": "/", "configure": "", "write": "^o", "read": ".*" },
-                { "user": "a\n- b", "vhost": "shop", "configure": "", "write": "", "read": "" },
-            ],
-        });
-        let all = users(&definitions, None);
-        assert_eq!(
-            all,
-            "auth:\n  accounts:\n    - name: \"shop\"\n  users:\n    - name: \"a\"\n      password:    # set a password; the user had permissions on configure \"\", write \"^o\", read \".*\"\n    - name: \"a\\n- b\"\n      account: \"shop\"\n      password:    # set a password; the user had permissions on configure \"\", write \"\", read \"\"\n"
-        );
-        assert!(!users(&definitions, Some("/")).contains("shop"));
-        assert_eq!(users(&json!({}), None), "");
-    }
 
     #[test]
     fn what_each_virtual_host_has_is_left_out() {

@@ -75,13 +75,39 @@ impl Server {
                     &format!("deleted {shown} with {} messages", done["messages"]),
                 )
             }
-            QueueVerb::Get { name, count, ack } => self.get_messages(&name, count, ack).await,
+            QueueVerb::Get { name, count, ack } => {
+                self.in_own_account(account, &name, self.get_messages(&name, count, ack))
+                    .await
+            }
             QueueVerb::Publish {
                 name,
                 payload,
                 headers,
-            } => self.publish_to(&name, payload, headers).await,
+            } => {
+                self.in_own_account(account, &name, self.publish_to(&name, payload, headers))
+                    .await
+            }
         }
+    }
+
+    /// Runs a command that uses JetStream, which always acts on the user's own account, unless `--account` names another.
+    async fn in_own_account(
+        &self,
+        account: Option<&str>,
+        queue: &str,
+        command: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let Some(name) = account else { return command.await };
+        // The broker refuses another account to all but system account users, and they have no queues of their own.
+        self.ask_amqp("QUEUE.LIST", account, json!({ "name": queue }))
+            .await?;
+        let result = command.await;
+        if result.is_err() && self.context.query_account().await.is_err() {
+            return result.with_context(|| {
+                format!("this command requires a user of account {name:?} with JetStream access")
+            });
+        }
+        result
     }
 
     fn list_queues(&self, queues: &Value) -> Result<()> {

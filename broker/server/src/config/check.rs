@@ -8,6 +8,7 @@ use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use super::report::Report;
 use super::{is_open, units};
 use crate::options::Options;
+use crate::secret;
 
 /// Notes everything that contradicts itself or needs a file that is not there.
 pub fn check(options: &Options, report: &mut Report) {
@@ -163,16 +164,27 @@ fn auth(options: &Options, report: &mut Report) {
         );
     }
     for (index, user) in auth.users.iter().enumerate() {
-        let name = user.account.as_str();
-        let is_known =
-            name == GLOBAL_ACCOUNT || name == system || auth.accounts.iter().any(|one| one.name == name);
-        if !is_known {
-            let key = format!("auth.users[{index}].account");
-            report.problem_of(
-                &key,
-                format!("unknown account {name:?}; allowed: a name from auth.accounts"),
-            );
+        let hosts = user.virtual_hosts.iter().enumerate();
+        let hosts =
+            hosts.map(|(index, host)| (format!("virtual_hosts[{index}].account"), host.account.as_str()));
+        let mut seen = Vec::new();
+        for (key, name) in std::iter::once(("account".to_owned(), user.account.as_str())).chain(hosts) {
+            let key = format!("auth.users[{index}].{key}");
+            let is_known =
+                name == GLOBAL_ACCOUNT || name == system || auth.accounts.iter().any(|one| one.name == name);
+            if !is_known {
+                report.problem_of(
+                    &key,
+                    format!("unknown account {name:?}; allowed: a name from auth.accounts"),
+                );
+            } else if seen.contains(&name) {
+                report.problem_of(&key, format!("the user already has account {name:?}"));
+            }
+            seen.push(name);
         }
+    }
+    if let Some(Err(reason)) = auth.token.as_deref().map(secret::check_hash) {
+        report.problem_of("auth.token", reason);
     }
     if auth.token.is_some() && (!auth.users.is_empty() || auth.users_file.is_some()) {
         report.problem_of(

@@ -14,6 +14,7 @@ mod suggest;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod topic_filters;
 mod yaml;
 
 use std::fs::File;
@@ -121,6 +122,11 @@ impl Sources {
         if report.is_clean() {
             close_ports(&mut options, &report);
             settle(&mut options);
+            for (key, warning) in topic_filters::translate(&mut options.auth) {
+                options
+                    .warnings
+                    .push(format!("{}: {key}: {warning}", report.origin(&key)));
+            }
             users::load(&mut options.auth, &mut report);
             if is_open(&options.auth) && report.is_given("auth.users") {
                 let origin = report.exact_origin("auth.users");
@@ -177,6 +183,11 @@ impl Sources {
 /// The whole configuration as commented YAML that loads to the same options.
 pub fn effective_yaml(options: &Options) -> String {
     print::yaml(&schema::entries(table::ROOT, options, &Options::default()))
+}
+
+/// Whether generated YAML is small enough to load as a configuration file.
+pub fn is_within_limits(text: &str) -> bool {
+    text.len() <= yaml::MAX_FILE_BYTES && yaml::parse("", text).is_ok()
 }
 
 /// All keys as a table in Markdown.

@@ -5,7 +5,7 @@ use nats_conf::Node;
 
 use super::draft::Draft;
 use super::permissions::permissions;
-use super::reading::{Complaint, Read, Report, complaint, empty_secret, map, seconds, switch, text};
+use super::reading::{Complaint, Read, Report, complaint, empty_secret, map, seconds, secret, switch, text};
 use super::users::{apply_default_permissions, duplicate, users};
 
 /// Above this, a timeout is taken for a duration without quotes.
@@ -36,7 +36,7 @@ impl Authorization {
     }
 
     fn secret(&mut self, what: &str, node: &Node) -> Read<String> {
-        let secret = text(node)?;
+        let secret = secret(node)?;
         if secret.is_empty() {
             self.empty_secret = Some(empty_secret(what, node));
         }

@@ -108,6 +108,13 @@ pub(super) fn text(node: &Node) -> Read<&str> {
     }
 }
 
+/// A password or token, in plaintext or in a supported hash format.
+pub(super) fn secret(node: &Node) -> Read<&str> {
+    let stored = text(node)?;
+    crate::secret::check_hash(stored).map_err(|reason| complaint(node, reason))?;
+    Ok(stored)
+}
+
 pub(super) fn switch(node: &Node) -> Read<bool> {
     match node.value {
         Value::Bool(on) => Ok(on),

@@ -15,6 +15,7 @@ use super::draft::{DEFAULT_HOST, Draft, port};
 use super::duration;
 use super::reading::split_host_port;
 use super::tls::{self, Tls};
+use crate::config::topic_filters;
 use crate::options::{LogFormat, LogOptions, Options, Personality, StreamsOptions};
 use crate::secret;
 
@@ -42,19 +43,28 @@ pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
     let limits = core_limits(&draft, &mut warnings)?;
     let nats = nats(&draft, tls, limits.max_pending_bytes, &mut warnings)?;
     let admin = admin(&draft, nats.tls.is_some())?;
-    let auth = auth(&mut draft, nats.tls.as_ref(), &mut warnings)?;
+    let mut auth = auth(&mut draft, nats.tls.as_ref(), &mut warnings)?;
     warnings.extend(secret::warnings(&auth));
     let user_exists = |name: &str| check_no_auth_user(name, &auth.users);
     draft.websocket.check(user_exists)?;
     check_store_dir(&draft)?;
     let streams = streams(&draft, &auth)?;
+    let mqtt = draft.mqtt.resolve()?;
+    // Without MQTT, a slash in a nats-server configuration is an ordinary character.
+    if mqtt.enabled {
+        warnings.extend(
+            topic_filters::translate(&mut auth)
+                .into_iter()
+                .map(|(_, warning)| warning),
+        );
+    }
     Ok(Options {
         personality: Personality::NatsServer,
         nats: NatsConfig {
             websocket: draft.websocket.resolve()?,
             ..nats
         },
-        mqtt: draft.mqtt.resolve()?,
+        mqtt,
         stomp: StompConfig {
             enabled: false,
             ..StompConfig::default()
@@ -295,6 +305,10 @@ fn auth(
     tls: Option<&TlsConfig>,
     warnings: &mut Vec<String>,
 ) -> Result<AuthConfig, String> {
+    // Values from the file were checked when it was read.
+    for (flag, stored) in [("--pass", &draft.password), ("--auth", &draft.token)] {
+        secret::check_hash(stored).map_err(|reason| format!("{flag}: {reason}"))?;
+    }
     let mut users = std::mem::take(&mut draft.users);
     let accounts = std::mem::take(&mut draft.accounts);
     if !draft.no_auth_user.is_empty() {
@@ -355,6 +369,7 @@ fn global_user(name: &str, password: &str) -> UserConfig {
         account: GLOBAL_ACCOUNT.to_owned(),
         permissions: None,
         allowed_connection_types: None,
+        virtual_hosts: Vec::new(),
     }
 }
 

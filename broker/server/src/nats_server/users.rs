@@ -7,7 +7,7 @@ use mainstem_core::config::{Credential, GLOBAL_ACCOUNT, Permissions, UserConfig}
 use nats_conf::{Map, Node, Value};
 
 use super::permissions::{permissions, shown};
-use super::reading::{Read, Report, complaint, empty_secret, switch, text, texts};
+use super::reading::{Read, Report, complaint, empty_secret, secret, switch, text, texts};
 use crate::nkey;
 
 /// Kinds of connection that a user may be limited to.
@@ -83,12 +83,13 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
         account: GLOBAL_ACCOUNT.to_owned(),
         permissions: entry.permissions,
         allowed_connection_types: entry.connection_types,
+        virtual_hosts: Vec::new(),
     })
 }
 
 /// An empty one that is written out is taken: files for nats-server make guests so.
 fn password(node: &Node, report: &mut Report) -> Read<String> {
-    match text(node)? {
+    match secret(node)? {
         "" if node.is_from_variable => Err(empty_secret("password", node)),
         "" => {
             report.unbuilt.push(format!(

@@ -8,6 +8,7 @@ use mainstem_core::auth::MAX_PASSWORD_BYTES;
 use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
 
 use super::edit::edit;
+use super::import::{self, ImportArgs};
 use super::line::{Line, is_field, name_of};
 use crate::exit::{Exit, Failure};
 use crate::secret;
@@ -53,6 +54,8 @@ enum Verb {
     },
     /// Remove a user
     Rm { name: String },
+    /// Import mosquitto's password and ACL files: adds the users, and prints their roles as configuration
+    Import(ImportArgs),
 }
 
 fn word(text: &str) -> Result<String, &'static str> {
@@ -72,6 +75,7 @@ pub fn run(User { file, verb }: &User) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, why));
     };
     let done = match verb {
+        Verb::Import(args) => return import::run(args, file),
         Verb::Set {
             name,
             account,

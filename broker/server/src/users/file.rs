@@ -80,6 +80,7 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
             account: account.to_owned(),
             permissions,
             allowed_connection_types: None,
+            virtual_hosts: Vec::new(),
         })))
     };
     let shown: Arc<str> = path.to_string_lossy().into();
@@ -123,6 +124,7 @@ mod tests {
                 account: "A".into(),
                 permissions: None,
                 allowed_connection_types: None,
+                virtual_hosts: Vec::new(),
             }],
             ..Default::default()
         };

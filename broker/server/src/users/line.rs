@@ -10,7 +10,7 @@ const BLANKS: [char; 2] = [' ', '\t'];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub name: &'a str,
-    /// A password in plain text, a bcrypt hash or a SCRAM credential.
+    /// A password, in plaintext or hashed.
     pub secret: &'a str,
     pub account: Option<&'a str>,
     pub role: Option<&'a str>,

@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use mainstem_core::auth::{BadHash, check_stored};
 use mainstem_core::config::{
-    AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, RoleConfig, UserConfig,
+    AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, RoleConfig, UserConfig, VirtualHost,
 };
 
 use super::fields::{Slot, at};
@@ -158,6 +157,7 @@ pub struct Draft {
     account: Option<String>,
     permissions: Option<Permissions>,
     connection_types: Option<Vec<String>>,
+    virtual_hosts: Vec<VirtualHost>,
 }
 
 static USER: &[Key<Draft>] = &[
@@ -173,7 +173,8 @@ static USER: &[Key<Draft>] = &[
         Kind::Secret,
         at!(Draft, password),
         "no password",
-        "Password: plaintext, a bcrypt hash ($2a$, $2b$, $2y$), or a SCRAM credential (SCRAM-SHA-256$...).",
+        "Password: plaintext, a SCRAM credential (SCRAM-SHA-256$...), or a bcrypt ($2a$, $2b$, $2y$), mosquitto ($6$, $7$) or \
+         RabbitMQ (RABBITMQ-SHA-256$...) hash.",
     ),
     Key::optional(
         "password_file",
@@ -220,7 +221,47 @@ static USER: &[Key<Draft>] = &[
         },
         "Publish and subscribe permissions of the user. Unrestricted if omitted.",
     ),
+    Key::tree(
+        "virtual_hosts",
+        &Records {
+            keys: VIRTUAL_HOST,
+            get: |draft: &Draft| draft.virtual_hosts.clone(),
+            push: push_virtual_host,
+            fresh: Default::default,
+        },
+        "Additional accounts that the user can select as an AMQP or STOMP virtual host.",
+    ),
 ];
+
+static VIRTUAL_HOST: &[Key<VirtualHost>] = &[
+    Key::value(
+        "account",
+        Kind::Text(WORD),
+        at!(VirtualHost, account),
+        "Additional account that the user can select as a virtual host. Required.",
+    ),
+    Key::tree(
+        "permissions",
+        &Section {
+            keys: PERMISSIONS,
+            get: |host: &VirtualHost| host.permissions.as_deref().cloned(),
+            put: |host, permissions| host.permissions = Some(Arc::new(permissions)),
+            fresh: Default::default,
+        },
+        "Permissions of the user in this account. Unrestricted if omitted.",
+    ),
+];
+
+fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), WrongKey> {
+    if host.account.is_empty() {
+        return Err((
+            "account",
+            "missing; every virtual host needs an account".to_owned(),
+        ));
+    }
+    user.virtual_hosts.push(host);
+    Ok(())
+}
 
 fn push_account(auth: &mut AuthConfig, account: AccountConfig) -> Result<(), WrongKey> {
     if account.name.is_empty() {
@@ -257,7 +298,8 @@ impl Draft {
             if self.password.is_some() {
                 return Err(("password_file", "cannot be combined with password".to_owned()));
             }
-            let password = secret::of_file(Path::new(&file));
+            let password = secret::of_file(Path::new(&file))
+                .and_then(|password| secret::check_hash(&password).map(|()| password));
             self.password = Some(password.map_err(|why| ("password_file", format!("{file}: {why}")))?);
         }
         let (name, credential) = self.identity()?;
@@ -271,6 +313,7 @@ impl Draft {
             account: self.account.unwrap_or_else(|| GLOBAL_ACCOUNT.to_owned()),
             permissions: self.permissions.map(Arc::new),
             allowed_connection_types: self.connection_types,
+            virtual_hosts: self.virtual_hosts,
         });
         Ok(())
     }
@@ -279,9 +322,9 @@ impl Draft {
         match (&self.name, &self.password, &self.nkey, self.certificate) {
             (None, None, Some(nkey), false) => Ok((nkey.clone(), Credential::Nkey)),
             (Some(_), None, Some(_), false) => Err(("name", "cannot be combined with nkey".to_owned())),
-            (Some(name), Some(password), None, false) => match check_stored(password) {
-                Err(why @ BadHash::Scram(_)) => Err(("password", why.to_string())),
-                _ => Ok((name.clone(), Credential::Password(password.clone()))),
+            (Some(name), Some(password), None, false) => match secret::check_hash(password) {
+                Err(why) => Err(("password", why)),
+                Ok(()) => Ok((name.clone(), Credential::Password(password.clone()))),
             },
             (Some(name), None, None, true) => Ok((name.clone(), Credential::Certificate)),
             (None, ..) => Err(("name", "missing; every user needs a name or an nkey".to_owned())),
@@ -312,6 +355,7 @@ impl From<&UserConfig> for Draft {
             account: (user.account != GLOBAL_ACCOUNT).then(|| user.account.clone()),
             permissions: user.permissions.as_deref().cloned(),
             connection_types: user.allowed_connection_types.clone(),
+            virtual_hosts: user.virtual_hosts.clone(),
         }
     }
 }

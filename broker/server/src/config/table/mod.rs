@@ -281,6 +281,12 @@ static LIMITS: &[Key<CoreLimits>] = &[
         at!(CoreLimits, route_cache_entries),
         "Maximum subjects in each worker's routing cache.",
     ),
+    Key::value(
+        "request_budget",
+        Kind::Size { min: MIB, max: TIB },
+        at!(CoreLimits, request_budget_bytes),
+        "Memory for large requests that are being received, across all connections of the node. Above it, their senders are slowed down.",
+    ),
 ];
 
 static LOG: &[Key<LogOptions>] = &[

@@ -12,7 +12,7 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
     Key::tree(
         "publish",
         &Section {
-            keys: PUBLISH,
+            keys: SUBJECTS,
             get: |permissions: &Permissions| Some(permissions.publish.clone()),
             put: |permissions, publish| permissions.publish = publish,
             fresh: Default::default,
@@ -30,6 +30,16 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
         "Subscribe permissions. Follow a subject with a space and a queue group to match only that group.",
     ),
     Key::tree(
+        "configure",
+        &Section {
+            keys: SUBJECTS,
+            get: |permissions: &Permissions| Some(permissions.configure.clone()),
+            put: |permissions, configure| permissions.configure = configure,
+            fresh: Default::default,
+        },
+        "Further restricts which queues ($QUEUE.NAME) and exchanges ($EXCHANGE.NAME) can be declared, changed and deleted.",
+    ),
+    Key::tree(
         "allow_responses",
         &Section {
             keys: RESPONSES,
@@ -41,7 +51,7 @@ pub static PERMISSIONS: &[Key<Permissions>] = &[
     ),
 ];
 
-static PUBLISH: &[Key<SubjectPermission>] = &[
+static SUBJECTS: &[Key<SubjectPermission>] = &[
     Key::optional(
         "allow",
         Kind::Texts(SUBJECT),

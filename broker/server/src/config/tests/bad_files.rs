@@ -144,7 +144,7 @@ fn keys_that_do_not_exist() {
         (
             "limits:\n  zebra: 1\n",
             &[
-                "2:3: limits.zebra: unknown key; allowed: workers, max_pending, worker_queue, route_cache_entries",
+                "2:3: limits.zebra: unknown key; allowed: workers, max_pending, worker_queue, route_cache_entries, request_budget",
             ],
         ),
         (
@@ -239,7 +239,7 @@ fn values_of_the_wrong_type() {
             "auth:\n  users: [alice]\n",
             &[
                 "2:11: auth.users[0]: \"alice\" is not a section; allowed: a mapping with the keys name, password, \
-             password_file, nkey, certificate, account, allowed_connection_types, permissions",
+             password_file, nkey, certificate, account, allowed_connection_types, permissions, virtual_hosts",
             ],
         ),
         (

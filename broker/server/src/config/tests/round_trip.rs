@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, Version};
 use mainstem_core::config::{
     AccountConfig, Credential, Permissions, ResponsePermission, RoleConfig, SubjectPermission, UserConfig,
+    VirtualHost,
 };
 use proptest::prelude::*;
 
@@ -177,11 +178,12 @@ prop_compose! {
     fn any_permissions()(
         publish in any_subjects(),
         subscribe in any_subjects(),
+        configure in any_subjects(),
         responses in prop::option::of((prop_oneof![Just(-1), 1..1000_i64], prop_oneof![Just(-1), 1..86_400_000_i64])),
     ) -> Permissions {
         let allow_responses =
             responses.map(|(max_messages, expires_ms)| ResponsePermission { max_messages, expires_ms });
-        Permissions { publish, subscribe, allow_responses }
+        Permissions { publish, subscribe, configure, allow_responses }
     }
 }
 
@@ -192,6 +194,7 @@ prop_compose! {
         kind in 0..3,
         account in prop_oneof![Just("$G"), Just("A"), Just("$SYS")],
         permissions in prop::option::of(any_permissions()),
+        hosts in prop::collection::vec(("[B-Z]", prop::option::of(any_permissions().prop_map(Arc::new))), 0..2),
         types in prop::option::of(prop::sample::subsequence(vec!["STANDARD", "WEBSOCKET"], 0..=2)),
     ) -> UserConfig {
         let name: String = name.chars().map(|c| if c.is_whitespace() || c.is_control() { '_' } else { c }).collect();
@@ -204,6 +207,7 @@ prop_compose! {
             name,
             credential,
             account: account.to_owned(),
+            virtual_hosts: hosts.into_iter().map(|(account, permissions)| VirtualHost { account, permissions }).collect(),
             permissions: permissions.map(Arc::new),
             allowed_connection_types: types.map(|types| types.into_iter().map(str::to_owned).collect()),
         }

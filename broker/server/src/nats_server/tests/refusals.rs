@@ -300,3 +300,18 @@ fn a_wrong_flag_prints_the_usage_and_ends_as_go_does() {
         matches!(parse(&["--help_tls".into()]), Ok(Command::Print(text, 0)) if text.contains("cert_file"))
     );
 }
+
+#[test]
+fn unknown_password_hashes_are_refused() {
+    for config in [
+        "authorization { token: '{SHA}s3cret' }",
+        "authorization { user: a, password: '$5$s3cret' }",
+        "accounts { A { users: [{user: a, password: '$argon2id$s3cret'}] } }",
+    ] {
+        let error = refusal(config);
+        assert!(
+            error.contains("unsupported password hash") && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+}

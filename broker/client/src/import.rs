@@ -1,0 +1,84 @@
+//! Translation of other brokers' users and permissions into an `auth` section.
+//!
+//! A rule without an equivalent is narrowed, never widened, and reported in a warning.
+
+pub mod mosquitto;
+pub(crate) mod rabbitmq;
+
+use mainstem_core::address;
+use mainstem_core::config::{Permissions, SubjectPermission};
+use serde_json::Value;
+
+use crate::tame;
+
+const ALL_QUEUES: &str = "$QUEUE.>";
+const ALL_EXCHANGES: &str = "$EXCHANGE.>";
+/// The broker's APIs and stores, which `>` matches but "all topics" must not include.
+const API_SUBJECTS: [&str; 5] = ["$JS.>", "$KV.>", "$O.>", "$SRV.>", "$SYS.>"];
+
+/// The subjects that an MQTT filter matches, or `None` if it is invalid. `a/#` includes `a`.
+pub fn subjects_of_filter(filter: &str) -> Option<Vec<String>> {
+    let mut tokens: Vec<String> = Vec::new();
+    let mut levels = filter.split('/').peekable();
+    while let Some(level) = levels.next() {
+        match level {
+            "#" if levels.peek().is_none() => {
+                let parent = (!tokens.is_empty()).then(|| tokens.join("."));
+                tokens.push(">".to_owned());
+                return Some(parent.into_iter().chain([tokens.join(".")]).collect());
+            }
+            "+" => tokens.push("*".to_owned()),
+            _ if level.contains(['+', '#']) => return None,
+            _ => tokens.push(escaped(level, address::to_token)),
+        }
+    }
+    Some(vec![tokens.join(".")])
+}
+
+fn escaped(text: &str, escape: fn(&[u8], &mut Vec<u8>)) -> String {
+    let mut bytes = Vec::new();
+    escape(text.as_bytes(), &mut bytes);
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Whether the configuration accepts the text as a name or within a subject.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control())
+}
+
+/// A YAML string that is also safe to print to a terminal.
+fn quoted(text: &str) -> String {
+    tame::json(&Value::from(text).to_string())
+}
+
+/// The `permissions` key, indented by `indent` spaces.
+fn permissions_yaml(permissions: &Permissions, indent: usize) -> String {
+    let list = |subjects: &[String]| {
+        subjects
+            .iter()
+            .map(|subject| quoted(subject))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let pad = " ".repeat(indent);
+    let mut yaml = format!("{pad}permissions:\n");
+    for (key, SubjectPermission { allow, deny }) in [
+        ("publish", &permissions.publish),
+        ("subscribe", &permissions.subscribe),
+        ("configure", &permissions.configure),
+    ] {
+        let allow = allow.as_ref().map(|allow| format!("allow: [{}]", list(allow)));
+        let deny = (!deny.is_empty()).then(|| format!("deny: [{}]", list(deny)));
+        let lists: Vec<String> = allow.into_iter().chain(deny).collect();
+        if !lists.is_empty() {
+            yaml += &format!("{pad}  {key}: {{ {} }}\n", lists.join(", "));
+        }
+    }
+    yaml
+}
+
+#[cfg(test)]
+fn permits(side: &SubjectPermission, subject: &str) -> bool {
+    let matches = |rule: &String| mainstem_core::subject::is_subset(subject.as_bytes(), rule.as_bytes());
+    side.allow.as_ref().is_none_or(|allow| allow.iter().any(matches)) && !side.deny.iter().any(matches)
+}

@@ -1,0 +1,335 @@
+//! One user's `configure`, `write`, `read` and topic permissions in one virtual host.
+
+use std::collections::BTreeSet;
+
+use mainstem_core::address;
+use mainstem_core::config::{Permissions, SubjectPermission};
+use mainstem_queues::{subject_of, subject_of_exchange};
+use serde_json::Value;
+
+use super::pattern::Pattern;
+use super::{items, text, vhost_of};
+use crate::import::{ALL_EXCHANGES, ALL_QUEUES, API_SUBJECTS, escaped, is_word};
+
+/// The default exchange, as RabbitMQ's permissions name it.
+const DEFAULT: &str = "amq.default";
+const TOPIC: &str = "amq.topic";
+const PREDECLARED: [&str; 6] = [
+    DEFAULT,
+    TOPIC,
+    "amq.direct",
+    "amq.fanout",
+    "amq.headers",
+    "amq.match",
+];
+const ALL_TOPICS: &str = ">";
+/// Direct reply-to, which goes through the default exchange and obeys only deny rules.
+const DIRECT_REPLIES: &str = "_INBOX.amqp.>";
+
+/// The subjects that one of the three permissions covers.
+#[derive(Default)]
+struct Grant {
+    queues: BTreeSet<String>,
+    exchanges: BTreeSet<String>,
+    topics: BTreeSet<String>,
+    deny: Vec<String>,
+}
+
+pub(super) struct Translator<'a> {
+    pub definitions: &'a Value,
+    /// An item of the file's `permissions`.
+    pub entry: &'a Value,
+    pub warnings: &'a mut Vec<String>,
+}
+
+impl<'a> Translator<'a> {
+    /// Returns `None`, which is full access, only for an administrator without restrictions.
+    pub(super) fn translate(mut self, is_administrator: bool) -> Option<Permissions> {
+        let entry = self.entry;
+        let [configure, write, read] =
+            ["configure", "write", "read"].map(|right| self.pattern(right, text(entry, right)));
+        let has_everything = configure.matches_all() && write.matches_all() && read.matches_all();
+        if is_administrator && has_everything && self.topic_permissions().is_empty() {
+            return None;
+        }
+        let configure = self.resources("configure", &configure);
+        let subscribe = self.messages("read", &read);
+        let mut publish = self.messages("write", &write);
+
+        // RabbitMQ checks `amq.default` to publish to a queue, and the queue's name to bind it. Here the queue's subject
+        // allows both, and its `.bind` subject only the latter.
+        let can_bind = !subscribe.exchanges.is_empty() || !subscribe.topics.is_empty();
+        if !write.matches(DEFAULT) {
+            let bindable = publish.queues.iter().filter(|_| can_bind);
+            publish.queues = bindable.map(|queue| format!("{queue}.bind")).collect();
+            publish.deny.push(DIRECT_REPLIES.to_owned());
+        } else if !can_bind {
+            publish.queues = [ALL_QUEUES.to_owned()].into();
+        } else if !write.matches_all() {
+            self.warn("amq.default reaches only the queues that write matches: granting others would allow binding them");
+        }
+        Some(Permissions {
+            publish: self.finish("write", publish),
+            subscribe: self.finish("read", subscribe),
+            configure: self.finish("configure", configure),
+            allow_responses: None,
+        })
+    }
+
+    fn warn(&mut self, message: &str) {
+        let (user, vhost) = (text(self.entry, "user"), vhost_of(self.entry));
+        self.warnings
+            .push(format!("user {user:?} in {vhost:?}: {message}"));
+    }
+
+    fn pattern(&mut self, right: &str, regex: &str) -> Pattern {
+        Pattern::parse(regex).unwrap_or_else(|| {
+            self.warn(&format!(
+                "{right} {regex:?} uses unsupported syntax and grants nothing"
+            ));
+            Pattern::default()
+        })
+    }
+
+    fn in_vhost(&self, kind: &str) -> Vec<&'a Value> {
+        items(self.definitions, kind)
+            .iter()
+            .filter(|item| vhost_of(item) == vhost_of(self.entry))
+            .collect()
+    }
+
+    fn topic_permissions(&self) -> Vec<&'a Value> {
+        let mut all = self.in_vhost("topic_permissions");
+        all.retain(|item| item["user"] == self.entry["user"]);
+        all
+    }
+
+    /// A name is one token, so a pattern for some names has to become a list of them.
+    fn resources(&mut self, right: &str, pattern: &Pattern) -> Grant {
+        let mut grant = Grant::default();
+        if pattern.matches_all() {
+            grant.queues.insert(ALL_QUEUES.to_owned());
+            grant.exchanges.insert(ALL_EXCHANGES.to_owned());
+            return grant;
+        }
+        if pattern.is_partial || !pattern.prefixes.is_empty() {
+            let regex = text(self.entry, right);
+            self.warn(&format!(
+                "{right} {regex:?} is narrowed to the matching queues and exchanges in the file"
+            ));
+        }
+        let names = |kind: &str| -> BTreeSet<&str> {
+            self.in_vhost(kind)
+                .into_iter()
+                .map(|item| text(item, "name"))
+                .collect()
+        };
+        let (mut queues, mut exchanges) = (names("queues"), names("exchanges"));
+        exchanges.extend(PREDECLARED);
+        for name in pattern.names.iter().map(String::as_str) {
+            if !queues.contains(name) && !exchanges.contains(name) {
+                queues.insert(name);
+                exchanges.insert(name);
+            }
+        }
+        exchanges.retain(|name| ![DEFAULT, TOPIC].contains(name));
+        let matches = |name: &&str| !name.is_empty() && pattern.matches(name);
+        grant.queues = queues.into_iter().filter(matches).map(subject_of).collect();
+        grant.exchanges = exchanges
+            .into_iter()
+            .filter(matches)
+            .map(subject_of_exchange)
+            .collect();
+        grant
+    }
+
+    /// `read` or `write`, restricted by topic permissions.
+    fn messages(&mut self, right: &str, pattern: &Pattern) -> Grant {
+        let mut grant = self.resources(right, pattern);
+        if pattern.matches(TOPIC) {
+            grant.topics.insert(ALL_TOPICS.to_owned());
+        }
+        for permission in self.topic_permissions() {
+            let (exchange, regex) = (text(permission, "exchange"), text(permission, right));
+            let expanded = regex
+                .replace("{username}", &regex::escape(text(self.entry, "user")))
+                .replace("{vhost}", &regex::escape(vhost_of(self.entry)))
+                // A NUL stands in for the client ID until the keys are subjects.
+                .replace("{client_id}", r"\x00");
+            let keys = self.pattern(&format!("topic {right}"), &expanded);
+            if exchange.is_empty() || !pattern.matches(exchange) || keys.matches_all() {
+                continue;
+            }
+            if exchange == TOPIC {
+                let (topics, is_exact) = topics_of(&keys);
+                if !is_exact {
+                    self.warn(&format!("topic {right} {regex:?} is narrowed to {topics:?}"));
+                }
+                grant.topics = topics;
+            } else {
+                self.warn(&format!(
+                    "{right} on exchange {exchange:?} is denied: only amq.topic has topic permissions"
+                ));
+                grant.deny.push(subject_of_exchange(exchange));
+            }
+        }
+        grant
+    }
+
+    /// `>` also matches queues, exchanges and APIs, and a deny rule can only take those away entirely.
+    fn finish(&mut self, right: &str, mut grant: Grant) -> SubjectPermission {
+        if grant.topics.contains(ALL_TOPICS) {
+            let kinds = [(&grant.queues, ALL_QUEUES), (&grant.exchanges, ALL_EXCHANGES)];
+            if kinds
+                .iter()
+                .all(|(granted, all)| granted.is_empty() || granted.contains(*all))
+            {
+                let absent = kinds
+                    .iter()
+                    .filter(|(granted, _)| granted.is_empty())
+                    .map(|(_, all)| *all);
+                grant.deny.extend(absent.chain(API_SUBJECTS).map(str::to_owned));
+            } else {
+                grant.topics = self.bound_topics();
+                self.warn(&format!(
+                    "{right} on amq.topic is narrowed to the topics bound in the file: {:?}",
+                    grant.topics
+                ));
+            }
+        }
+        let all = grant
+            .topics
+            .into_iter()
+            .chain(grant.queues)
+            .chain(grant.exchanges);
+        let (allow, invalid): (Vec<String>, Vec<String>) = all.partition(|subject| is_word(subject));
+        for subject in invalid {
+            self.warn(&format!(
+                "{right} on {subject:?} is not granted: a permission cannot contain whitespace"
+            ));
+        }
+        SubjectPermission {
+            allow: Some(allow),
+            deny: grant.deny,
+        }
+    }
+
+    /// All topics that share their first word with a binding of `amq.topic`.
+    fn bound_topics(&self) -> BTreeSet<String> {
+        let bindings = self
+            .in_vhost("bindings")
+            .into_iter()
+            .filter(|binding| binding["source"] == TOPIC);
+        bindings
+            .filter_map(|binding| text(binding, "routing_key").split('.').next())
+            .filter(|word| !["*", "#"].contains(word))
+            .filter_map(subject_of_key)
+            .flat_map(|word| [format!("{word}.>"), word])
+            .collect()
+    }
+}
+
+/// The subjects of the routing keys that a pattern matches, and whether those are all.
+fn topics_of(keys: &Pattern) -> (BTreeSet<String>, bool) {
+    let mut is_exact = !keys.is_partial;
+    let mut topics: Vec<Option<String>> = keys.names.iter().map(|key| subject_of_key(key)).collect();
+    for prefix in &keys.prefixes {
+        let words = prefix.strip_suffix('.');
+        topics.push(subject_of_key(words.unwrap_or(prefix)).map(|subject| format!("{subject}.>")));
+        if words.is_none() {
+            is_exact = false;
+            topics.push(subject_of_key(prefix).filter(|_| keys.matches(prefix)));
+        }
+    }
+    is_exact &= topics.iter().all(Option::is_some);
+    (topics.into_iter().flatten().collect(), is_exact)
+}
+
+/// Returns `None` for a key that could reach `$` subjects, or that has a special meaning on either side.
+fn subject_of_key(key: &str) -> Option<String> {
+    let is_special = key.starts_with(['$', '\0']) || key.contains(['%', '*', '#']);
+    (!is_special).then(|| escaped(key, address::dotted_to_subject).replace('\0', "%c"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::import::permits;
+
+    fn translate([configure, write, read]: [&str; 3], topics: &[(&str, &str)]) -> (Permissions, usize) {
+        let topics = topics
+            .iter()
+            .map(|(exchange, keys)| json!({"user": "u", "exchange": exchange, "write": keys, "read": keys}));
+        let definitions = json!({
+            "queues": [{"name": "app.jobs"}, {"name": "pay"}, {"name": "app.other", "vhost": "other"}],
+            "exchanges": [{"name": "app.events"}],
+            "bindings": [{"source": TOPIC, "routing_key": "news.#"}, {"source": TOPIC, "routing_key": "#"}],
+            "topic_permissions": topics.collect::<Vec<_>>(),
+        });
+        let entry = json!({"user": "u", "configure": configure, "write": write, "read": read});
+        let mut warnings = Vec::new();
+        let translator = Translator {
+            definitions: &definitions,
+            entry: &entry,
+            warnings: &mut warnings,
+        };
+        (translator.translate(false).unwrap(), warnings.len())
+    }
+
+    fn allowed(side: &SubjectPermission) -> String {
+        side.allow.as_ref().unwrap().join(" ")
+    }
+
+    #[test]
+    fn patterns_become_lists_of_names() {
+        let (rights, warnings) = translate(["^(?!pay)", "^$", r"^app\."], &[]);
+        assert_eq!(
+            allowed(&rights.subscribe),
+            "$QUEUE.app%2Ejobs $EXCHANGE.app%2Eevents"
+        );
+        assert_eq!(allowed(&rights.publish) + &allowed(&rights.configure), "");
+        assert_eq!(warnings, 2);
+    }
+
+    #[test]
+    fn publishing_to_a_queue_needs_the_default_exchange() {
+        for (write, read, expected) in [
+            ("^pay$", ".*", "$QUEUE.pay.bind"),
+            (r"^amq\.default$", "^pay$", "$QUEUE.>"),
+            (r"^(amq\.default|pay)$", ".*", "$QUEUE.pay"),
+        ] {
+            assert_eq!(allowed(&translate(["", write, read], &[]).0.publish), expected);
+        }
+    }
+
+    #[test]
+    fn all_topics_grant_nothing_else() {
+        for (read, has_queue) in [
+            (".*", true),
+            (r"^amq\.topic$", false),
+            (r"^(amq\.topic|app\.jobs)$", false),
+        ] {
+            let side = translate(["", "", read], &[]).0.subscribe;
+            assert!(
+                permits(&side, "news.a") && !permits(&side, "$JS.API.INFO"),
+                "{read}"
+            );
+            assert_eq!(permits(&side, "$QUEUE.pay"), has_queue, "{read}");
+        }
+    }
+
+    #[test]
+    fn topic_permissions_restrict_their_exchange() {
+        let topics = [
+            (TOPIC, r"^({username}\.{client_id}\.|\$JS\.|{client_id}\.)"),
+            ("app.events", "^a"),
+        ];
+        let (rights, warnings) = translate([".*"; 3], &topics);
+        assert_eq!(allowed(&rights.publish), "u.%c.> $QUEUE.> $EXCHANGE.>");
+        assert_eq!(rights.publish.deny, ["$EXCHANGE.app%2Eevents"]);
+        assert_eq!(warnings, 4);
+    }
+}
