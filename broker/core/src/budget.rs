@@ -82,6 +82,13 @@ impl Charge {
             .fetch_add(self.counted().wrapping_sub(before), Relaxed);
     }
 
+    /// Whether the other charges leave room for one of this size. For callers that reject or reduce work instead of waiting.
+    pub fn has_room(&self) -> bool {
+        let (limit, used) = (self.budget.limit, self.budget.used.load(Relaxed));
+        let reserve = if self.bytes <= MEDIUM_BYTES { 0 } else { limit / 4 };
+        self.bytes == 0 || used.saturating_sub(self.counted()) <= limit - reserve
+    }
+
     fn counted(&self) -> usize {
         if self.is_overdraft { 0 } else { self.bytes }
     }

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use mainstem_record::{Batch, Native};
 
 use crate::Lead;
@@ -25,6 +26,8 @@ impl FrontId {
     /// Dead letters of queues.
     pub const QUEUES: Self = Self(5);
     pub const KAFKA: Self = Self(4);
+    /// Durable routing, which passes outcomes on to the frontends.
+    pub const ROUTER: Self = Self(6);
 
     /// Each of its tickets comes back, also where nobody knows what became of the message, and of streams without
     /// acknowledgements. Clients of NATS stop waiting by themselves, and take no answer for one that is not known.
@@ -58,9 +61,13 @@ pub trait Outlet: Send + Sync + 'static {
     /// Another node leads the consumer's group now: says to it what a client said here.
     fn pass_on(&self, consumer: &ConsumerRef, said: Said);
 
-    /// A stream now captures `new` instead of `old`. Both are empty where there is no stream: before it is created,
-    /// after it is deleted.
-    fn captures_changed(&self, stream: &StreamRef, old: &[Box<str>], new: &[Box<str>]);
+    /// A stream was created or reconfigured, or deleted (`None`). Also called for each stream during the start, and may repeat.
+    fn stream_changed(&self, _stream: &StreamRef, _config: Option<&Arc<StreamConfig>>) {}
+
+    /// Another node [enforces](crate::Streams::enforce) the routes that the stream holds. Completes once they apply here.
+    fn catch_up(&self, _stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Something happened that operators may want to know.
     fn advisory(&self, account: &str, advisory: Advisory);
@@ -114,6 +121,18 @@ pub trait Outlet: Send + Sync + 'static {
     /// One that can not be read is passed over.
     fn unpack(&self, batch: &Batch<'_>, from: u32, show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>) {
         let _ = (batch, from, show);
+    }
+
+    /// As [`unpack`](Outlet::unpack), for an async task. Returns false if decompression takes too long for that; `unpack` is then
+    /// called on a thread of its own.
+    fn try_unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        self.unpack(batch, from, show);
+        true
     }
 
     /// The data of a batch without the messages of these numbers, which are in order. The others keep theirs. `None`: it would be

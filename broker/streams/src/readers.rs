@@ -32,6 +32,8 @@ struct Pool {
     under_way: Arc<AtomicUsize>,
     /// Told when a thread has ended.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
+    /// One thread at a time decompresses, so that the others remain free for the disk.
+    decompressing: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Counts as a read until it is dropped.
@@ -63,6 +65,7 @@ impl Readers {
             reads: ArcSwapOption::from_pointee(sender),
             under_way: Arc::default(),
             ended: Mutex::new(all_ended),
+            decompressing: Arc::default(),
         })))
     }
 
@@ -115,6 +118,19 @@ impl Readers {
             true => answer.await.map_err(|_| Error::NotAvailable),
             false => Err(Error::TooManyRequests),
         }
+    }
+
+    /// Runs CPU-bound work on a large batch, in the order of the calls.
+    pub(crate) async fn decompress<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let turn = Arc::clone(&self.0.decompressing).lock_owned().await;
+        self.ask(move || {
+            let _turn = turn;
+            work()
+        })
+        .await
     }
 
     /// Looks at a group's state without holding it up: what that needs of the disk is read with the state free, and then it is

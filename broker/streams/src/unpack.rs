@@ -7,11 +7,14 @@ use mainstem_record::{Batch, EntryBuilder, EntryReader, Native, Record};
 use mainstem_storage::StorageError;
 
 use crate::command::{Conditions, Publish, StreamId, record_in, unconditional};
+use crate::machine::Position;
 use crate::outlet::Outlet;
 
 /// Messages that are taken out of a batch at once, and bytes from which on it is enough.
 const MOST: u32 = 256;
 const ENOUGH_BYTES: usize = 512 << 10;
+/// The same for a batch that is slow to decompress: each pass starts at its beginning.
+const ENOUGH_SLOW_BYTES: usize = 4 << 20;
 
 /// What stands at a place of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +69,34 @@ pub(crate) struct Unpacked {
 impl Unpacked {
     /// Takes out messages from number `from` on, at least one.
     pub(crate) fn new(outlet: &dyn Outlet, batch: &Batch<'_>, from: u32) -> Self {
+        Self::collect(batch, from, ENOUGH_SLOW_BYTES, |show| {
+            outlet.unpack(batch, from, show)
+        })
+    }
+
+    /// `None` if the batch is too slow to decompress in an async task.
+    pub(crate) fn try_new(outlet: &dyn Outlet, batch: &Batch<'_>, from: u32) -> Option<Self> {
+        let mut is_complete = false;
+        let unpacked = Self::collect(batch, from, ENOUGH_BYTES, |show| {
+            is_complete = outlet.try_unpack(batch, from, show)
+        });
+        is_complete.then_some(unpacked)
+    }
+
+    /// As [`new`](Self::new), for the batch at a position of an entry.
+    pub(crate) fn at(outlet: &dyn Outlet, entry: &[u8], position: &Position) -> Option<Self> {
+        match find(entry, position.ordinal as usize) {
+            Ok(Found::Batch(batch)) => Some(Self::new(outlet, &batch, position.part)),
+            _ => None,
+        }
+    }
+
+    fn collect(
+        batch: &Batch<'_>,
+        from: u32,
+        enough_bytes: usize,
+        unpack: impl FnOnce(&mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>),
+    ) -> Self {
         let most = batch.messages.saturating_sub(from).clamp(1, MOST);
         let mut builder = EntryBuilder::new(0);
         let skip = |builder: &mut EntryBuilder, to: u32| {
@@ -74,7 +105,7 @@ impl Unpacked {
             }
         };
         let mut is_enough = false;
-        outlet.unpack(batch, from, &mut |number, message| {
+        unpack(&mut |number, message| {
             let place = number.saturating_sub(from);
             if place >= most {
                 return ControlFlow::Break(());
@@ -85,7 +116,7 @@ impl Unpacked {
                 record: Record::Native(message),
             };
             builder.push_with(|out| publish.encode(StreamId(0), out));
-            is_enough = builder.entry_bytes() >= ENOUGH_BYTES;
+            is_enough = builder.entry_bytes() >= enough_bytes;
             match is_enough {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),

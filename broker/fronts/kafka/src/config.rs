@@ -1,6 +1,7 @@
 //! Settings of the front, parsed and validated.
 
 use mainstem_net::config::TlsConfig;
+use mainstem_topics::Options;
 
 /// Where Kafka listens if nobody says so.
 pub const DEFAULT_PORT: u16 = 9092;
@@ -59,6 +60,17 @@ impl Default for KafkaConfig {
             partitions: 1,
             connect_timeout_ms: 10_000,
             write_deadline_ms: 10_000,
+        }
+    }
+}
+
+impl KafkaConfig {
+    pub(crate) fn topic_options(&self) -> Options {
+        Options {
+            max_batch_bytes: self.max_batch_bytes,
+            partitions: self.partitions,
+            max_transaction_ms: self.max_transaction_ms,
+            session_timeout_ms: self.session_timeout_ms,
         }
     }
 }

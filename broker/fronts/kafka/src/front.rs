@@ -1,87 +1,39 @@
 //! What all connections of the front share.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
 use mainstem_front::desk::Desk;
 use mainstem_front::ports::Listening;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
+use mainstem_topics::{Topics, calls, count, records};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::brokers::Brokers;
+use crate::admin::brokers::{self, Brokers};
+use crate::admin::operator::Clerk;
 use crate::config::KafkaConfig;
-use crate::groups::Coordinator;
-use crate::operate::Clerk;
-use crate::orders::Turns;
-use crate::tickets::Tickets;
-use crate::{compaction, messages, questions, transactions};
-
-const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
-const COMPACTION_EVERY: Duration = Duration::from_secs(5);
 
 /// Shared state of the front.
 pub struct Front {
     pub config: ArcSwap<KafkaConfig>,
-    /// Users, as all fronts know them.
-    pub auth: Arc<ArcSwap<Authenticator>>,
-    pub(crate) hash_pool: HashPool,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) counts: Counts,
     pub(crate) operators: OnceLock<Arc<Desk<Clerk>>>,
-    /// What looks after transactions and compacted topics.
-    chores: Mutex<JoinSet<()>>,
     pub(crate) brokers: Brokers,
-    pub(crate) tickets: Tickets,
-    pub(crate) turns: Turns,
-    store: ArcSwapOption<Store>,
-    listening: OnceLock<Listening>,
-    /// What connections have to look at, besides their clients.
-    pub(crate) news: watch::Sender<News>,
-}
-
-/// Streams, while there are some.
-pub struct Store {
-    pub(crate) streams: Arc<Streams>,
-    pub(crate) groups: Coordinator,
-    pub(crate) transactions: transactions::Coordinator,
-    pub(crate) counts: Arc<Counts>,
-}
-
-impl Store {
-    /// Milliseconds since the Unix epoch.
-    pub(crate) fn now_ms(&self) -> i64 {
-        (self.streams.wall_ns() / 1_000_000) as i64
-    }
-
-    fn start_chores(self: &Arc<Self>) -> JoinSet<()> {
-        let (mut chores, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
-        chores.spawn(async move {
-            loop {
-                tokio::time::sleep(TRANSACTIONS_EVERY).await;
-                one.tend_transactions().await;
-            }
-        });
-        chores.spawn(async move {
-            loop {
-                tokio::time::sleep(COMPACTION_EVERY).await;
-                compaction::tend(&other).await;
-            }
-        });
-        chores
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct News {
-    /// How often users were loaded anew.
-    pub(crate) users: u64,
-    pub(crate) is_stopping: bool,
+    store: ArcSwapOption<Topics>,
+    /// The topic service's background tasks.
+    tasks: Mutex<JoinSet<()>>,
+    listening: ArcSwap<Listening>,
+    /// Also signals each reload of the configuration.
+    pub(crate) stopping: watch::Sender<bool>,
 }
 
 /// What happened since the start, and what is there now.
@@ -91,71 +43,52 @@ pub(crate) struct Counts {
     pub(crate) connections: AtomicU64,
     pub(crate) refused: AtomicU64,
     pub(crate) requests: AtomicU64,
-    pub(crate) records_in: AtomicU64,
-    pub(crate) bytes_in: AtomicU64,
     pub(crate) bytes_out: AtomicU64,
-    /// Records that others could not be shown.
-    pub(crate) unreadable: AtomicU64,
-    /// Transactions.
-    pub(crate) committed: AtomicU64,
-    pub(crate) aborted: AtomicU64,
-    /// Records that compaction removed.
-    pub(crate) compacted: AtomicU64,
-}
-
-pub(crate) fn count(counter: &AtomicU64, more: u64) {
-    counter.fetch_add(more, Ordering::Relaxed);
+    pub(crate) topics: Arc<mainstem_topics::Counts>,
 }
 
 impl Front {
-    pub fn new(config: KafkaConfig, auth: Arc<ArcSwap<Authenticator>>, hash_pool: HashPool) -> Self {
+    pub fn new(node: Arc<Node>, config: KafkaConfig, access: Arc<Access>) -> Self {
         Self {
             config: ArcSwap::from_pointee(config),
-            auth,
-            hash_pool,
-            counts: Arc::default(),
+            node,
+            access,
+            counts: Counts::default(),
             operators: OnceLock::new(),
-            chores: Mutex::default(),
             brokers: Brokers::default(),
-            tickets: Tickets::default(),
-            turns: Turns::default(),
             store: ArcSwapOption::empty(),
-            listening: OnceLock::new(),
-            news: watch::Sender::default(),
+            tasks: Mutex::default(),
+            listening: ArcSwap::default(),
+            stopping: watch::Sender::default(),
         }
     }
 
     /// There are streams now; `None`: not any more, and there are no topics. Call it on the runtime that serves connections.
     pub fn set_streams(&self, streams: Option<Arc<Streams>>) {
-        let store = streams.map(|streams| {
-            Arc::new(Store {
-                streams,
-                groups: Coordinator::default(),
-                transactions: transactions::Coordinator::default(),
-                counts: Arc::clone(&self.counts),
-            })
-        });
-        *self.chores.lock().unwrap_or_else(PoisonError::into_inner) =
-            store.as_ref().map(Store::start_chores).unwrap_or_default();
+        let options = self.config.load().topic_options();
+        let store = streams.map(|streams| Topics::new(streams, options, Arc::clone(&self.counts.topics)));
+        *self.tasks.lock().unwrap_or_else(PoisonError::into_inner) =
+            store.as_ref().map(Topics::start).unwrap_or_default();
         self.store.store(store);
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Store>> {
+    pub(crate) fn store(&self) -> Option<Arc<Topics>> {
         self.store.load_full()
     }
 
     pub(crate) fn listening(&self) -> Listening {
-        self.listening.get().cloned().unwrap_or_default()
+        Listening::clone(&self.listening.load())
     }
 
     pub(crate) fn set_listening(&self, listening: Listening) {
-        // A second call would contradict what was told already.
-        let _ = self.listening.set(listening);
+        self.listening.store(Arc::new(listening));
     }
 
     /// As [`Outlet::published`](mainstem_streams::Outlet::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        self.tickets.published(outcomes);
+        if let Some(store) = &*self.store.load() {
+            store.published(outcomes);
+        }
     }
 
     /// As [`Outlet::unpack`](mainstem_streams::Outlet::unpack).
@@ -165,13 +98,24 @@ impl Front {
         from: u32,
         show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
     ) {
-        let passed_over = messages::unpack(batch, from, show);
-        count(&self.counts.unreadable, passed_over);
+        count(&self.counts.topics.unreadable, records::unpack(batch, from, show));
     }
 
-    /// As [`Outlet::asked`](mainstem_streams::Outlet::asked).
+    /// As [`Outlet::try_unpack`](mainstem_streams::Outlet::try_unpack).
+    pub fn try_unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        let skipped = records::try_unpack(batch, from, show);
+        count(&self.counts.topics.unreadable, skipped.unwrap_or_default());
+        skipped.is_some()
+    }
+
+    /// Handles another node's call.
     pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
-        let front = Arc::clone(self);
-        Box::pin(async move { questions::answer(&front, &question).await })
+        let (store, address) = (self.store(), brokers::own_address(self));
+        Box::pin(async move { calls::answer(store.as_deref(), address, &question).await })
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mainstem_core::auth::Authenticator;
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
 use tokio::time::Instant;
@@ -20,15 +19,7 @@ impl Served for Front {
     type Config = KafkaConfig;
 
     fn ports(config: &KafkaConfig) -> Option<Ports<'_>> {
-        config.enabled.then_some(Ports {
-            protocol: "Kafka",
-            host: config.host.as_deref(),
-            port: config.port,
-            default_port: DEFAULT_PORT,
-            tls: config.tls.as_ref(),
-            websocket: None,
-            subprotocols: &[],
-        })
+        config.enabled.then(|| ports(config))
     }
 
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
@@ -40,19 +31,34 @@ impl Served for Front {
     }
 
     /// Each connection looks at its own user.
-    async fn reload(&self, config: KafkaConfig, _old: &Arc<Authenticator>) {
+    async fn reload(&self, config: KafkaConfig) {
+        if let Some(store) = self.store() {
+            store.set_options(config.topic_options());
+        }
         self.config.store(Arc::new(config));
         if let Some(operators) = self.operators.get() {
             operators.attend();
         }
-        self.news.send_modify(|news| news.users += 1);
+        self.stopping.send_modify(|_| ());
     }
 
     async fn end_clients(self: &Arc<Self>, timeout: Duration) {
-        self.news.send_modify(|news| news.is_stopping = true);
+        self.stopping.send_replace(true);
         let deadline = Instant::now() + timeout;
         while self.counts.open.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
             tokio::time::sleep(LOOK).await;
         }
+    }
+}
+
+pub(crate) fn ports(config: &KafkaConfig) -> Ports<'_> {
+    Ports {
+        protocol: "Kafka",
+        host: config.host.as_deref(),
+        port: config.port,
+        default_port: DEFAULT_PORT,
+        tls: config.tls.as_ref(),
+        websocket: None,
+        subprotocols: &[],
     }
 }

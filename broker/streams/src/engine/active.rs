@@ -254,6 +254,7 @@ fn of_state(
         first: None,
         is_ready: false,
         is_reading: false,
+        unpacked: None,
         last_index: 0,
         misses: None,
     }

@@ -72,6 +72,8 @@ pub(super) struct Consumer {
     pub(super) is_ready: bool,
     /// Its next messages are being read.
     pub(super) is_reading: bool,
+    /// Messages that a reader thread has just decompressed for it, by entry index and ordinal.
+    pub(super) unpacked: Option<Box<((u64, u32), crate::unpack::Unpacked)>>,
     /// The entry of the log that the last slice ended in.
     pub(super) last_index: u64,
     /// What was missed in the state when its next messages were looked for.

@@ -52,6 +52,8 @@ pub(super) struct Picks {
     pub(super) cut: u64,
     /// Entries that hold what was cut off, and have to be read from the disk.
     pub(super) unread: Vec<u64>,
+    /// The next message and its entry, if a reader thread has to decompress it.
+    pub(super) compressed: Option<(Position, bytes::Bytes)>,
     /// Messages that were delivered as often as allowed, with that number.
     pub(super) give_up: Vec<(u64, u64)>,
     /// Messages that are not there any more.
@@ -98,6 +100,7 @@ pub(super) fn collect(
         stop: Stop::Slice,
         cut: 0,
         unread: Vec::new(),
+        compressed: None,
         give_up: Vec::new(),
         gone: Vec::new(),
     };

@@ -11,7 +11,8 @@ use super::Engine;
 use super::consumer::Consumer;
 use super::input::Key;
 use crate::clock::Clock;
-use crate::machine::Missed;
+use crate::machine::{Missed, Position};
+use crate::unpack::Unpacked;
 
 /// Reads of one engine at once: with more, who reads a single message would wait for them all.
 const AT_ONCE: usize = 8;
@@ -54,6 +55,41 @@ impl Engine {
                 false => self.reading.waiting.push_back((key, unread)),
             }
         }
+    }
+
+    /// Has a large batch decompressed for a consumer, and then serves it.
+    pub(super) fn decompress_for(&mut self, key: Key, position: Position, entry: Bytes) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        consumer.is_reading = true;
+        let (readers, outlet, desk) = (
+            self.parts.readers.clone(),
+            self.parts.outlet.clone(),
+            self.parts.desk.clone(),
+        );
+        let entries = Entries::from_iter([(position.index, Some(entry.clone()))]);
+        tokio::spawn(async move {
+            let unpacked = readers
+                .decompress(move || Unpacked::at(&*outlet, &entry, &position))
+                .await;
+            let unpacked = unpacked
+                .ok()
+                .flatten()
+                .map(|unpacked| Box::new(((position.index, position.ordinal), unpacked)));
+            desk.run(move |engine| {
+                if unpacked.is_none() {
+                    engine.hold(key, BUSY_NS);
+                }
+                if let Some(consumer) = engine.consumers.get_mut(&key) {
+                    (consumer.is_reading, consumer.unpacked) = (false, unpacked);
+                    engine.serve_with(key, &entries);
+                }
+                if let Some(consumer) = engine.consumers.get_mut(&key) {
+                    consumer.unpacked = None;
+                }
+            });
+        });
     }
 
     fn begin_read(&mut self, key: Key, unread: Unread) {

@@ -84,7 +84,9 @@ impl Engine {
         }
         let unread = std::mem::take(&mut picks.unread);
         self.after(key, &picks);
-        if !unread.is_empty() {
+        if let Some((position, entry)) = picks.compressed.take() {
+            self.decompress_for(key, position, entry);
+        } else if !unread.is_empty() {
             self.read_for(key, Unread::Entries(unread));
         }
         match outcome {

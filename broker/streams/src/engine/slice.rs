@@ -16,6 +16,8 @@ use crate::unpack::{Found, Unpacked, find};
 
 /// What a delivery costs on the way besides its subject, headers and payload, about: for flow control and rates.
 const OVERHEAD_BYTES: u64 = 64;
+/// A slice ends once it has decompressed this much: its size was estimated from compressed bytes.
+const UNPACKED_BYTES: usize = 1 << 20;
 
 /// Delivers the picks to those who wait. Those that are neither in RAM nor among what was `read` stay for the next turn.
 pub(super) fn hand_out(
@@ -30,44 +32,78 @@ pub(super) fn hand_out(
     let (mut frames, mut places) =
         load(parts, &picks.list, read).inspect_err(|_| consumer.put_back(&picks.list))?;
     if places.len() < picks.list.len() {
-        let cut = &picks.list[places.len()..];
-        consumer.put_back(cut);
-        picks.cut = cut.iter().filter(|pick| pick.is_new).count() as u64;
-        picks.unread = cut.iter().map(|pick| pick.position.index).collect();
+        picks.unread = picks.list[places.len()..]
+            .iter()
+            .map(|pick| pick.position.index)
+            .collect();
         picks.unread.dedup();
-        // The next one that is to be delivered as published is due.
-        consumer.pace.not_before_ns = consumer.pace.not_before_ns.min(now_ns);
-        picks.list.truncate(places.len());
-        picks.stop = Stop::Unread;
+        cut(consumer, picks, places.len(), now_ns, Stop::Unread);
     }
-    let picks = &picks.list;
     consumer.last_index = picks
+        .list
         .last()
         .map_or(consumer.last_index, |last| last.position.index);
     let wall_ns = parts.clock.wall_ns();
-    let share = picks.len().div_ceil(consumer.waiting.peers().max(1)) as u64;
+    let share = picks.list.len().div_ceil(consumer.waiting.peers().max(1)) as u64;
     let (mut at, mut given, mut room) = (0, 0, Room::More);
+    let mut unpacked_bytes = 0;
     loop {
         let mut slice = Slice {
             parts,
             now_ns,
             wall_ns,
             room,
-            deliveries: Vec::with_capacity(picks.len() - at),
+            deliveries: Vec::with_capacity(picks.list.len() - at),
         };
         let batch = slice.give(
             consumer,
-            (picks, &mut at),
+            (&picks.list, &mut at),
             (&frames, &places),
             (&mut given, share),
         )?;
         room = slice.room;
         // Its messages are taken out, and it goes on with them.
         let Some(batch) = batch else { return Ok(room) };
-        let unpacked = Unpacked::new(&*parts.outlet, &batch, picks[at].position.part);
-        place(&picks[at..], &unpacked, frames.len(), &mut places[at..]);
+        if unpacked_bytes >= UNPACKED_BYTES
+            || (unpacked_bytes > 0 && parts.clock.steady_ns() > now_ns + super::TURN_NS)
+        {
+            picks.unread.clear();
+            cut(consumer, picks, at, now_ns, Stop::Slice);
+            break;
+        }
+        let position = picks.list[at].position;
+        let ready = consumer.unpacked.take_if(|ready| {
+            ready.0 == (position.index, position.ordinal) && ready.1.ordinal(position.part).is_some()
+        });
+        let Some(unpacked) = ready
+            .map(|ready| ready.1)
+            .or_else(|| Unpacked::try_new(&*parts.outlet, &batch, position.part))
+        else {
+            picks.compressed = places[at].map(|(frame, _)| (position, frames[frame as usize].clone()));
+            cut(consumer, picks, at, now_ns, Stop::Unread);
+            break;
+        };
+        place(&picks.list[at..], &unpacked, frames.len(), &mut places[at..]);
+        unpacked_bytes += unpacked.entry.len();
         frames.push(unpacked.entry);
     }
+    if given > 0 {
+        consumer.waiting.turn();
+    }
+    Ok(room)
+}
+
+/// Leaves the picks from `at` on for a later slice.
+fn cut(consumer: &mut Consumer, picks: &mut Picks, at: usize, now_ns: u64, stop: Stop) {
+    let rest = &picks.list[at..];
+    consumer.put_back(rest);
+    picks.cut += rest.iter().filter(|pick| pick.is_new).count() as u64;
+    // In a replay at the original pace, the next message is due. A rate limit still applies.
+    if consumer.pace.original_up_to.is_some() {
+        consumer.pace.not_before_ns = consumer.pace.not_before_ns.min(now_ns);
+    }
+    picks.list.truncate(at);
+    picks.stop = stop;
 }
 
 /// Where a message stands: which frame, and where in it.

@@ -105,6 +105,17 @@ impl Streams {
         }
     }
 
+    /// Decompresses a large batch off the async threads. A node does so for one batch at a time.
+    ///
+    /// # Errors
+    /// The node is stopping or overloaded.
+    pub async fn decompress<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        self.readers.decompress(work).await
+    }
+
     /// What this node's replica has of a stream.
     ///
     /// # Errors

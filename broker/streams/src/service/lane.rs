@@ -77,7 +77,7 @@ impl Lane {
         match self.log.get_held(self.group.id(), position.index) {
             Ok(stored) => {
                 let entry = mainstem_raft::payload(&stored);
-                Ok(message(&*self.outlet, &entry, position, &mut None)?.found())
+                Ok(message(self, &entry, position, &mut None).await?.found())
             }
             Err(_) => Ok(self.load(&[*position]).await?.pop().and_then(Loaded::found)),
         }
@@ -95,7 +95,7 @@ impl Lane {
             while entries.next_if(|(index, _)| *index != position.index).is_some() {}
             let Some((_, entry)) = entries.peek() else { break };
             messages.push(match entry {
-                Some(entry) => message(&*self.outlet, entry, position, &mut unpacked)?,
+                Some(entry) => message(self, entry, position, &mut unpacked).await?,
                 None => Loaded::Gone,
             });
             if unpacked
@@ -209,12 +209,12 @@ fn read_entries(
 }
 
 /// A message of an entry. `unpacked`: of which record messages were taken out last, and how many bytes were.
-fn message(
-    outlet: &dyn Outlet,
+async fn message(
+    lane: &Lane,
     entry: &Bytes,
     position: &Position,
     unpacked: &mut Option<((u64, u32), Unpacked, usize)>,
-) -> Result<Loaded, StorageError> {
+) -> Result<Loaded, Error> {
     let batch = match find(entry, position.ordinal as usize)? {
         Found::Message(native) => return Ok(Loaded::Message(stored(entry, position, &native))),
         // It was left out of the log, because nobody needs it.
@@ -225,7 +225,18 @@ fn message(
     let is_there = |(of, some, _): &&(_, Unpacked, _)| *of == record && some.ordinal(position.part).is_some();
     if unpacked.as_ref().filter(is_there).is_none() {
         let bytes = unpacked.as_ref().map_or(0, |(_, _, bytes)| *bytes);
-        let some = Unpacked::new(outlet, &batch, position.part);
+        let mut some = Unpacked::try_new(&*lane.outlet, &batch, position.part);
+        if some.is_none() {
+            let (outlet, entry, position) = (Arc::clone(&lane.outlet), entry.clone(), *position);
+            some = Box::pin(
+                lane.readers
+                    .decompress(move || Unpacked::at(&*outlet, &entry, &position)),
+            )
+            .await?;
+        }
+        let Some(some) = some else {
+            return Ok(Loaded::Unreadable);
+        };
         let bytes = bytes + some.entry.len();
         *unpacked = Some((record, some, bytes));
     }

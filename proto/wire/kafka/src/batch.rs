@@ -92,6 +92,12 @@ impl<'a> Batch<'a> {
         Compression::of(self.attributes()).ok_or(InvalidBatch::Compression(self.attributes() & 7))
     }
 
+    /// An upper bound of the decompressed size, found without decompressing.
+    pub fn max_unpacked_bytes(&self) -> usize {
+        self.compression()
+            .map_or(0, |compression| compression.max_unpacked_bytes(self.packed()))
+    }
+
     pub fn is_transactional(&self) -> bool {
         self.attributes() & TRANSACTIONAL != 0
     }

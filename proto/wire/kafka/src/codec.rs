@@ -7,6 +7,9 @@ use bytes::Bytes;
 /// No text is longer, in any version: what one client sends may go to another one in an older one.
 const MAX_TEXT_BYTES: usize = i16::MAX as usize;
 
+/// List items of one message, all lists together. One byte of input can decode to an item of a hundred.
+const MAX_ITEMS: usize = 1 << 17;
+
 /// Why bytes are no message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
@@ -18,12 +21,15 @@ pub enum Malformed {
     Text,
     #[error("unexpected trailing bytes")]
     Rest,
+    #[error("more than {MAX_ITEMS} list items")]
+    TooMany,
 }
 
 /// Takes values from the front of a message of one version.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
+    items: usize,
     pub version: i16,
     pub flexible: bool,
 }
@@ -32,9 +38,15 @@ impl<'a> Reader<'a> {
     pub fn new(message: &'a [u8], version: i16, flexible: bool) -> Self {
         Self {
             rest: message,
+            items: 0,
             version,
             flexible,
         }
+    }
+
+    /// List items read so far.
+    pub fn items(&self) -> usize {
+        self.items
     }
 
     /// What is not taken yet.
@@ -110,6 +122,10 @@ impl<'a> Reader<'a> {
         // No item takes less than a byte. How many are announced says nothing about how many there are.
         if count > self.rest.len() {
             return Err(Malformed::Short);
+        }
+        self.items += count;
+        if self.items > MAX_ITEMS {
+            return Err(Malformed::TooMany);
         }
         let mut items = Vec::new();
         for _ in 0..count {

@@ -8,6 +8,8 @@ use crate::codec::{Malformed, Reader};
 /// What the records of one batch may unpack to in all: a few bytes may announce any amount of zeros.
 const MAX_UNPACKED_BYTES: u64 = 256 << 20;
 
+/// Headers of a record: more than fit into an uncompressed batch of the default size.
+const MAX_HEADERS: i32 = 1 << 20;
 /// Bytes that are unpacked at once.
 const PIECE_BYTES: usize = 8 << 10;
 
@@ -20,12 +22,15 @@ pub enum InvalidRecords {
     Unpack(#[from] io::Error),
     #[error("invalid record: {0}")]
     Record(#[from] Malformed),
+    #[error("decompressed batch is too large")]
+    TooLarge,
 }
 
 /// The records of a batch, in order.
 pub struct Records<'a> {
     unpacked: BufReader<Take<Box<dyn Read + 'a>>>,
     left: i32,
+    bytes_left: usize,
     max_record_bytes: usize,
     record: Vec<u8>,
 }
@@ -65,9 +70,19 @@ impl<'a> Records<'a> {
         Ok(Self {
             unpacked: BufReader::with_capacity(PIECE_BYTES, unpacked.take(MAX_UNPACKED_BYTES)),
             left: batch.count(),
+            bytes_left: usize::MAX,
             max_record_bytes,
             record: Vec::new(),
         })
+    }
+
+    /// Fails with [`InvalidRecords::TooLarge`] at the record that takes the total above `max_bytes`.
+    #[must_use]
+    pub fn limited(self, max_bytes: usize) -> Self {
+        Self {
+            bytes_left: max_bytes,
+            ..self
+        }
     }
 
     /// The next one; `None`: that was all.
@@ -81,6 +96,10 @@ impl<'a> Records<'a> {
         }
         self.left -= 1;
         let length = self.length()?;
+        self.bytes_left = self
+            .bytes_left
+            .checked_sub(length)
+            .ok_or(InvalidRecords::TooLarge)?;
         if length > self.max_record_bytes {
             let mut skipped = (&mut self.unpacked).take(length as u64);
             if io::copy(&mut skipped, &mut io::sink())? < length as u64 {
@@ -119,6 +138,9 @@ impl<'r> Record<'r> {
         let key = part(&mut reader)?;
         let value = part(&mut reader)?;
         let count = i32::try_from(number(&mut reader)?).map_err(|_| Malformed::Length)?;
+        if count > MAX_HEADERS {
+            return Err(Malformed::Length);
+        }
         let record = Self {
             timestamp_delta_ms,
             offset_delta,

@@ -1,0 +1,198 @@
+//! Settings of topics, as clients see and change them.
+
+use mainstem_streams::config::StreamConfig;
+use mainstem_topics::error::Refused;
+use mainstem_topics::settings;
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, AlteredConfig, AlteredResourceResult, ConfigResource,
+    CreatedConfig, DescribeConfigsRequest, DescribeConfigsResponse, DescribedConfig, DescribedResource,
+    IncrementalAlterConfigsRequest,
+};
+
+use crate::admin::brokers;
+use crate::admin::topics::{MAX_DESCRIBED, too_many};
+use crate::connection::{Client, Context};
+
+/// What settings are of.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+
+/// What is to become of a setting.
+const SET: i8 = 0;
+const RESET: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+/// Changes single settings.
+pub(crate) async fn alter(
+    context: &Context<'_>,
+    request: IncrementalAlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let mut resources = Vec::with_capacity(request.resources.len());
+    for resource in request.resources {
+        let topic = context.topic(&resource.name);
+        let before = topic.map(|topic| topic.config).unwrap_or_default();
+        let of = (resource.kind, resource.name);
+        let settings: Result<_, Refused> = resource
+            .configs
+            .into_iter()
+            .map(|config| altered(&before, config))
+            .collect();
+        resources.push(result(context, of, settings, false, request.validate_only).await);
+    }
+    AlterConfigsResponse {
+        throttle_ms: 0,
+        resources,
+    }
+}
+
+fn altered(before: &StreamConfig, config: AlteredConfig) -> Result<(String, Option<String>), Refused> {
+    let values = config.value.as_deref().unwrap_or_default();
+    match (
+        config.operation,
+        settings::listed(before, &config.name, values, config.operation == APPEND),
+    ) {
+        (SET, _) => Ok((config.name, config.value)),
+        (RESET, _) => Ok((config.name, None)),
+        (APPEND | SUBTRACT, Some(list)) => Ok((config.name, Some(list))),
+        _ => Err((
+            ErrorCode::INVALID_CONFIG,
+            format!("{:.100} supports only the SET and DELETE operations", config.name),
+        )),
+    }
+}
+
+/// Sets all settings: what is not named is as by default.
+pub(crate) async fn set(context: &Context<'_>, request: AlterConfigsRequest) -> AlterConfigsResponse {
+    let mut resources = Vec::with_capacity(request.resources.len());
+    for resource in request.resources {
+        let of = (resource.kind, resource.name);
+        let settings = resource.configs.into_iter();
+        let settings = settings.map(|config| (config.name, config.value)).collect();
+        resources.push(result(context, of, Ok(settings), true, request.validate_only).await);
+    }
+    AlterConfigsResponse {
+        throttle_ms: 0,
+        resources,
+    }
+}
+
+async fn result(
+    context: &Context<'_>,
+    (kind, name): (i8, String),
+    settings: Result<Vec<(String, Option<String>)>, Refused>,
+    replace: bool,
+    validate_only: bool,
+) -> AlteredResourceResult {
+    let changed = match settings {
+        Ok(_) if kind != TOPIC => {
+            let why = "broker settings can only be changed in the configuration file";
+            Err((ErrorCode::INVALID_REQUEST, why.to_owned()))
+        }
+        Ok(settings) => {
+            context
+                .configure_topic(&name, settings, replace, validate_only)
+                .await
+        }
+        Err(refused) => Err(refused),
+    };
+    let (error, why) = changed.err().unwrap_or_default();
+    AlteredResourceResult {
+        error,
+        error_message: (!why.is_empty()).then_some(why),
+        kind,
+        name,
+    }
+}
+
+pub(crate) async fn describe_configs(
+    context: &Context<'_>,
+    request: &DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let describe = |index, resource: &ConfigResource| {
+        let found = match index < MAX_DESCRIBED {
+            true => configs_of(context, resource),
+            false => Err(ErrorCode::POLICY_VIOLATION),
+        };
+        let (error, mut configs) = match found {
+            Ok(configs) => (ErrorCode::NONE, configs),
+            Err(error) => (error, Vec::new()),
+        };
+        if let Some(keys) = &resource.keys {
+            configs.retain(|config| keys.contains(&config.name));
+        }
+        if !request.with_synonyms {
+            configs.iter_mut().for_each(|config| config.synonyms = Vec::new());
+        }
+        DescribedResource {
+            error,
+            error_message: (index >= MAX_DESCRIBED).then(too_many),
+            kind: resource.kind,
+            name: resource.name.clone(),
+            configs,
+            ..DescribedResource::default()
+        }
+    };
+    let mut results = Vec::with_capacity(request.resources.len());
+    for (index, resource) in request.resources.iter().enumerate() {
+        tokio::task::coop::consume_budget().await;
+        results.push(describe(index, resource));
+    }
+    DescribeConfigsResponse {
+        throttle_ms: 0,
+        results,
+    }
+}
+
+fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<DescribedConfig>, ErrorCode> {
+    let (client, streams) = (context.client, context.streams);
+    match resource.kind {
+        TOPIC => {
+            let topic = context.topic(&resource.name);
+            let topic = topic.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+            match context.may_see(&topic) {
+                true => Ok(shown(client, &topic.config)),
+                false => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED),
+            }
+        }
+        BROKER => {
+            let config = client.front.config.load();
+            let (host, port) = brokers::reached_at(&client.front, client.local);
+            let sasl = if client.front.access.users().is_required() {
+                "SASL_"
+            } else {
+                ""
+            };
+            let layer = if config.tls.is_some() { "SSL" } else { "PLAINTEXT" };
+            let host = if host.contains(':') {
+                format!("[{host}]")
+            } else {
+                host
+            };
+            Ok(vec![
+                settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
+                settings::of_broker("default.replication.factor", streams.usual_replicas()),
+                settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
+                settings::of_broker("auto.create.topics.enable", config.auto_create),
+                settings::of_broker("num.partitions", config.partitions),
+                settings::of_broker("message.max.bytes", config.max_batch_bytes),
+            ])
+        }
+        _ => Err(ErrorCode::INVALID_REQUEST),
+    }
+}
+
+pub(crate) fn shown(client: &Client, config: &StreamConfig) -> Vec<DescribedConfig> {
+    settings::show(config, client.front.config.load().max_batch_bytes)
+}
+
+pub(crate) fn created(config: DescribedConfig) -> CreatedConfig {
+    CreatedConfig {
+        name: config.name,
+        value: config.value,
+        is_read_only: config.is_read_only,
+        source: config.source,
+        is_sensitive: false,
+    }
+}

@@ -1,0 +1,165 @@
+//! The front's figures.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mainstem_admin::metrics::{Family, MetricSource};
+use mainstem_admin::{BoxFuture, Registry};
+use mainstem_core::Node;
+use mainstem_front::desk::{Desk, Operator};
+use mainstem_topics::Topics;
+use mainstem_topics::groups::lag;
+
+use crate::admin::operator::Clerk;
+use crate::front::Front;
+
+struct Metrics(Arc<Front>);
+
+/// Pairs of group and topic whose lag is told, those with the most first.
+const MAX_LAGS: usize = 1000;
+/// How long other nodes are waited for: without them there are the other figures.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Adds the metrics of the front, and answers operators from now on, on the runtime on which this is called.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, node: &Arc<Node>, operator: Operator) {
+    front
+        .operators
+        .get_or_init(|| Desk::open(node, operator, rand::random(), Clerk(Arc::downgrade(front))));
+    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+}
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        let counts = &self.0.counts;
+        let counters = [
+            (
+                "mainstem_kafka_connections_total",
+                "Client connections accepted.",
+                &counts.connections,
+            ),
+            (
+                "mainstem_kafka_refused_total",
+                "Clients that failed authentication.",
+                &counts.refused,
+            ),
+            (
+                "mainstem_kafka_requests_total",
+                "Client requests.",
+                &counts.requests,
+            ),
+            (
+                "mainstem_kafka_records_in_total",
+                "Records that clients produced.",
+                &counts.topics.records_in,
+            ),
+            (
+                "mainstem_kafka_bytes_in_total",
+                "Bytes of batches that clients produced, after compression.",
+                &counts.topics.bytes_in,
+            ),
+            (
+                "mainstem_kafka_bytes_out_total",
+                "Bytes of batches that clients fetched.",
+                &counts.bytes_out,
+            ),
+            (
+                "mainstem_kafka_unreadable_records_total",
+                "Records not delivered to clients of other protocols because they are unreadable or too large.",
+                &counts.topics.unreadable,
+            ),
+            (
+                "mainstem_kafka_transactions_committed_total",
+                "Transactions that this node committed.",
+                &counts.topics.committed,
+            ),
+            (
+                "mainstem_kafka_transactions_aborted_total",
+                "Transactions that this node aborted.",
+                &counts.topics.aborted,
+            ),
+            (
+                "mainstem_kafka_compacted_records_total",
+                "Records that this node removed by compaction.",
+                &counts.topics.compacted,
+            ),
+        ];
+        let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
+            Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
+        };
+        let mut families: Vec<Family> = counters.into_iter().map(counter).collect();
+        let connections = counts.open.load(Ordering::Relaxed) as u64;
+        families.push(
+            Family::gauge("mainstem_kafka_connections", "Open client connections.").with(&[], connections),
+        );
+        Box::pin(async move {
+            if let Some(store) = self.0.store() {
+                families.extend(coordinated(&store));
+                families.extend(tokio::time::timeout(PATIENCE, lags(&store)).await);
+            }
+            families
+        })
+    }
+}
+
+fn coordinated(store: &Topics) -> [Family; 4] {
+    let groups = store.group_sizes();
+    let members = groups.iter().sum();
+    let open = store.open_transactions();
+    let oldest_s = open
+        .iter()
+        .min()
+        .map_or(0, |begun_ms| (store.now_ms() - begun_ms).max(0) as usize / 1000);
+    let gauges = [
+        (
+            "mainstem_kafka_groups",
+            "Consumer groups that this node coordinates.",
+            groups.len(),
+        ),
+        (
+            "mainstem_kafka_group_members",
+            "Members of the consumer groups that this node coordinates.",
+            members,
+        ),
+        (
+            "mainstem_kafka_transactions",
+            "Open transactions that this node coordinates.",
+            open.len(),
+        ),
+        (
+            "mainstem_kafka_oldest_transaction_seconds",
+            "Age of the oldest open transaction that this node coordinates.",
+            oldest_s,
+        ),
+    ];
+    gauges.map(|(name, help, value)| Family::gauge(name, help).with(&[], value as u64))
+}
+
+async fn lags(store: &Topics) -> Family {
+    let mut groups = Vec::new();
+    for account in store.streams().accounts() {
+        groups.extend(lag::of_account(store, &account, None).await.unwrap_or_default());
+    }
+    let mut lags = Vec::new();
+    for group in &groups {
+        for of_topic in group.partitions.chunk_by(|one, next| one.topic == next.topic) {
+            let labels = [
+                ("account", &*group.account),
+                ("group", &group.group),
+                ("topic", &of_topic[0].topic),
+            ];
+            let lag: Option<u64> = of_topic.iter().map(|partition| partition.lag).sum();
+            lags.extend(lag.map(|lag| (Reverse(lag), labels)));
+        }
+    }
+    lags.sort_unstable();
+    let mut family = Family::gauge(
+        "mainstem_kafka_group_lag",
+        "Consumer lag: offsets between a group's committed position and the end of a topic.",
+    );
+    lags.iter()
+        .take(MAX_LAGS)
+        .for_each(|(Reverse(lag), labels)| family.add(labels, *lag));
+    family
+}

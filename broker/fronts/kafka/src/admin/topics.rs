@@ -1,0 +1,159 @@
+//! Requests that make, grow and remove topics.
+
+use mainstem_streams::config::StreamConfig;
+use mainstem_topics::TopicSpec;
+use mainstem_topics::error::Refused;
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    CreatedTopic, DeleteTopicsRequest, DeleteTopicsResponse, DeletedTopic, DeletedTopicResult, GrownTopic,
+    GrownTopicResult, NewTopic,
+};
+
+use crate::admin::configs::{created, shown};
+use crate::connection::Context;
+
+/// Entries of a request whose results list all settings.
+pub(crate) const MAX_DESCRIBED: usize = 20_000;
+pub(crate) const PLACED: &str = "manual replica assignment is not supported";
+
+pub(crate) fn too_many() -> String {
+    format!("the request has more than {MAX_DESCRIBED} entries")
+}
+
+pub(crate) async fn create(context: &Context<'_>, request: &CreateTopicsRequest) -> CreateTopicsResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for wanted in &request.topics {
+        let made = match topics.len() < MAX_DESCRIBED {
+            true => create_one(context, wanted, request.validate_only).await,
+            false => Err((ErrorCode::POLICY_VIOLATION, too_many())),
+        };
+        topics.push(match made {
+            Ok((partitions, config)) => CreatedTopic {
+                name: wanted.name.clone(),
+                id: context
+                    .topic(&wanted.name)
+                    .map(|topic| topic.id)
+                    .unwrap_or_default(),
+                partitions: partitions as i32,
+                replicas: config.num_replicas as i16,
+                configs: Some(shown(context.client, &config).into_iter().map(created).collect()),
+                ..CreatedTopic::default()
+            },
+            Err((error, why)) => CreatedTopic {
+                name: wanted.name.clone(),
+                error,
+                error_message: (!why.is_empty()).then_some(why),
+                configs: Some(Vec::new()),
+                ..CreatedTopic::default()
+            },
+        });
+    }
+    CreateTopicsResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}
+
+async fn create_one(
+    context: &Context<'_>,
+    wanted: &NewTopic,
+    validate_only: bool,
+) -> Result<(u32, StreamConfig), Refused> {
+    if !are_everywhere(context, wanted.assignments.iter().map(|of| &of.brokers).collect()).await {
+        return Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED.to_owned()));
+    }
+    let (partitions, replicas) = match wanted.assignments.first() {
+        Some(first) => (wanted.assignments.len() as i32, first.brokers.len() as i16),
+        None => (wanted.partitions, wanted.replicas),
+    };
+    let spec = TopicSpec {
+        name: &wanted.name,
+        partitions: (partitions != -1).then_some(partitions),
+        replicas: (replicas != -1).then_some(replicas),
+        settings: wanted
+            .configs
+            .iter()
+            .map(|config| (config.name.clone(), config.value.clone()))
+            .collect(),
+    };
+    context.create_topic(&spec, validate_only).await
+}
+
+/// Each of these partitions is wanted on all nodes, which is the one place that can be promised.
+async fn are_everywhere(context: &Context<'_>, wanted: Vec<&Vec<i32>>) -> bool {
+    if wanted.is_empty() {
+        return true;
+    }
+    let all = context.brokers().await;
+    wanted
+        .iter()
+        .all(|ids| ids.len() == all.len() && all.iter().all(|broker| ids.contains(&broker.id)))
+}
+
+pub(crate) async fn delete(context: &Context<'_>, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+    let named = request.names.into_iter().map(|name| DeletedTopic {
+        name: Some(name),
+        ..DeletedTopic::default()
+    });
+    let mut topics = Vec::new();
+    for DeletedTopic { name, id } in request.topics.into_iter().chain(named) {
+        let name = name.or_else(|| Some(context.topic_by_id(&id)?.name));
+        let deleted = match &name {
+            Some(name) => context.delete_topic(name).await,
+            None => Err((ErrorCode::UNKNOWN_TOPIC_ID, String::new())),
+        };
+        let (error, why) = deleted.err().unwrap_or_default();
+        topics.push(DeletedTopicResult {
+            name,
+            id,
+            error,
+            error_message: (!why.is_empty()).then_some(why),
+        });
+    }
+    DeleteTopicsResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}
+
+pub(crate) async fn create_partitions(
+    context: &Context<'_>,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for wanted in request.topics {
+        let grown = grow(context, &wanted, request.validate_only).await;
+        let (error, why) = grown.err().unwrap_or_default();
+        topics.push(GrownTopicResult {
+            name: wanted.name,
+            error,
+            error_message: (!why.is_empty()).then_some(why),
+        });
+    }
+    CreatePartitionsResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}
+
+async fn grow(context: &Context<'_>, wanted: &GrownTopic, validate_only: bool) -> Result<(), Refused> {
+    let replicas = context
+        .topic(&wanted.name)
+        .map(|topic| topic.config.num_replicas.max(1));
+    let places: Vec<_> = wanted
+        .assignments
+        .iter()
+        .flatten()
+        .map(|of| &of.brokers)
+        .collect();
+    let is_other = places
+        .iter()
+        .any(|brokers| replicas.is_some_and(|replicas| brokers.len() as i32 != replicas));
+    if is_other || !are_everywhere(context, places).await {
+        return Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, PLACED.to_owned()));
+    }
+    context
+        .grow_topic(&wanted.name, wanted.count, validate_only)
+        .await
+}

@@ -1,0 +1,84 @@
+//! Charges the decoded form of a request, and then its response, to the node's request budget. The socket charges its raw bytes.
+
+use std::future::poll_fn;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use mainstem_core::budget::Charge;
+use wire_kafka::{Api, Reader};
+
+use crate::admin::topics::MAX_DESCRIBED;
+use crate::error::Ended;
+
+/// Estimated memory of a list item and of its result.
+const ITEM_BYTES: usize = 256;
+/// The same for a result that lists a topic's settings.
+const SETTINGS_BYTES: usize = 4 << 10;
+/// Admitted even when the budget is exhausted, so that ordinary clients stay connected.
+const SMALL_BYTES: usize = 256 << 10;
+
+pub(crate) struct Memory(Mutex<State>);
+
+struct State {
+    charge: Charge,
+    request_bytes: usize,
+}
+
+impl Memory {
+    pub(super) fn new(charge: Charge) -> Self {
+        Self(Mutex::new(State {
+            charge,
+            request_bytes: 0,
+        }))
+    }
+
+    /// Charges the request that `reader` has decoded, and returns the amount.
+    pub(super) fn admit_request(&self, api: &Api, reader: &Reader<'_>) -> Result<usize, Ended> {
+        let described = match *api {
+            Api::CREATE_TOPICS | Api::DESCRIBE_CONFIGS => reader.items().min(MAX_DESCRIBED),
+            _ => 0,
+        };
+        let bytes = reader.items() * ITEM_BYTES + described * SETTINGS_BYTES;
+        self.lock().request_bytes = bytes;
+        (self.reserve(0) || bytes <= SMALL_BYTES)
+            .then_some(bytes)
+            .ok_or(Ended::NoMemory)
+    }
+
+    /// Charges a response in place of its request. Up to `reserved` bytes were admitted before it was built.
+    pub(super) fn admit_response(&self, bytes: usize, reserved: usize) -> Result<(), Ended> {
+        let reserved = reserved + std::mem::take(&mut self.lock().request_bytes);
+        (self.reserve(bytes) || bytes <= SMALL_BYTES + reserved)
+            .then_some(())
+            .ok_or(Ended::NoMemory)
+    }
+
+    /// Charges `bytes` in addition to the request, and returns whether the budget has room.
+    pub(crate) fn reserve(&self, bytes: usize) -> bool {
+        let state = &mut *self.lock();
+        state.charge.set(state.request_bytes + bytes);
+        state.charge.has_room()
+    }
+
+    pub(super) fn release(&self) {
+        let mut state = self.lock();
+        state.request_bytes = 0;
+        state.charge.set(0);
+    }
+
+    pub(super) async fn expired(&self) -> Ended {
+        poll_fn(|cx| poll_expired(&mut self.lock().charge, cx)).await
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Ready when memory has been held for too long while the budget is exhausted.
+pub(super) fn poll_expired(charge: &mut Charge, cx: &mut Context<'_>) -> Poll<Ended> {
+    match charge.poll_ready(cx) {
+        Poll::Ready(Err(exhausted)) => Poll::Ready(exhausted.into()),
+        _ => Poll::Pending,
+    }
+}

@@ -1,0 +1,268 @@
+//! One connection. Responses are sent in request order.
+//!
+//! Produce requests are pipelined. Any other request starts when all earlier ones have been answered.
+
+pub(crate) mod dedup;
+mod dispatch;
+mod memory;
+mod sasl;
+mod socket;
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join};
+use futures_util::stream::FuturesOrdered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use mainstem_core::auth::Principal;
+use mainstem_net::tls::TlsInfo;
+use mainstem_net::{Accepted, linger};
+use mainstem_topics::count;
+use mainstem_topics::records::{Rest, Sequences};
+use tokio::time::{Instant, sleep_until, timeout};
+use wire_kafka::messages::ProduceRequest;
+use wire_kafka::{Api, Reader, Request};
+
+pub(crate) use self::dispatch::Context;
+use self::dispatch::Reply;
+use self::memory::Memory;
+use self::sasl::Login;
+use self::socket::Socket;
+use crate::error::Ended;
+use crate::front::Front;
+use crate::publish::produce;
+
+/// Produce requests that await their commit, and their total size.
+const MAX_WAITING: usize = 64;
+const MAX_WAITING_BYTES: usize = 64 << 20;
+const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
+
+/// What request handlers know of a connection.
+pub(crate) struct Client {
+    pub(crate) front: Arc<Front>,
+    pub(crate) peer: SocketAddr,
+    pub(crate) local: SocketAddr,
+    tls: Option<TlsInfo>,
+    pub(crate) sequences: Sequences,
+    pub(crate) memory: Memory,
+}
+
+struct Connection {
+    client: Client,
+    login: Login,
+    socket: Socket,
+    /// Produce responses, each with the memory that its request holds.
+    waiting: FuturesOrdered<BoxFuture<'static, (Vec<Bytes>, usize)>>,
+    waiting_bytes: usize,
+}
+
+/// Serves a connection until it ends.
+pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
+    let open = front.counts.open.fetch_add(1, Ordering::Relaxed);
+    count(&front.counts.connections, 1);
+    let max_connections = front.config.load().max_connections;
+    let peer = accepted.peer;
+    let client = Client {
+        front: Arc::clone(&front),
+        peer,
+        local: accepted.local,
+        tls: accepted.tls.take(),
+        sequences: Sequences::default(),
+        memory: Memory::new(front.node.budget.charge()),
+    };
+    let why = match Socket::new(accepted, front.node.budget.charge()) {
+        _ if max_connections > 0 && open >= max_connections => Ended::TooMany,
+        Err(error) => error.into(),
+        Ok(socket) => {
+            let connection = Connection {
+                login: Login::new(&client),
+                client,
+                socket,
+                waiting: FuturesOrdered::new(),
+                waiting_bytes: 0,
+            };
+            let (why, socket) = connection.run().await;
+            if !matches!(why, Ended::Closed | Ended::Broken(_))
+                && let Some((stream, place)) = socket.close()
+            {
+                linger(stream, place).await;
+            }
+            why
+        }
+    };
+    match why.is_trouble() {
+        true => tracing::error!("{peer} - kafka: {why}"),
+        false => tracing::debug!("{peer} - kafka: {why}"),
+    }
+    front.counts.open.fetch_sub(1, Ordering::Relaxed);
+}
+
+impl Connection {
+    async fn run(mut self) -> (Ended, Socket) {
+        let login_until =
+            Instant::now() + Duration::from_millis(self.client.front.config.load().connect_timeout_ms);
+        loop {
+            if let Err(why) = self.step(login_until).await {
+                return (why, self.socket);
+            }
+            self.client.memory.release();
+        }
+    }
+
+    async fn step(&mut self, login_until: Instant) -> Result<(), Ended> {
+        let config = &self.client.front.config;
+        let idle = Duration::from_millis(config.load().idle_timeout_ms);
+        let is_authenticated = self.login.principal().is_some();
+        let max_bytes = if is_authenticated {
+            config.load().max_request_bytes
+        } else {
+            MAX_UNAUTHENTICATED_BYTES
+        };
+        let has_room = self.waiting.len() < MAX_WAITING && self.waiting_bytes < MAX_WAITING_BYTES;
+        tokio::select! {
+            biased;
+            rechecked = self.login.rechecked(&self.client) => rechecked,
+            Some(first) = self.waiting.next(), if !self.waiting.is_empty() => self.acknowledge(first).await,
+            () = sleep_until(login_until), if !is_authenticated => Err(Ended::LoginTimeout),
+            frame = timeout(idle, self.socket.frame(max_bytes, self.waiting_bytes)), if has_room => {
+                self.handle(&frame.unwrap_or(Err(Ended::Idle))?).await
+            }
+        }
+    }
+
+    /// Sends the responses that one fsync completed in one write.
+    async fn acknowledge(&mut self, (mut responses, mut bytes): (Vec<Bytes>, usize)) -> Result<(), Ended> {
+        while let Some(Some((response, more))) = self.waiting.next().now_or_never() {
+            responses.extend(response);
+            bytes += more;
+        }
+        self.waiting_bytes -= bytes;
+        self.write(responses).await
+    }
+
+    async fn handle(&mut self, frame: &[u8]) -> Result<(), Ended> {
+        count(&self.client.front.counts.requests, 1);
+        if self.login.expects_token() {
+            let response = self.login.take_token(&self.client, frame).await?;
+            return self.write(response).await;
+        }
+        let request = Request::read(frame)?;
+        while request.key != Api::PRODUCE.key
+            && let Some(first) = self.waiting.next().await
+        {
+            self.acknowledge(first).await?;
+        }
+        if request.key == Api::API_VERSIONS.key {
+            return self.write(dispatch::versions(&request)).await;
+        }
+        let (reply, body) = Reply::to(&request)?;
+        match *reply.api {
+            Api::PRODUCE => self.produce(&request, reply, body).await,
+            Api::SASL_HANDSHAKE | Api::SASL_AUTHENTICATE => {
+                let response = self.login.respond(&self.client, reply, body).await?;
+                self.write(response).await?;
+                if self.login.has_failed() {
+                    Err(Ended::Refused)
+                } else {
+                    Ok(())
+                }
+            }
+            _ => {
+                let (response, rest) = self.respond(&request, reply, body).await?;
+                match rest.zip(self.client.front.store()) {
+                    Some((rest, store)) => {
+                        Box::pin(join(rest.read_ahead(store.streams()), self.write(response)))
+                            .await
+                            .1
+                    }
+                    None => self.write(response).await,
+                }
+            }
+        }
+    }
+
+    /// Runs a request, unless a reload ends the connection meanwhile. A waiting fetch restarts under the new permissions.
+    async fn respond(
+        &mut self,
+        request: &Request<'_>,
+        reply: Reply,
+        body: Reader<'_>,
+    ) -> Result<(Vec<Bytes>, Option<Rest>), Ended> {
+        let received = Instant::now();
+        let store = self.client.front.store().ok_or(Ended::NoStreams)?;
+        loop {
+            let principal = self.principal(reply)?;
+            let context = Context::new(&self.client, &store, &principal, request);
+            let mut response = pin!(context.respond(reply, body, received));
+            loop {
+                tokio::select! {
+                    biased;
+                    rechecked = self.login.rechecked(&self.client) => rechecked?,
+                    response = &mut response => return response,
+                    why = self.client.memory.expired() => return Err(why),
+                    why = self.socket.expired() => return Err(why),
+                }
+                if *reply.api == Api::FETCH {
+                    break;
+                }
+            }
+        }
+    }
+
+    async fn produce(
+        &mut self,
+        request: &Request<'_>,
+        reply: Reply,
+        mut body: Reader<'_>,
+    ) -> Result<(), Ended> {
+        let principal = self.principal(reply)?;
+        let store = self.client.front.store().ok_or(Ended::NoStreams)?;
+        let (length, produce) = (body.rest().len(), ProduceRequest::read(&mut body)?);
+        let bytes = length + self.client.memory.admit_request(reply.api, &body)?;
+        let pending = produce::send(&Context::new(&self.client, &store, &principal, request), &produce).await;
+        let wants_response = produce.acks != 0;
+        if wants_response || pending.is_numbered() {
+            let sequences = self.client.sequences.clone();
+            self.waiting_bytes += bytes;
+            self.socket.charge(self.waiting_bytes);
+            self.waiting.push_back(Box::pin(async move {
+                let response = pending.response(&sequences).await;
+                (
+                    if wants_response {
+                        reply.write(&response)
+                    } else {
+                        Vec::new()
+                    },
+                    bytes,
+                )
+            }));
+        }
+        Ok(())
+    }
+
+    /// The client's current permissions.
+    fn principal(&mut self, reply: Reply) -> Result<Principal, Ended> {
+        self.login.refresh(&self.client)?;
+        self.login
+            .principal()
+            .cloned()
+            .ok_or(Ended::NoLogin(reply.api.name))
+    }
+
+    async fn write(&mut self, response: Vec<Bytes>) -> Result<(), Ended> {
+        let deadline = Duration::from_millis(self.client.front.config.load().write_deadline_ms);
+        let mut written = pin!(self.socket.write(response, deadline));
+        loop {
+            tokio::select! {
+                biased;
+                written = &mut written => return written,
+                why = self.client.memory.expired() => return Err(why),
+                rechecked = self.login.rechecked(&self.client) => rechecked?,
+            }
+        }
+    }
+}

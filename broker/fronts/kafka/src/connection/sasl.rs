@@ -1,0 +1,241 @@
+//! The SASL exchange, and the connection's principal across reloads.
+
+use bytes::Bytes;
+use mainstem_core::auth::scram::Mechanism as Scram;
+use mainstem_core::auth::{AuthError, Connected, Credentials, Principal, ScramLogin};
+use mainstem_front::login::Endpoint;
+use mainstem_topics::count;
+use tokio::sync::watch;
+use wire_kafka::messages::{
+    SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
+};
+use wire_kafka::{Api, ErrorCode, Reader, Value as _};
+
+use super::{Client, Reply};
+use crate::config::KafkaConfig;
+use crate::error::Ended;
+use crate::serve::ports;
+
+/// As `allowed_connection_types` names it.
+const CONNECTION_TYPE: &str = "KAFKA";
+const PLAIN: &str = "PLAIN";
+const BEARER: &str = "OAUTHBEARER";
+
+pub(super) struct Login {
+    connected: Option<Connected>,
+    step: Step,
+    /// After SaslHandshake v0, SASL messages are sent without a request header.
+    expects_token: bool,
+    reloads: watch::Receiver<()>,
+    stopping: watch::Receiver<bool>,
+}
+
+/// The SASL message that is due.
+enum Step {
+    None,
+    Plain,
+    Bearer,
+    Scram(Scram),
+    Proof(Box<ScramLogin>),
+    Failed,
+}
+
+impl Client {
+    fn endpoint<'a>(&'a self, config: &'a KafkaConfig) -> Endpoint<'a> {
+        ports(config).tcp_endpoint(CONNECTION_TYPE, self.peer, self.tls.as_ref())
+    }
+}
+
+impl Login {
+    /// Admits a client that needs no SASL. Over the connection limit, its first request ends the connection.
+    pub(super) fn new(client: &Client) -> Self {
+        let front = &client.front;
+        let (reloads, mut stopping) = (front.access.reloads(), front.stopping.subscribe());
+        if *stopping.borrow() {
+            stopping.mark_changed();
+        }
+        let principal = client.endpoint(&front.config.load()).implicit(&front.access);
+        Self {
+            connected: principal.and_then(|principal| principal.connect().ok()),
+            step: Step::None,
+            expects_token: false,
+            reloads,
+            stopping,
+        }
+    }
+
+    pub(super) fn principal(&self) -> Option<&Principal> {
+        self.connected.as_deref()
+    }
+
+    pub(super) fn expects_token(&self) -> bool {
+        self.expects_token
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.step, Step::Failed)
+    }
+
+    /// Waits for a reload or a shutdown, and applies it. Cancel safe.
+    pub(super) async fn rechecked(&mut self, client: &Client) -> Result<(), Ended> {
+        // `client` keeps both senders alive.
+        tokio::select! {
+            _ = self.reloads.changed() => {}
+            _ = self.stopping.changed() => {}
+        }
+        self.recheck(client)
+    }
+
+    /// Applies a reload of the users, if there was one.
+    pub(super) fn refresh(&mut self, client: &Client) -> Result<(), Ended> {
+        match self.reloads.has_changed() {
+            Ok(false) => Ok(()),
+            _ => self.recheck(client),
+        }
+    }
+
+    fn recheck(&mut self, client: &Client) -> Result<(), Ended> {
+        self.reloads.mark_unchanged();
+        if *self.stopping.borrow_and_update() {
+            return Err(Ended::Stopping);
+        }
+        if let Some(connected) = &mut self.connected {
+            client
+                .endpoint(&client.front.config.load())
+                .recheck(&client.front.access, connected)?;
+        }
+        Ok(())
+    }
+
+    /// Handles SaslHandshake or SaslAuthenticate.
+    pub(super) async fn respond(
+        &mut self,
+        client: &Client,
+        reply: Reply,
+        mut body: Reader<'_>,
+    ) -> Result<Vec<Bytes>, Ended> {
+        if *reply.api == Api::SASL_HANDSHAKE {
+            let response = self.handshake(client, &SaslHandshakeRequest::read(&mut body)?.mechanism);
+            self.expects_token = response.error.is_none() && body.version == 0;
+            return Ok(reply.write(&response));
+        }
+        Ok(reply.write(
+            &self
+                .authenticate(client, &SaslAuthenticateRequest::read(&mut body)?.message)
+                .await?,
+        ))
+    }
+
+    /// Handles a SASL message without a header. A failure can only be reported by disconnecting.
+    pub(super) async fn take_token(&mut self, client: &Client, token: &[u8]) -> Result<Vec<Bytes>, Ended> {
+        let response = self.authenticate(client, token).await?;
+        if !response.error.is_none() {
+            return Err(Ended::Refused);
+        }
+        self.expects_token = !matches!(self.step, Step::None);
+        let length = (response.message.len() as i32).to_be_bytes();
+        Ok(vec![Bytes::copy_from_slice(&length), response.message])
+    }
+
+    fn handshake(&mut self, client: &Client, mechanism: &str) -> SaslHandshakeResponse {
+        let users = client.front.access.users();
+        let scram = Scram::ALL.into_iter().filter(|scram| users.has_scram(*scram));
+        let names = scram
+            .map(Scram::name)
+            .chain([PLAIN])
+            .chain((!users.has_users()).then_some(BEARER));
+        let mechanisms: Vec<String> = names.map(str::to_owned).collect();
+        let is_known = mechanisms.iter().any(|known| known == mechanism);
+        self.step = match Scram::of(mechanism) {
+            _ if !is_known => Step::None,
+            Some(scram) => Step::Scram(scram),
+            None if mechanism == BEARER => Step::Bearer,
+            None => Step::Plain,
+        };
+        let error = if is_known {
+            ErrorCode::NONE
+        } else {
+            ErrorCode::UNSUPPORTED_SASL_MECHANISM
+        };
+        SaslHandshakeResponse { error, mechanisms }
+    }
+
+    async fn authenticate(
+        &mut self,
+        client: &Client,
+        message: &[u8],
+    ) -> Result<SaslAuthenticateResponse, Ended> {
+        let (access, label) = (&client.front.access, format!("{} - kafka", client.peer));
+        let accepted = |message: String| SaslAuthenticateResponse {
+            message: message.into(),
+            ..SaslAuthenticateResponse::default()
+        };
+        let failed = |error, why: &str| SaslAuthenticateResponse {
+            error,
+            error_message: Some(why.to_owned()),
+            ..SaslAuthenticateResponse::default()
+        };
+        let outcome = match std::mem::replace(&mut self.step, Step::Failed) {
+            Step::Plain => verify(client, &label, plain(message)).await,
+            Step::Bearer => verify(client, &label, bearer(message)).await,
+            Step::Scram(mechanism) => match access.begin_scram(&label, mechanism, message, CONNECTION_TYPE) {
+                Ok((proof, challenge)) => {
+                    self.step = Step::Proof(Box::new(proof));
+                    return Ok(accepted(challenge));
+                }
+                Err(error) => Err(error),
+            },
+            Step::Proof(proof) => access.finish_scram(&label, *proof, message).wait().await,
+            Step::None | Step::Failed => {
+                return Ok(failed(
+                    ErrorCode::ILLEGAL_SASL_STATE,
+                    "SaslHandshake is required before authentication",
+                ));
+            }
+        };
+        let Ok((principal, message)) = outcome else {
+            count(&client.front.counts.refused, 1);
+            return Ok(failed(
+                ErrorCode::SASL_AUTHENTICATION_FAILED,
+                "invalid username or password",
+            ));
+        };
+        tracing::debug!("{label}: connected as {:?}", principal.user().unwrap_or_default());
+        // Frees the previous login's connection slot first.
+        self.connected = None;
+        (self.connected, self.step) = (Some(principal.connect()?), Step::None);
+        Ok(accepted(message))
+    }
+}
+
+async fn verify(
+    client: &Client,
+    label: &str,
+    shown: Option<Credentials<'_>>,
+) -> Result<(Principal, String), AuthError> {
+    let Some(shown) = shown else {
+        tracing::error!("{label} - authentication error - malformed SASL message");
+        return Err(AuthError::Credentials);
+    };
+    let login = client
+        .endpoint(&client.front.config.load())
+        .authenticate(&client.front.access, label, shown);
+    Ok((login.wait().await?, String::new()))
+}
+
+/// `[authorization ID] NUL user NUL password`.
+fn plain(message: &[u8]) -> Option<Credentials<'_>> {
+    let mut parts = std::str::from_utf8(message).ok()?.split('\0').skip(1);
+    Some(Credentials::password(parts.next()?, parts.next()?))
+}
+
+/// Fields separated by the byte 1, one of them `auth=Bearer TOKEN` (RFC 7628).
+fn bearer(message: &[u8]) -> Option<Credentials<'_>> {
+    let mut fields = std::str::from_utf8(message).ok()?.split('\x01');
+    let (scheme, token) = fields
+        .find_map(|field| field.strip_prefix("auth="))?
+        .split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then(|| Credentials::password("", token))
+}

@@ -1,0 +1,201 @@
+//! A client's socket: whole frames in, pieces of answers out.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use mainstem_core::budget::Charge;
+use mainstem_net::{Accepted, Decoded, Place, Transport};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use wire_kafka::{Api, FRAME_LENGTH_BYTES, frame_bytes};
+
+use super::memory::poll_expired;
+use crate::error::Ended;
+
+/// Room for one read, and for what more a long frame is known to need: it is there when its bytes are.
+const READ_BYTES: usize = 16 << 10;
+const AHEAD_BYTES: usize = 1 << 20;
+/// Longest request other than Produce.
+const MAX_CONTROL_BYTES: usize = 8 << 20;
+/// Buffer size that an idle connection keeps, and one that has Produce requests in flight.
+const KEPT_IDLE_BYTES: usize = 64 << 10;
+const KEPT_BUSY_BYTES: usize = 2 << 20;
+/// Slices of one write.
+const MAX_SLICES: usize = 64;
+
+pub(crate) struct Socket {
+    transport: Transport,
+    input: BytesMut,
+    /// The longest frame that `input` has held.
+    peak_bytes: usize,
+    charge: Charge,
+    /// Where TLS is unwrapped; empty where there is none.
+    scratch: Vec<u8>,
+    plain: Vec<u8>,
+}
+
+impl Socket {
+    /// # Errors
+    /// The runtime can not watch it.
+    pub(crate) fn new(accepted: Accepted<()>, charge: Charge) -> io::Result<Self> {
+        let transport = Transport::new(accepted.stream, accepted.layers, accepted.place)?;
+        Ok(Self {
+            scratch: match transport.is_wrapped() {
+                true => vec![0; READ_BYTES],
+                false => Vec::new(),
+            },
+            transport,
+            input: BytesMut::from(&accepted.early[..]),
+            plain: Vec::new(),
+            peak_bytes: 0,
+            charge,
+        })
+    }
+
+    /// The next frame, behind its length. It stays charged until the next call. `held` is the memory of earlier requests. Cancel safe.
+    ///
+    /// # Errors
+    /// The client is gone, or its frame is longer than that.
+    pub(crate) async fn frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, Ended> {
+        if self.peak_bytes
+            > if held > 0 {
+                KEPT_BUSY_BYTES
+            } else {
+                KEPT_IDLE_BYTES
+            }
+        {
+            (self.input, self.peak_bytes) = (BytesMut::from(&self.input[..]), 0);
+        }
+        loop {
+            self.charge(held);
+            let length = frame_bytes(&self.input)?;
+            if let Some(length) = length {
+                let key = self.input[FRAME_LENGTH_BYTES..]
+                    .first_chunk()
+                    .copied()
+                    .map(i16::from_be_bytes);
+                let max_bytes = match key {
+                    Some(key) if key != Api::PRODUCE.key => max_bytes.min(MAX_CONTROL_BYTES),
+                    _ => max_bytes,
+                };
+                if length > max_bytes {
+                    return Err(Ended::TooLong { length, max_bytes });
+                }
+                let whole = FRAME_LENGTH_BYTES + length;
+                if self.input.len() >= whole {
+                    let mut frame = self.input.split_to(whole).freeze();
+                    frame.advance(FRAME_LENGTH_BYTES);
+                    self.peak_bytes = self.peak_bytes.max(whole);
+                    return Ok(frame);
+                }
+                let missing = whole - self.input.len();
+                // An announced length alone allocates little.
+                let ahead = (64 * self.input.len()).clamp(READ_BYTES, AHEAD_BYTES);
+                self.input.reserve(missing.min(ahead));
+            } else {
+                self.input.reserve(READ_BYTES);
+            }
+            self.read().await?;
+        }
+    }
+
+    /// Charges the buffered input, and `held` bytes of earlier requests.
+    pub(crate) fn charge(&mut self, held: usize) {
+        self.charge.set(self.input.len() + held);
+    }
+
+    pub(crate) async fn expired(&mut self) -> Ended {
+        poll_fn(|cx| poll_expired(&mut self.charge, cx)).await
+    }
+
+    async fn read(&mut self) -> Result<(), Ended> {
+        let closed = match self.transport.is_wrapped() {
+            false => {
+                let read = poll_fn(|cx| {
+                    ready!(self.charge.poll_ready(cx))?;
+                    self.transport
+                        .poll_read_buf(cx, &mut self.input)
+                        .map_err(Ended::from)
+                });
+                read.await? == 0
+            }
+            true => {
+                let read = poll_fn(|cx| {
+                    ready!(self.charge.poll_ready(cx))?;
+                    self.transport
+                        .poll_read_wrapped(cx, &mut self.scratch, &mut self.plain)
+                        .map_err(Ended::from)
+                });
+                let decoded = read.await?;
+                self.input.extend_from_slice(&self.plain);
+                self.plain.clear();
+                // What TLS itself has to say does not wait for an answer of ours.
+                match self.transport.flush_wire() {
+                    Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error.into()),
+                    _ => matches!(decoded, Decoded::Closed),
+                }
+            }
+        };
+        match closed {
+            true => Err(Ended::Closed),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes all of it. `patience`: how long the client may take nothing.
+    ///
+    /// # Errors
+    /// The client is gone, or does not read.
+    pub(crate) async fn write(&mut self, pieces: Vec<Bytes>, patience: Duration) -> Result<(), Ended> {
+        let mut pieces = VecDeque::from(pieces);
+        loop {
+            while pieces.front().is_some_and(Bytes::is_empty) {
+                pieces.pop_front();
+            }
+            if pieces.is_empty() && !self.transport.has_wire_bytes() {
+                return Ok(());
+            }
+            let slices: Vec<IoSlice<'_>> = pieces
+                .iter()
+                .take(MAX_SLICES)
+                .map(|piece| IoSlice::new(piece))
+                .collect();
+            let written = match slices.is_empty() {
+                true => self.transport.flush_wire().map(|()| 0),
+                false => self.transport.try_write(&slices),
+            };
+            match written {
+                Ok(count) => advance(&mut pieces, count),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    let writable = poll_fn(|cx| match poll_expired(&mut self.charge, cx) {
+                        Poll::Ready(why) => Poll::Ready(Err(why)),
+                        Poll::Pending => self.transport.poll_writable(cx).map_err(Ended::from),
+                    });
+                    timeout(patience, writable).await.map_err(|_| Ended::Slow)??;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Says good-bye. The socket needs [`linger`](mainstem_net::linger) where the client may still be sending.
+    pub(crate) fn close(mut self) -> Option<(TcpStream, Option<Place>)> {
+        self.transport.close(0, "")
+    }
+}
+
+/// Drops the first `count` bytes.
+fn advance(pieces: &mut VecDeque<Bytes>, mut count: usize) {
+    while let Some(first) = pieces.front_mut().filter(|_| count > 0) {
+        let taken = count.min(first.len());
+        first.advance(taken);
+        count -= taken;
+        if first.is_empty() {
+            pieces.pop_front();
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Fetch, with long polling.
+
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use mainstem_streams::{Growth, StreamRef};
+use mainstem_topics::count;
+use mainstem_topics::records::{Fetch, Isolation, Rest};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use wire_kafka::messages::{FetchRequest, FetchedPartition, FetchedTopic};
+
+use crate::connection::{Context, dedup};
+
+const MAX_WAIT_MS: i32 = 300_000;
+/// Response size when the request budget has no room for large ones.
+const REDUCED_BYTES: usize = 1 << 20;
+/// Delay when it has no room at all.
+const BACKOFF: Duration = Duration::from_millis(50);
+
+pub(crate) fn isolation(level: i8) -> Isolation {
+    if level == 1 {
+        Isolation::ReadCommitted
+    } else {
+        Isolation::ReadUncommitted
+    }
+}
+
+/// Waits until there is enough data, an error, or the request's deadline.
+pub(crate) async fn respond(
+    context: &Context<'_>,
+    mut request: FetchRequest,
+    received: Instant,
+) -> (Vec<FetchedTopic>, Option<Rest>) {
+    dedup::partitions(
+        request
+            .topics
+            .iter_mut()
+            .map(|topic| (&topic.name, &mut topic.partitions)),
+        |of| of.partition,
+    );
+    let client = context.client;
+    let until = received + Duration::from_millis(request.max_wait_ms.clamp(0, MAX_WAIT_MS) as u64);
+    let max_bytes = client
+        .front
+        .config
+        .load()
+        .max_fetch_bytes
+        .min(request.max_bytes.max(0) as usize);
+    let mut growths: Vec<Growth> = Vec::new();
+    loop {
+        // The first batch can exceed a small `max_bytes`.
+        let reserved = [max_bytes.max(REDUCED_BYTES), REDUCED_BYTES]
+            .into_iter()
+            .find(|bytes| client.memory.reserve(*bytes));
+        let mut fetch = Fetch::new(
+            reserved.map(|bytes| bytes.min(max_bytes)),
+            isolation(request.isolation_level),
+        );
+        let topics = read(context, &request, &mut fetch).await;
+        let has_error = topics
+            .iter()
+            .flat_map(|topic| &topic.partitions)
+            .any(|of| !of.error.is_none());
+        if fetch.bytes as i64 >= i64::from(request.min_bytes) || has_error || Instant::now() >= until {
+            count(&client.front.counts.bytes_out, fetch.bytes as u64);
+            return (topics, fetch.rest);
+        }
+        drop(topics);
+        client.memory.reserve(0);
+        if reserved.is_none() {
+            sleep_until(until.min(Instant::now() + BACKOFF)).await;
+        } else if fetch.ends.is_empty() {
+            sleep_until(until).await;
+        } else if growths.is_empty() {
+            let follow = |(stream, _): &(StreamRef, u64)| {
+                context.streams.growth(context.account(), stream.name()).ok()
+            };
+            growths = fetch.ends.iter().filter_map(follow).collect();
+            if growths.len() < fetch.ends.len() {
+                // One has left meanwhile, as the next look says.
+                growths.clear();
+            }
+            // What came before they were followed is seen by another look.
+        } else {
+            let grown = growths.iter_mut().zip(&fetch.ends);
+            let grown = grown.map(|(growth, (_, end))| Box::pin(growth.reaches(end + 1)));
+            // Either way it is looked again.
+            let _ = timeout_at(until, select_all(grown)).await;
+        }
+    }
+}
+
+async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) -> Vec<FetchedTopic> {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for wanted in &request.topics {
+        let topic = context.topic(&wanted.name);
+        let mut partitions = Vec::with_capacity(wanted.partitions.len());
+        for of in &wanted.partitions {
+            let found = fetch
+                .partition(
+                    context,
+                    topic.as_ref(),
+                    of.partition,
+                    of.offset,
+                    of.max_bytes.max(0) as usize,
+                )
+                .await;
+            partitions.push(found.unwrap_or_else(|error| FetchedPartition {
+                partition: of.partition,
+                error,
+                high_watermark: -1,
+                last_stable: -1,
+                log_start: -1,
+                records: Vec::new(),
+            }));
+        }
+        topics.push(FetchedTopic {
+            name: wanted.name.clone(),
+            partitions,
+        });
+    }
+    topics
+}

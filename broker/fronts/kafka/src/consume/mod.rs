@@ -1,0 +1,4 @@
+//! Reading partitions.
+
+pub(crate) mod fetch;
+pub(crate) mod offsets;

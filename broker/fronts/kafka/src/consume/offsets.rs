@@ -1,0 +1,140 @@
+//! ListOffsets, DeleteRecords and OffsetForLeaderEpoch.
+
+use mainstem_topics::Topic;
+use mainstem_topics::records::{Isolation, Seek};
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    DeleteRecordsRequest, DeleteRecordsResponse, EpochEnd, EpochEndsTopic, EpochPartition,
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListedOffset, ListedOffsetsTopic,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, TrimmedPartitionResult, TrimmedTopicResult,
+};
+
+use crate::connection::Context;
+use crate::consume::fetch::isolation;
+
+const END: i64 = -1;
+const BEGINNING: i64 = -2;
+const NEWEST: i64 = -3;
+const LOCAL_BEGINNING: i64 = -4;
+
+/// Where records are removed: every one that is there.
+const ALL: i64 = -1;
+
+pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) -> ListOffsetsResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for of_topic in &request.topics {
+        let topic = context.topic(&of_topic.name);
+        let mut partitions = Vec::with_capacity(of_topic.partitions.len());
+        for wanted in &of_topic.partitions {
+            let found = find(context, topic.as_ref(), wanted, request.isolation_level).await;
+            let (error, (offset, timestamp_ms)) = match found {
+                Ok(found) => (ErrorCode::NONE, found),
+                Err(error) => (error, (-1, -1)),
+            };
+            partitions.push(ListedOffset {
+                partition: wanted.partition,
+                error,
+                timestamp_ms,
+                offset,
+                ..ListedOffset::default()
+            });
+        }
+        topics.push(ListedOffsetsTopic {
+            name: of_topic.name.clone(),
+            partitions,
+        });
+    }
+    ListOffsetsResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}
+
+/// Removes the first records of partitions.
+pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for of_topic in request.topics {
+        let topic = context.topic(&of_topic.name);
+        let mut partitions = Vec::with_capacity(of_topic.partitions.len());
+        for wanted in &of_topic.partitions {
+            let trimmed = context
+                .delete_records(
+                    topic.as_ref(),
+                    wanted.partition,
+                    (wanted.offset != ALL).then_some(wanted.offset),
+                )
+                .await;
+            partitions.push(TrimmedPartitionResult {
+                partition: wanted.partition,
+                low_watermark: *trimmed.as_ref().unwrap_or(&-1),
+                error: trimmed.err().unwrap_or_default(),
+            });
+        }
+        topics.push(TrimmedTopicResult {
+            name: of_topic.name,
+            partitions,
+        });
+    }
+    DeleteRecordsResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}
+
+/// An offset, and the time of its record, if that was asked for. -1: there is none.
+async fn find(
+    context: &Context<'_>,
+    topic: Option<&Topic>,
+    wanted: &ListOffsetsPartition,
+    isolation_level: i8,
+) -> Result<(i64, i64), ErrorCode> {
+    let seek = match wanted.timestamp_ms {
+        END => Seek::Latest,
+        BEGINNING | LOCAL_BEGINNING => Seek::Earliest,
+        NEWEST => Seek::MaxTimestamp,
+        0.. => Seek::Timestamp(wanted.timestamp_ms),
+        _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
+    };
+    context
+        .find_offset(topic, wanted.partition, seek, isolation(isolation_level))
+        .await
+}
+
+/// No leader ever takes a record back: whatever epoch a client knows goes on to the end.
+pub(crate) async fn of_epochs(
+    context: &Context<'_>,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut topics = Vec::new();
+    for of_topic in request.topics {
+        let (topic, mut partitions) = (context.topic(&of_topic.name), Vec::new());
+        for EpochPartition { partition, epoch, .. } in of_topic.partitions {
+            let (error, offset) = match context
+                .find_offset(
+                    topic.as_ref(),
+                    partition,
+                    Seek::Latest,
+                    Isolation::ReadUncommitted,
+                )
+                .await
+            {
+                Ok((offset, _)) => (ErrorCode::NONE, offset),
+                Err(error) => (error, -1),
+            };
+            partitions.push(EpochEnd {
+                error,
+                partition,
+                epoch,
+                offset,
+            });
+        }
+        topics.push(EpochEndsTopic {
+            name: of_topic.name,
+            partitions,
+        });
+    }
+    OffsetForLeaderEpochResponse {
+        throttle_ms: 0,
+        topics,
+    }
+}

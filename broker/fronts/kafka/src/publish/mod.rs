@@ -1,0 +1,4 @@
+//! Requests of producers.
+
+pub(crate) mod produce;
+pub(crate) mod transactions;

@@ -1,0 +1,120 @@
+//! Produce.
+
+use std::time::Duration;
+
+use mainstem_topics::records::{Appending, Refusal, Sequences};
+use tokio::time::Instant;
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic, RecordError};
+
+use crate::connection::Context;
+
+/// The first version with record batches.
+const BATCHES: i16 = 3;
+/// From this version on, a partition is added to a transaction by its first batch (KIP-890).
+const ENLISTS: i16 = 12;
+/// Invalid records that one response names.
+const MAX_RECORD_ERRORS: usize = 4096;
+
+type Partition = (i32, Result<Appending, Refusal>);
+
+/// A request's submitted batches, by topic and partition.
+pub(crate) struct Pending {
+    topics: Vec<(String, Vec<Partition>)>,
+    until: Instant,
+}
+
+/// Submits all batches of a request. They are stored in the order of these calls.
+pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) -> Pending {
+    let enlisted = match request.transactional_id {
+        Some(id) if context.version >= ENLISTS => Box::pin(context.enlist(id, &request.topics)).await,
+        _ => Ok(()),
+    };
+    let (mut topics, mut errors_left) = (Vec::with_capacity(request.topics.len()), MAX_RECORD_ERRORS);
+    for topic in &request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for of in &topic.partitions {
+            let mut sent = match request.acks {
+                _ if context.version < BATCHES => Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, "")),
+                -1..=1 => {
+                    context
+                        .append(
+                            topic.name,
+                            of.partition,
+                            of.records,
+                            &context.client.sequences,
+                            enlisted,
+                        )
+                        .await
+                }
+                _ => Err(Refusal::new(
+                    ErrorCode::INVALID_REQUIRED_ACKS,
+                    "acks must be 0, 1 or all",
+                )),
+            };
+            if let Err(Refusal { records, .. }) = &mut sent {
+                records.truncate(errors_left);
+                records.shrink_to_fit();
+                errors_left -= records.len();
+            }
+            partitions.push((of.partition, sent));
+        }
+        topics.push((topic.name.to_owned(), partitions));
+    }
+    Pending {
+        topics,
+        until: Instant::now() + Duration::from_millis(request.timeout_ms.max(0) as u64),
+    }
+}
+
+impl Pending {
+    /// Some batches are part of an order.
+    pub(crate) fn is_numbered(&self) -> bool {
+        let mut partitions = self.topics.iter().flat_map(|(_, partitions)| partitions);
+        partitions.any(|(_, sent)| sent.as_ref().is_ok_and(Appending::is_numbered))
+    }
+
+    /// Waits for the outcomes of all batches.
+    pub(crate) async fn response(self, sequences: &Sequences) -> ProduceResponse {
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for (name, of_topic) in self.topics {
+            let mut partitions = Vec::with_capacity(of_topic.len());
+            for (partition, sent) in of_topic {
+                let stored = match sent {
+                    Ok(sent) => sent.stored(self.until, sequences).await,
+                    Err(refusal) => Err(refusal),
+                };
+                partitions.push(told(partition, stored));
+            }
+            topics.push(ProducedTopic { name, partitions });
+        }
+        ProduceResponse {
+            topics,
+            throttle_ms: 0,
+        }
+    }
+}
+
+fn told(partition: i32, stored: Result<(i64, Option<i64>), Refusal>) -> ProducedPartition {
+    match stored {
+        Ok((offset, appended_ms)) => ProducedPartition {
+            append_time_ms: appended_ms.unwrap_or(-1),
+            partition,
+            offset,
+            ..ProducedPartition::default()
+        },
+        Err(Refusal { error, why, records }) => ProducedPartition {
+            record_errors: records
+                .into_iter()
+                .map(|index| RecordError {
+                    index,
+                    error_message: None,
+                })
+                .collect(),
+            partition,
+            error,
+            error_message: (!why.is_empty()).then_some(why),
+            ..ProducedPartition::default()
+        },
+    }
+}

@@ -1,0 +1,147 @@
+//! Group requests that depend on the connection or the version.
+
+use mainstem_topics::error::Refused;
+use mainstem_topics::groups::Caller;
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Coordinator as Found, DescribeGroupsRequest,
+    DescribeGroupsResponse, DescribedConsumers, DescribedGroup, FindCoordinatorRequest,
+    FindCoordinatorResponse, LeaveGroupRequest, LeaveGroupResponse, LeavingMember,
+};
+
+use crate::admin::acls::if_asked;
+use crate::admin::brokers::id_of;
+use crate::connection::{Context, dedup};
+
+/// The caller of JoinGroup or ConsumerGroupHeartbeat. Only the former uses its capabilities.
+pub(crate) fn caller(context: &Context<'_>) -> Caller {
+    Caller {
+        client_id: context.client_id.unwrap_or_default().to_owned(),
+        host: context.client.peer.ip().to_string(),
+        requires_member_id: context.version >= 4,
+        can_skip_assignment: context.version >= 9,
+    }
+}
+
+pub(crate) async fn find_coordinator(
+    context: &Context<'_>,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let found = match request.kind {
+        0 | 1 => coordinator(context).await,
+        _ => Err((
+            ErrorCode::INVALID_REQUEST,
+            "share groups are not supported".to_owned(),
+        )),
+    };
+    let (error, why, (node_id, host, port)) = match found {
+        Ok(node) => (ErrorCode::NONE, None, node),
+        Err((error, why)) => (error, Some(why), (-1, String::new(), -1)),
+    };
+    if context.version < 4 {
+        return FindCoordinatorResponse {
+            error,
+            error_message: why,
+            node_id,
+            host,
+            port,
+            ..FindCoordinatorResponse::default()
+        };
+    }
+    let of_key = |key| Found {
+        key,
+        node_id,
+        host: host.clone(),
+        port,
+        error,
+        error_message: why.clone(),
+    };
+    FindCoordinatorResponse {
+        coordinators: request.keys.into_iter().map(of_key).collect(),
+        ..FindCoordinatorResponse::default()
+    }
+}
+
+async fn coordinator(context: &Context<'_>) -> Result<(i32, String, i32), Refused> {
+    let id = id_of(context.coordinator().await?);
+    let broker = context.brokers().await.into_iter().find(|broker| broker.id == id);
+    let broker = broker.ok_or_else(|| {
+        (
+            ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            "coordinator address is unknown".to_owned(),
+        )
+    })?;
+    Ok((broker.id, broker.host, broker.port.into()))
+}
+
+pub(crate) fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    let is_single = context.version < 3;
+    let members = match is_single {
+        true => vec![LeavingMember {
+            member: request.member,
+            ..LeavingMember::default()
+        }],
+        false => request.members,
+    };
+    let (error, members) = match context.leave(&request.group, members) {
+        Ok(left) => (
+            left.first()
+                .filter(|_| is_single)
+                .map_or(ErrorCode::NONE, |member| member.error),
+            left,
+        ),
+        Err(error) => (error, Vec::new()),
+    };
+    LeaveGroupResponse {
+        throttle_ms: 0,
+        error,
+        members,
+    }
+}
+
+pub(crate) async fn describe_groups(
+    context: &Context<'_>,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let operations = if_asked(request.with_operations, || context.group_operations());
+    let mut groups = Vec::new();
+    for group in dedup::names(request.groups) {
+        groups.push(match context.describe_classic(&group).await {
+            Ok(described) => DescribedGroup {
+                operations,
+                ..described
+            },
+            Err(error) => DescribedGroup {
+                error,
+                group,
+                ..DescribedGroup::default()
+            },
+        });
+    }
+    DescribeGroupsResponse {
+        throttle_ms: 0,
+        groups,
+    }
+}
+
+pub(crate) fn describe_assigned(
+    context: &Context<'_>,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let operations = if_asked(request.with_operations, || context.group_operations());
+    let describe = |group: String| match context.describe_assigned(&group) {
+        Ok(described) => DescribedConsumers {
+            operations,
+            ..described
+        },
+        Err(error) => DescribedConsumers {
+            error,
+            group,
+            ..DescribedConsumers::default()
+        },
+    };
+    ConsumerGroupDescribeResponse {
+        throttle_ms: 0,
+        groups: dedup::names(request.groups).into_iter().map(describe).collect(),
+    }
+}

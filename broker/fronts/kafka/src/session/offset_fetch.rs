@@ -1,0 +1,89 @@
+//! OffsetFetch.
+
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    FoundOffset, FoundOffsetsGroup, FoundOffsetsTopic, OffsetFetchRequest, OffsetFetchResponse, OffsetsGroup,
+    OffsetsTopic,
+};
+
+use crate::connection::{Context, dedup};
+
+/// Once a response is this large, its remaining groups are rejected.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
+
+pub(crate) async fn respond(context: &Context<'_>, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let mut response = OffsetFetchResponse::default();
+    if context.version < 8 {
+        match context
+            .committed(
+                &request.group,
+                unique(request.topics.clone()),
+                request.must_be_stable,
+            )
+            .await
+        {
+            Ok(topics) => response.topics = topics,
+            Err(error) if context.version < 2 => {
+                response.topics = request
+                    .topics
+                    .into_iter()
+                    .flatten()
+                    .map(|topic| failed(topic, error))
+                    .collect()
+            }
+            Err(error) => response.error = error,
+        }
+    }
+    let mut bytes = 0;
+    for OffsetsGroup { group, topics, .. } in request.groups {
+        let found = match context.client.memory.reserve(bytes) {
+            _ if bytes > MAX_RESPONSE_BYTES => Err(ErrorCode::POLICY_VIOLATION),
+            // Clients retry on this code.
+            false if bytes > 0 => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
+            _ => {
+                context
+                    .committed(&group, unique(topics), request.must_be_stable)
+                    .await
+            }
+        };
+        let (error, topics) =
+            found.map_or_else(|error| (error, Vec::new()), |topics| (ErrorCode::NONE, topics));
+        bytes += topics.iter().map(size).sum::<usize>();
+        response.groups.push(FoundOffsetsGroup { group, topics, error });
+    }
+    response
+}
+
+fn unique(mut topics: Option<Vec<OffsetsTopic>>) -> Option<Vec<OffsetsTopic>> {
+    dedup::partitions(
+        topics
+            .iter_mut()
+            .flatten()
+            .map(|topic| (&topic.name, &mut topic.partitions)),
+        |partition| *partition,
+    );
+    topics
+}
+
+fn size(topic: &FoundOffsetsTopic) -> usize {
+    let partitions = topic
+        .partitions
+        .iter()
+        .map(|of| size_of::<FoundOffset>() + of.metadata.as_ref().map_or(0, String::len));
+    size_of::<FoundOffsetsTopic>() + topic.name.len() + partitions.sum::<usize>()
+}
+
+/// Version 1 has no error code for the whole group.
+fn failed(topic: OffsetsTopic, error: ErrorCode) -> FoundOffsetsTopic {
+    let one = |partition| FoundOffset {
+        partition,
+        offset: -1,
+        metadata: Some(String::new()),
+        error,
+        ..FoundOffset::default()
+    };
+    FoundOffsetsTopic {
+        name: topic.name,
+        partitions: topic.partitions.into_iter().map(one).collect(),
+    }
+}

@@ -1,0 +1,401 @@
+//! Creating, changing and deleting topics.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
+use tokio::time::timeout;
+use wire_kafka::ErrorCode;
+
+use crate::error::{Refused, refused};
+use crate::orders::{Change, Order};
+use crate::scope::Scope;
+use crate::settings;
+use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
+
+/// Partitions that are created or deleted concurrently.
+const AT_ONCE: usize = 64;
+/// How long a lookup waits for missing partitions, and for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A topic to create. `None` selects the default.
+#[derive(Default)]
+pub struct TopicSpec<'a> {
+    pub name: &'a str,
+    pub partitions: Option<i32>,
+    pub replicas: Option<i16>,
+    pub settings: Vec<(String, Option<String>)>,
+}
+
+/// An administrative operation. It requires the same permission as on the stream through the JetStream API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Update,
+    Delete,
+    Purge,
+}
+
+/// A partition's stream, and the mark of the topic that it belongs to.
+type Marked = (StreamRef, Option<String>);
+
+impl Scope<'_> {
+    /// Whoever may publish to a topic may create it.
+    pub fn may_create(&self, name: &str) -> bool {
+        self.principal.may_publish(&topic::subject_of(name))
+    }
+
+    pub fn may_administer(&self, operation: Operation, stream: &str) -> bool {
+        let verb = match operation {
+            Operation::Update => "UPDATE",
+            Operation::Delete => "DELETE",
+            Operation::Purge => "PURGE",
+        };
+        self.is_enabled
+            && self
+                .principal
+                .may_publish(format!("$JS.API.STREAM.{verb}.{stream}").as_bytes())
+    }
+
+    /// Looks a topic up for a client that is about to use it, optionally creating it with default settings.
+    pub async fn open_topic(&self, name: &str, create: bool) -> Result<Topic, Refused> {
+        let topic = match self.look_up(name).await {
+            Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) if create => {
+                match self
+                    .create_topic(
+                        &TopicSpec {
+                            name,
+                            ..TopicSpec::default()
+                        },
+                        false,
+                    )
+                    .await
+                {
+                    Ok(_) | Err((ErrorCode::TOPIC_ALREADY_EXISTS, _)) => self.look_up(name).await?,
+                    Err(refused) => return Err(refused),
+                }
+            }
+            found => found?,
+        };
+        authorize(self.may_see(&topic))?;
+        // After a failure or a timeout, the client sees a partition without a leader and asks again.
+        if topic.is_own() && self.may_create(name) {
+            let _ = timeout(
+                LEADER_TIMEOUT,
+                self.create_partitions(&topic, 1..topic.partitions),
+            )
+            .await;
+        }
+        if let Some(stream) = self.stream(&topic, 0) {
+            let _ = timeout(LEADER_TIMEOUT, self.store.streams.place_when_led(&stream)).await;
+        }
+        Ok(topic)
+    }
+
+    /// Returns the partition count and the configuration. A rejected topic leaves no streams behind.
+    pub async fn create_topic(
+        &self,
+        spec: &TopicSpec<'_>,
+        validate_only: bool,
+    ) -> Result<(u32, StreamConfig), Refused> {
+        let streams = &self.store.streams;
+        check_name(spec.name)?;
+        authorize(self.may_create(spec.name))?;
+        match self.look_up(spec.name).await {
+            Ok(_) => return Err((ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists".into())),
+            Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {}
+            Err(refused) => return Err(refused),
+        }
+        let (partitions, config) = self.plan(spec)?;
+        if validate_only {
+            return Ok((partitions, config));
+        }
+        let created = match spec.replicas {
+            None => streams.create_replicated(self.account(), &config).await,
+            Some(_) => streams
+                .create_stream(self.account(), config, false)
+                .await
+                .map(drop),
+        };
+        created.map_err(refused)?;
+        let topic = self.look_up(spec.name).await?;
+        if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
+            self.roll_back(&topic, 0, refused.0).await;
+            return Err(refused);
+        }
+        Ok((partitions, (*topic.config).clone()))
+    }
+
+    /// Changes settings; `None` restores the default. With `replace`, so does omitting a setting.
+    pub async fn configure_topic(
+        &self,
+        name: &str,
+        settings: Vec<(String, Option<String>)>,
+        replace: bool,
+        validate_only: bool,
+    ) -> Result<(), Refused> {
+        let topic = self.administered(name, Operation::Update).await?;
+        let change = Change {
+            is_whole: replace,
+            settings,
+            partitions: 0,
+        };
+        change.apply(&topic.config)?;
+        if validate_only {
+            return Ok(());
+        }
+        let order = Order::Change(change);
+        // Clients are shown the settings of partition 0, so it comes last.
+        for partition in (0..topic.partitions).rev() {
+            if let Some(stream) = self.stream(&topic, partition) {
+                order.give(self.store, &stream, topic.mark()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Raises the partition count. The new partitions exist before the count includes them.
+    pub async fn grow_topic(&self, name: &str, count: i32, validate_only: bool) -> Result<(), Refused> {
+        let topic = self.administered(name, Operation::Update).await?;
+        if !topic.is_own() {
+            let why = "cannot add partitions: the topic is a stream that was not created through Kafka";
+            return Err((ErrorCode::INVALID_PARTITIONS, why.into()));
+        }
+        let partitions = check_count(count)?;
+        let change = Change {
+            partitions,
+            ..Change::default()
+        };
+        change.apply(&topic.config)?;
+        self.check_quota(name, topic.partitions..partitions)?;
+        let Some(first) = self.stream(&topic, 0).filter(|_| !validate_only) else {
+            return Ok(());
+        };
+        if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
+            // A concurrent request may have raised the count.
+            if self.store.streams.refresh().await.is_ok()
+                && let Some(now) = self.topic(name)
+            {
+                self.roll_back(&topic, now.partitions, refused.0).await;
+            }
+            return Err(refused);
+        }
+        Order::Change(change)
+            .give(self.store, &first, topic.mark())
+            .await?;
+        self.store.streams.refresh().await.map_err(refused)
+    }
+
+    /// Deletes a topic, or the partitions that an interrupted deletion left.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Refused> {
+        match self.administered(name, Operation::Delete).await {
+            Ok(_) | Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {
+                self.delete_streams(&self.existing(name, 0)).await
+            }
+            Err(refused) => Err(refused),
+        }
+    }
+
+    fn stream(&self, topic: &Topic, partition: u32) -> Option<StreamRef> {
+        topic.partition(&self.store.streams, self.account(), partition as i32)
+    }
+
+    /// Also finds a topic that another node has just created.
+    async fn look_up(&self, name: &str) -> Result<Topic, Refused> {
+        tokio::task::coop::consume_budget().await;
+        check_name(name)?;
+        self.store
+            .streams
+            .look_up(self.account(), &topic::stream_of(name, 0))
+            .await
+            .map_err(refused)?;
+        self.topic(name).ok_or_else(|| refused(Error::StreamNotFound))
+    }
+
+    async fn administered(&self, name: &str, operation: Operation) -> Result<Topic, Refused> {
+        check_name(name)?;
+        authorize(self.may_administer(operation, &topic::stream_of(name, 0)))?;
+        self.look_up(name).await
+    }
+
+    /// The partition count of a new topic, and the configuration of partition 0.
+    fn plan(&self, spec: &TopicSpec<'_>) -> Result<(u32, StreamConfig), Refused> {
+        let partitions = check_count(
+            spec.partitions
+                .unwrap_or(self.store.options.load().partitions as i32),
+        )?;
+        if spec.replicas == Some(0) {
+            return Err((
+                ErrorCode::INVALID_REPLICATION_FACTOR,
+                "replication factor must be at least 1".into(),
+            ));
+        }
+        let metadata = [
+            (CAPTURES_KEY, "nothing".to_owned()),
+            (PARTITIONS_KEY, partitions.to_string()),
+            (MARK_KEY, format!("{:016x}", rand::random::<u64>())),
+        ];
+        let mut config = StreamConfig {
+            name: topic::stream_of(spec.name, 0).into(),
+            num_replicas: spec
+                .replicas
+                .map_or(self.store.streams.usual_replicas(), i32::from),
+            metadata: metadata.map(|(key, value)| (key.into(), value.into())).into(),
+            ..StreamConfig::default()
+        };
+        for (name, value) in &spec.settings {
+            settings::take(&mut config, name, value.as_deref())
+                .map_err(|why| (ErrorCode::INVALID_CONFIG, why))?;
+        }
+        self.check_quota(spec.name, 0..partitions)?;
+        Ok((partitions, config))
+    }
+
+    /// Rejects partitions that would exceed the account's `max_streams` partway.
+    fn check_quota(&self, name: &str, partitions: Range<u32>) -> Result<(), Refused> {
+        let (streams, account) = (&self.store.streams, self.account());
+        let new = partitions
+            .filter(|partition| {
+                streams
+                    .find(account, &topic::stream_of(name, *partition))
+                    .is_err()
+            })
+            .count();
+        let info = (new > 1).then(|| streams.account_info(account));
+        match info.is_some_and(|info| {
+            info.limits.max_streams > 0 && info.streams + new > info.limits.max_streams as usize
+        }) {
+            true => Err(refused(Error::MaximumStreams)),
+            false => Ok(()),
+        }
+    }
+
+    /// Creates those that are missing.
+    async fn create_partitions(&self, topic: &Topic, partitions: Range<u32>) -> Result<(), Refused> {
+        let missing: Vec<u32> = partitions
+            .filter(|partition| self.stream(topic, *partition).is_none())
+            .collect();
+        for some in missing.chunks(AT_ONCE) {
+            // All run to completion, so that a rollback finds them.
+            let created = join_all(
+                some.iter()
+                    .map(|partition| self.create_partition(topic, *partition)),
+            )
+            .await;
+            created.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    async fn create_partition(&self, topic: &Topic, partition: u32) -> Result<(), Refused> {
+        let (streams, account) = (&self.store.streams, self.account());
+        let mut config = (*topic.config).clone();
+        config.name = topic::stream_of(&topic.name, partition).into();
+        config.metadata.remove(PARTITIONS_KEY);
+        match streams.create_stream(account, config.clone(), false).await {
+            Err(Error::StreamNameInUse) => {}
+            made => return made.map(drop).map_err(refused),
+        }
+        let there = streams.look_up(account, &config.name).await.map_err(refused)?;
+        let of_there = streams.config(account, &config.name);
+        match of_there.as_deref().and_then(topic::mark) {
+            // Somebody else adds what is missing as well.
+            mark if mark == topic.mark() => return Ok(()),
+            // It is left of a topic that was deleted.
+            Some(mark) => Order::Delete.give(self.store, &there, Some(mark)).await?,
+            None => {
+                let why = format!("stream {} already exists and is not a partition", config.name);
+                return Err((ErrorCode::TOPIC_ALREADY_EXISTS, why));
+            }
+        }
+        let made = streams.create_stream(account, config, false).await;
+        made.map(drop).map_err(refused)
+    }
+
+    /// Deletes the partitions from `first` on after a rejection. After an unknown outcome they stay, and a retry or lookup adds the rest.
+    async fn roll_back(&self, topic: &Topic, first: u32, error: ErrorCode) {
+        let mut created = self.existing(&topic.name, first);
+        created.retain(|(_, mark)| mark.as_deref() == topic.mark());
+        let is_rejected = !matches!(
+            error,
+            ErrorCode::REQUEST_TIMED_OUT | ErrorCode::NOT_LEADER_OR_FOLLOWER
+        );
+        if is_rejected
+            && !created.is_empty()
+            && let Err((_, error)) = self.delete_streams(&created).await
+        {
+            tracing::warn!(
+                account = self.account(),
+                topic = topic.name,
+                error,
+                "cannot delete the partitions of a rejected request"
+            );
+        }
+    }
+
+    /// The partitions from `first` on, in order, including any beyond the topic's count or left by an earlier topic of this name.
+    fn existing(&self, name: &str, first: u32) -> Vec<Marked> {
+        let (streams, account, prefix) = (&self.store.streams, self.account(), topic::stream_of(name, 0));
+        let marked = |stream: &str| {
+            let (of, partition) = topic::partition_of(stream)?;
+            let mark = topic::mark(&*streams.config(account, stream)?).map(str::to_owned);
+            let is_wanted = of == name && partition >= first as i32 && (mark.is_some() || stream == prefix);
+            is_wanted.then_some((partition, (streams.find(account, stream).ok()?, mark)))
+        };
+        let all = streams.stream_names(account, None, 0, usize::MAX).items;
+        let mut found: Vec<_> = all
+            .iter()
+            .filter(|stream| stream.starts_with(&prefix))
+            .filter_map(|stream| marked(stream))
+            .collect();
+        found.sort_by_key(|(partition, _)| *partition);
+        found.into_iter().map(|(_, marked)| marked).collect()
+    }
+
+    async fn delete_streams(&self, streams: &[Marked]) -> Result<(), Refused> {
+        // Once partition 0 is gone, clients no longer reach the others.
+        let (first, others) = streams
+            .split_at_checked(1)
+            .ok_or_else(|| refused(Error::StreamNotFound))?;
+        for some in std::iter::once(first).chain(others.chunks(AT_ONCE)) {
+            let order = Order::Delete;
+            let deletions: Vec<_> = some
+                .iter()
+                .map(|(stream, mark)| order.give(self.store, stream, mark.as_deref()))
+                .collect();
+            for deleted in join_all(deletions).await {
+                if !matches!(deleted, Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _))) {
+                    deleted?;
+                }
+            }
+        }
+        // The caller may recreate the topic immediately.
+        self.store.streams.refresh().await.map_err(refused)
+    }
+}
+
+fn authorize(is_allowed: bool) -> Result<(), Refused> {
+    is_allowed
+        .then_some(())
+        .ok_or((ErrorCode::TOPIC_AUTHORIZATION_FAILED, String::new()))
+}
+
+fn check_name(name: &str) -> Result<(), Refused> {
+    let why = "topic names may contain only ASCII letters, digits, '.', '_' and '-'";
+    topic::is_valid(name)
+        .then_some(())
+        .ok_or_else(|| (ErrorCode::INVALID_TOPIC_EXCEPTION, why.into()))
+}
+
+fn check_count(count: i32) -> Result<u32, Refused> {
+    let count = u32::try_from(count)
+        .ok()
+        .filter(|count| (1..=MAX_PARTITIONS).contains(count));
+    count.ok_or_else(|| {
+        (
+            ErrorCode::INVALID_PARTITIONS,
+            format!("partition count must be between 1 and {MAX_PARTITIONS}"),
+        )
+    })
+}

@@ -1,0 +1,56 @@
+//! Stream errors as Kafka error codes.
+
+use mainstem_streams::Error;
+use mainstem_streams::error::WriterRefusal;
+use wire_kafka::ErrorCode;
+
+/// Why something is not done, as clients are told. The text may be empty.
+pub type Refused = (ErrorCode, String);
+
+pub(crate) fn refused(error: Error) -> Refused {
+    (code(&error), error.to_string())
+}
+
+/// What became of a write or a read, as clients are told. They try again where the code says that this may help.
+pub(crate) fn code(error: &Error) -> ErrorCode {
+    match error {
+        Error::StreamNotFound => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+        Error::NotAvailable | Error::Moving | Error::NodeGone | Error::NodeRolledBack => {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        }
+        Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::REQUEST_TIMED_OUT,
+        Error::MessageTooLarge | Error::HeaderTooLarge => ErrorCode::MESSAGE_TOO_LARGE,
+        Error::StreamNameInUse => ErrorCode::TOPIC_ALREADY_EXISTS,
+        Error::NoSuitablePeers | Error::ReplicasNotSupported | Error::ReplicasNegative => {
+            ErrorCode::INVALID_REPLICATION_FACTOR
+        }
+        Error::InvalidStream(_) | Error::MaxStreamBytesExceeded | Error::MaxBytesRequired => {
+            ErrorCode::INVALID_CONFIG
+        }
+        Error::StoreBroken(_) | Error::InsufficientResources => ErrorCode::KAFKA_STORAGE_ERROR,
+        Error::Writer(WriterRefusal::Fenced) => ErrorCode::INVALID_PRODUCER_EPOCH,
+        Error::Writer(WriterRefusal::OutOfOrder) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        Error::Writer(WriterRefusal::NoTransaction) => ErrorCode::INVALID_TXN_STATE,
+        Error::StreamSealed
+        | Error::AccountDisabled
+        | Error::Writer(WriterRefusal::TooMuch)
+        | Error::StoreFailed(_)
+        | Error::AccountResourcesExceeded
+        | Error::MaximumStreams
+        | Error::StorageExceeded
+        | Error::MemoryExceeded => ErrorCode::POLICY_VIOLATION,
+        _ => ErrorCode::UNKNOWN_SERVER_ERROR,
+    }
+}
+
+/// The same, as those are told who ask a coordinator.
+pub(crate) fn of_coordinator(error: &Error) -> ErrorCode {
+    match error {
+        // Another node has stored something since.
+        Error::WrongLastSequence { .. } | Error::NotAvailable | Error::StreamNotFound | Error::Moving => {
+            ErrorCode::NOT_COORDINATOR
+        }
+        Error::OutcomeUnknown | Error::TooManyRequests => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        error => code(error),
+    }
+}

@@ -1,0 +1,266 @@
+//! A group whose partitions the broker assigns: KIP-848. No IO, and no clock.
+//!
+//! Each change makes a new epoch, with a target for each member. A member comes to it by its own heartbeats: it gives up what it is not
+//! to have, says so, enters the epoch, and gets what others have given up by then. So no partition ever has two owners.
+
+mod assignor;
+mod member;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    ConsumerGroupHeartbeatRequest as Beat, ConsumerGroupHeartbeatResponse, DescribedConsumers,
+};
+
+use self::assignor::Assignor;
+use self::member::Member;
+pub(crate) use self::member::{MAX_PATTERN_BYTES, Subscription, text_bytes};
+use super::group::Caller;
+use super::{MAX_MEMBERS, OVERHEAD_BYTES};
+use crate::error::Refused;
+use crate::topic::TopicId;
+
+/// How many partitions each has.
+pub(crate) type PartitionCounts = BTreeMap<TopicId, u32>;
+type Partitions = BTreeSet<(TopicId, i32)>;
+
+const JOINS: i32 = 0;
+const LEAVES: i32 = -1;
+/// It is started again, and its partitions wait for that.
+const AWAY: i32 = -2;
+
+/// Between two heartbeats at most, and of a member that waits for partitions.
+const INTERVAL: Duration = Duration::from_secs(1);
+const EAGER: Duration = Duration::from_millis(200);
+
+/// What a heartbeat comes with.
+pub(crate) struct Circumstances<'a> {
+    pub(crate) caller: Caller,
+    pub(crate) now: Instant,
+    pub(crate) session: Duration,
+    /// The topics that the member gets by a subscription.
+    pub(crate) resolve: &'a dyn Fn(&Subscription) -> Result<PartitionCounts, ErrorCode>,
+}
+
+#[derive(Default)]
+pub(crate) struct AssignedGroup {
+    epoch: i32,
+    /// Members or their topics have changed since the targets were worked out.
+    is_stale: bool,
+    members: BTreeMap<String, Member>,
+    /// What members have, or have not given up yet.
+    held: Partitions,
+    /// When it was looked last who is gone.
+    passed: Option<Instant>,
+}
+
+fn refuse<T>(error: ErrorCode, why: &str) -> Result<T, Refused> {
+    Err((error, why.to_owned()))
+}
+
+impl AssignedGroup {
+    pub(crate) fn len(&self) -> usize {
+        self.members.len()
+    }
+
+    /// Estimated memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.members
+            .iter()
+            .map(|(id, member)| OVERHEAD_BYTES + id.len() + member.bytes())
+            .sum()
+    }
+
+    pub(crate) fn state(&self) -> &'static str {
+        match self.members.values().all(|member| member.has_reached(self.epoch)) {
+            _ if self.members.is_empty() => "Empty",
+            _ if self.is_stale => "Assigning",
+            true => "Stable",
+            false => "Reconciling",
+        }
+    }
+
+    pub(crate) fn reads(&self, topic: &TopicId) -> bool {
+        self.members
+            .values()
+            .any(|member| member.topics.contains_key(topic))
+    }
+
+    pub(crate) fn beat(
+        &mut self,
+        mut beat: Beat,
+        at: &Circumstances<'_>,
+    ) -> Result<ConsumerGroupHeartbeatResponse, Refused> {
+        self.pass(at.now);
+        if beat.epoch == JOINS {
+            self.join(&mut beat, at)?;
+        }
+        let Some(member) = self.members.get_mut(&beat.member) else {
+            return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "unknown member: rejoin the group");
+        };
+        let mut answer = ConsumerGroupHeartbeatResponse {
+            member: Some(beat.member.clone()),
+            epoch: beat.epoch,
+            ..ConsumerGroupHeartbeatResponse::default()
+        };
+        match beat.epoch {
+            AWAY if member.instance.is_some() => member.step_out(&mut self.held),
+            AWAY | LEAVES => self.remove(&beat.member),
+            _ => {
+                self.is_stale |= member.hear(&beat, at)?;
+                self.assign();
+                if let Some(member) = self.members.get_mut(&beat.member) {
+                    answer.assignment = member.advance(&beat, self.epoch, &mut self.held, at.now);
+                    let interval = if member.has_reached(self.epoch) {
+                        INTERVAL
+                    } else {
+                        EAGER
+                    };
+                    (answer.epoch, answer.interval_ms) =
+                        (member.epoch, interval.min(at.session / 3).as_millis() as i32);
+                }
+            }
+        }
+        Ok(answer)
+    }
+
+    fn join(&mut self, beat: &mut Beat, at: &Circumstances<'_>) -> Result<(), Refused> {
+        if beat.rebalance_timeout_ms < 0 || (beat.topics.is_none() && beat.pattern.is_none()) {
+            return refuse(
+                ErrorCode::INVALID_REQUEST,
+                "a joining member must specify its topics and rebalance timeout",
+            );
+        }
+        if beat.member.is_empty() {
+            beat.member = format!("{:032x}", rand::random::<u128>());
+        }
+        let mut new = Member::new(beat, at);
+        new.hear(beat, at)?;
+        let is_same = |(id, member): &(&String, &Member)| {
+            **id != beat.member && member.instance.is_some() && member.instance == beat.instance
+        };
+        let before = match self.members.iter().find(is_same) {
+            Some((_, member)) if member.epoch != AWAY => {
+                return refuse(
+                    ErrorCode::UNRELEASED_INSTANCE_ID,
+                    "instance id is in use by another member",
+                );
+            }
+            Some((id, _)) => id.clone(),
+            None => beat.member.clone(),
+        };
+        match self.members.remove(&before) {
+            Some(before) => self.is_stale |= new.succeed(before, &mut self.held),
+            None if self.members.len() >= MAX_MEMBERS => {
+                return refuse(
+                    ErrorCode::GROUP_MAX_SIZE_REACHED,
+                    "group has reached its maximum size",
+                );
+            }
+            None => self.is_stale = true,
+        }
+        self.remove(&beat.member);
+        self.members.insert(beat.member.clone(), new);
+        Ok(())
+    }
+
+    fn remove(&mut self, id: &str) {
+        if let Some(member) = self.members.remove(id) {
+            member.release_all(&mut self.held);
+            self.is_stale = true;
+        }
+    }
+
+    /// Removes a member for an operator, by its id or else its instance.
+    pub(crate) fn expel(&mut self, id: &str, instance: Option<&str>) -> Result<(), ErrorCode> {
+        let is_meant = |(of, member): &(&String, &Member)| {
+            *of == id || (instance.is_some() && member.instance.as_deref() == instance)
+        };
+        let (id, _) = self
+            .members
+            .iter()
+            .find(is_meant)
+            .ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        self.remove(&id.clone());
+        Ok(())
+    }
+
+    /// The one that more members ask for.
+    fn assignor(&self) -> Assignor {
+        let votes = |assignor| {
+            self.members
+                .values()
+                .filter(|member| member.assignor == Some(assignor))
+                .count()
+        };
+        match votes(Assignor::Range) > votes(Assignor::Uniform) {
+            true => Assignor::Range,
+            false => Assignor::Uniform,
+        }
+    }
+
+    fn assign(&mut self) {
+        if !std::mem::take(&mut self.is_stale) {
+            return;
+        }
+        self.epoch = self.epoch.saturating_add(1);
+        let assignor = self.assignor();
+        let mut members: Vec<&mut Member> = self.members.values_mut().collect();
+        // An instance keeps its place when it comes back under another id.
+        members.sort_by(|one, other| one.instance.cmp(&other.instance));
+        let wishes: Vec<_> = members
+            .iter()
+            .map(|member| (&member.topics, &member.target))
+            .collect();
+        let targets = assignor.assign(&wishes);
+        for (member, target) in members.into_iter().zip(targets) {
+            member.target = target;
+        }
+    }
+
+    /// A member may commit by an epoch since which it has lost nothing.
+    pub(crate) fn may_commit(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
+        let member = self.members.get(member).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
+        match (member.whole_since..=member.epoch).contains(&epoch) {
+            true => Ok(()),
+            false => Err(ErrorCode::STALE_MEMBER_EPOCH),
+        }
+    }
+
+    /// It is this late: members are gone that were not heard of, or do not give up what they have to.
+    pub(crate) fn pass(&mut self, now: Instant) {
+        if self.passed.is_some_and(|passed| now < passed + EAGER) {
+            return;
+        }
+        self.passed = Some(now);
+        let gone = self.members.iter().filter(|(_, member)| member.is_gone(now));
+        for id in gone.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+            self.remove(&id);
+        }
+    }
+
+    /// `name`: of a topic that the asker may see.
+    pub(crate) fn describe(
+        &self,
+        group: &str,
+        name: &dyn Fn(&TopicId) -> Option<String>,
+    ) -> DescribedConsumers {
+        DescribedConsumers {
+            group: group.to_owned(),
+            state: self.state().to_owned(),
+            epoch: self.epoch,
+            assignment_epoch: self.epoch,
+            assignor: self.assignor().name().to_owned(),
+            members: self
+                .members
+                .iter()
+                .map(|(id, member)| member.describe(id, name))
+                .collect(),
+            ..DescribedConsumers::default()
+        }
+    }
+}

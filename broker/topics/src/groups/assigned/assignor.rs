@@ -1,0 +1,118 @@
+//! Who is to have which partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{PartitionCounts, Partitions, TopicId};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Assignor {
+    /// All get about as many, and keep what they can.
+    #[default]
+    Uniform,
+    /// Each gets a stretch of each topic: the same one, where topics have as many partitions.
+    Range,
+}
+
+/// A topic that is handed out. Members are known by their places.
+#[derive(Default)]
+struct Offered {
+    wanted_by: Vec<usize>,
+    owners: Vec<Option<usize>>,
+}
+
+impl Assignor {
+    pub(super) fn of(name: &str) -> Option<Self> {
+        [Self::Uniform, Self::Range]
+            .into_iter()
+            .find(|assignor| assignor.name() == name)
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Uniform => "uniform",
+            Self::Range => "range",
+        }
+    }
+
+    /// What each member gets, by what it wants and had.
+    pub(super) fn assign(self, members: &[(&PartitionCounts, &Partitions)]) -> Vec<Partitions> {
+        let mut topics = BTreeMap::<TopicId, Offered>::new();
+        for (place, (wanted, _)) in members.iter().enumerate() {
+            for (id, count) in *wanted {
+                let topic = topics.entry(*id).or_default();
+                topic.wanted_by.push(place);
+                topic.owners.resize(topic.owners.len().max(*count as usize), None);
+            }
+        }
+        match self {
+            Self::Uniform => spread(&mut topics, members),
+            Self::Range => topics.values_mut().for_each(Offered::cut),
+        }
+        let mut assigned = vec![Partitions::new(); members.len()];
+        for (id, topic) in topics {
+            for (partition, owner) in (0..).zip(topic.owners.into_iter().flatten()) {
+                assigned[owner].insert((id, partition));
+            }
+        }
+        assigned
+    }
+}
+
+fn spread(topics: &mut BTreeMap<TopicId, Offered>, members: &[(&PartitionCounts, &Partitions)]) {
+    let mut loads = vec![0; members.len()];
+    for (place, (wanted, had)) in members.iter().enumerate() {
+        for (id, partition) in had.iter().filter(|(id, _)| wanted.contains_key(id)) {
+            if let Some(owner) = topics
+                .get_mut(id)
+                .and_then(|topic| topic.owners.get_mut(*partition as usize))
+            {
+                *owner = Some(place);
+                loads[place] += 1;
+            }
+        }
+    }
+    let all: usize = topics.values().map(|topic| topic.owners.len()).sum();
+    // First what nobody has, then what some have beyond their share: so as little moves as can be.
+    for above in [usize::MAX, all.div_ceil(members.len().max(1)), 0] {
+        while topics
+            .values_mut()
+            .map(|topic| topic.even_out(&mut loads, above))
+            .sum::<usize>()
+            > 0
+        {}
+    }
+}
+
+impl Offered {
+    fn cut(&mut self) {
+        let (partitions, members) = (self.owners.len(), self.wanted_by.len());
+        for (partition, owner) in self.owners.iter_mut().enumerate() {
+            *owner = Some(self.wanted_by[partition * members / partitions]);
+        }
+    }
+
+    /// Gives who has the fewest what nobody has, and what those have who have more than `above`. Returns how many moved.
+    fn even_out(&mut self, loads: &mut [usize], above: usize) -> usize {
+        let mut by_load: BTreeSet<_> = self
+            .wanted_by
+            .iter()
+            .map(|place| (loads[*place], *place))
+            .collect();
+        let mut moved = 0;
+        for owner in &mut self.owners {
+            let Some(&(fewest, taker)) = by_load.first() else {
+                break;
+            };
+            if owner.is_some_and(|owner| loads[owner] <= above.max(fewest + 1)) {
+                continue;
+            }
+            let giver = owner.replace(taker).map(|giver| (giver, loads[giver] - 1));
+            for (place, load) in giver.into_iter().chain([(taker, fewest + 1)]) {
+                by_load.remove(&(std::mem::replace(&mut loads[place], load), place));
+                by_load.insert((load, place));
+            }
+            moved += 1;
+        }
+        moved
+    }
+}

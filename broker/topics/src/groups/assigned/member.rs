@@ -1,0 +1,295 @@
+//! A member on its way to its target.
+
+use std::time::{Duration, Instant};
+
+use regex::{Regex, RegexBuilder};
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    Assignment, DescribedConsumer, NamedAssignment, NamedPartitions, TopicPartitions,
+};
+
+use super::assignor::Assignor;
+use super::{
+    AWAY, Beat, Caller, Circumstances, JOINS, PartitionCounts, Partitions, Refused, TopicId, refuse,
+};
+
+/// What a pattern may take when it is compiled, and topics that a member may name.
+pub(crate) const MAX_PATTERN_BYTES: usize = 1 << 20;
+const MAX_TOPICS: usize = 10_000;
+/// Most patterns compile within this, and are accounted as such.
+const SMALL_PATTERN_BYTES: usize = 16 << 10;
+/// Between two looks at all topics for those that match a pattern.
+const MATCHING: Duration = Duration::from_secs(3);
+
+/// What a member wants to read.
+#[derive(Clone, Default)]
+pub(crate) struct Subscription {
+    pub(crate) names: Vec<String>,
+    /// As it was said, and so that it matches whole names.
+    pub(crate) pattern: Option<(String, Regex)>,
+    pattern_bytes: usize,
+}
+
+pub(super) struct Member {
+    pub(super) instance: Option<String>,
+    rack: Option<String>,
+    client: Caller,
+    pub(super) assignor: Option<Assignor>,
+    subscription: Subscription,
+    /// What that came to, and when.
+    pub(super) topics: PartitionCounts,
+    resolved: Instant,
+    pub(super) epoch: i32,
+    /// The one that it said last: the answers since may not have reached it.
+    said_epoch: i32,
+    /// From this epoch on it has lost no partition.
+    pub(super) whole_since: i32,
+    pub(super) target: Partitions,
+    assigned: Partitions,
+    /// What it has to give up, and until when.
+    revoked: Option<(Partitions, Instant)>,
+    rebalance: Duration,
+    until: Instant,
+}
+
+impl Subscription {
+    /// What a heartbeat makes of it; `None`: the same.
+    fn after(&self, beat: &Beat) -> Result<Option<Self>, Refused> {
+        if beat.topics.is_none() && beat.pattern.is_none() {
+            return Ok(None);
+        }
+        let names = beat.topics.as_ref().unwrap_or(&self.names).clone();
+        if names.len() > MAX_TOPICS {
+            return refuse(ErrorCode::INVALID_REQUEST, "too many topics");
+        }
+        let compile = |text: &str| RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).build();
+        let pattern = match beat.pattern.as_deref() {
+            None => self.pattern.clone(),
+            Some("") => None,
+            Some(text) => match compile(text).and_then(|_| compile(&format!("^(?:{text})$"))) {
+                Ok(whole) => Some((text.to_owned(), whole)),
+                // Its own words would repeat the pattern, however long that is.
+                Err(_) => {
+                    return refuse(
+                        ErrorCode::INVALID_REGULAR_EXPRESSION,
+                        "subscription regex is invalid or too large",
+                    );
+                }
+            },
+        };
+        let pattern_bytes = pattern.as_ref().map_or(0, |(text, _)| {
+            let is_small = RegexBuilder::new(text)
+                .size_limit(SMALL_PATTERN_BYTES)
+                .build()
+                .is_ok();
+            text.len()
+                + if is_small {
+                    SMALL_PATTERN_BYTES
+                } else {
+                    MAX_PATTERN_BYTES
+                }
+        });
+        Ok(Some(Self {
+            names,
+            pattern,
+            pattern_bytes,
+        }))
+    }
+}
+
+fn owned(beat: &Beat) -> Option<Partitions> {
+    let topics = beat.owned.as_ref()?.iter();
+    Some(
+        topics
+            .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, *partition)))
+            .collect(),
+    )
+}
+
+fn by_topic(partitions: &Partitions) -> Vec<TopicPartitions> {
+    let mut topics: Vec<TopicPartitions> = Vec::new();
+    for &(id, partition) in partitions {
+        match topics.last_mut().filter(|last| last.id == id) {
+            Some(last) => last.partitions.push(partition),
+            None => topics.push(TopicPartitions {
+                id,
+                partitions: vec![partition],
+            }),
+        }
+    }
+    topics
+}
+
+impl Member {
+    pub(super) fn new(beat: &Beat, at: &Circumstances<'_>) -> Self {
+        Self {
+            instance: beat.instance.clone(),
+            rack: beat.rack.clone(),
+            client: at.caller.clone(),
+            assignor: None,
+            subscription: Subscription::default(),
+            topics: PartitionCounts::new(),
+            resolved: at.now,
+            epoch: JOINS,
+            said_epoch: JOINS,
+            whole_since: JOINS,
+            target: Partitions::new(),
+            assigned: Partitions::new(),
+            revoked: None,
+            rebalance: Duration::ZERO,
+            until: at.now,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let texts = self
+            .subscription
+            .names
+            .iter()
+            .chain(&self.instance)
+            .chain(&self.rack)
+            .chain([&self.client.client_id]);
+        let entries = self.topics.len() + self.target.len() + 2 * self.assigned.len();
+        text_bytes(texts) + self.subscription.pattern_bytes + entries * size_of::<(TopicId, i32)>()
+    }
+
+    /// Takes the place of what it was before, which reads nothing any more. True: it wants something else.
+    pub(super) fn succeed(&mut self, before: Self, held: &mut Partitions) -> bool {
+        before.release_all(held);
+        self.target = before.target;
+        (&self.topics, self.assignor) != (&before.topics, before.assignor)
+    }
+
+    /// Takes in what a heartbeat says. True: it wants something else.
+    pub(super) fn hear(&mut self, beat: &Beat, at: &Circumstances<'_>) -> Result<bool, Refused> {
+        if !(self.said_epoch..=self.epoch).contains(&beat.epoch) {
+            return refuse(
+                ErrorCode::FENCED_MEMBER_EPOCH,
+                "member is fenced: it must abandon all partitions and rejoin",
+            );
+        }
+        let assignor = match beat.assignor.as_deref().map(Assignor::of) {
+            Some(None) => {
+                return refuse(
+                    ErrorCode::UNSUPPORTED_ASSIGNOR,
+                    "unsupported assignor; supported: uniform, range",
+                );
+            }
+            said => said.flatten().or(self.assignor),
+        };
+        let changed = self.subscription.after(beat)?;
+        let mut is_other = assignor != self.assignor;
+        if changed.is_some() || self.subscription.pattern.is_none() || at.now >= self.resolved + MATCHING {
+            let topics = (at.resolve)(changed.as_ref().unwrap_or(&self.subscription));
+            let topics = topics.map_err(|error| (error, String::new()))?;
+            is_other |= topics != self.topics;
+            (self.topics, self.resolved) = (topics, at.now);
+        }
+        if let Some(changed) = changed {
+            self.subscription = changed;
+        }
+        if let Ok(timeout_ms) = beat.rebalance_timeout_ms.try_into() {
+            self.rebalance = Duration::from_millis(timeout_ms);
+        }
+        (self.assignor, self.said_epoch, self.until) = (assignor, beat.epoch, at.now + at.session);
+        Ok(is_other)
+    }
+
+    /// Takes the next step to its target. Returns what it has then, if it may not know.
+    pub(super) fn advance(
+        &mut self,
+        beat: &Beat,
+        epoch: i32,
+        held: &mut Partitions,
+        now: Instant,
+    ) -> Option<Box<Assignment>> {
+        let (owned, had) = (owned(beat), self.assigned.len());
+        let is_given_up = |(revoked, _): &mut (Partitions, _)| {
+            owned.as_ref().is_some_and(|owned| owned.is_disjoint(revoked))
+        };
+        let given_up = self.revoked.take_if(is_given_up);
+        given_up.iter().for_each(|(revoked, _)| release(held, revoked));
+        let surplus = &self.assigned - &self.target;
+        if self.revoked.is_none() && (surplus.is_empty() || given_up.is_some()) {
+            if given_up.is_some() || self.epoch == JOINS {
+                self.whole_since = epoch;
+            }
+            // Who has more to give up stays one behind: the epoch in which it has lost that is still to come.
+            self.epoch = epoch - i32::from(!surplus.is_empty());
+            self.whole_since = self.whole_since.min(self.epoch);
+        }
+        if self.revoked.is_none() && surplus.is_empty() {
+            self.assigned
+                .extend(self.target.iter().filter(|partition| held.insert(**partition)));
+        } else if self.revoked.is_none() {
+            self.assigned = &self.assigned - &surplus;
+            self.revoked = Some((surplus, now + self.rebalance));
+        }
+        // After an error a member says everything again.
+        let is_unsure = beat.epoch != self.epoch || (owned.is_some() && beat.rebalance_timeout_ms >= 0);
+        let is_news =
+            is_unsure || self.assigned.len() != had || owned.is_some_and(|owned| owned != self.assigned);
+        is_news.then(|| {
+            Box::new(Assignment {
+                topics: by_topic(&self.assigned),
+            })
+        })
+    }
+
+    /// It reads nothing until it is back, and keeps its target.
+    pub(super) fn step_out(&mut self, held: &mut Partitions) {
+        self.release_all(held);
+        (self.epoch, self.assigned, self.revoked) = (AWAY, Partitions::new(), None);
+    }
+
+    pub(super) fn release_all(&self, held: &mut Partitions) {
+        release(held, &self.assigned);
+        self.revoked
+            .iter()
+            .for_each(|(revoked, _)| release(held, revoked));
+    }
+
+    pub(super) fn has_reached(&self, epoch: i32) -> bool {
+        self.epoch == epoch && self.assigned.len() == self.target.len()
+    }
+
+    pub(super) fn is_gone(&self, now: Instant) -> bool {
+        now >= self.until || self.revoked.as_ref().is_some_and(|(_, until)| now >= *until)
+    }
+
+    pub(super) fn describe(&self, id: &str, name: &dyn Fn(&TopicId) -> Option<String>) -> DescribedConsumer {
+        let one = |TopicPartitions { id, partitions }| {
+            Some(NamedPartitions {
+                id,
+                name: name(&id)?,
+                partitions,
+            })
+        };
+        let named = |partitions| NamedAssignment {
+            topics: by_topic(partitions).into_iter().filter_map(one).collect(),
+        };
+        DescribedConsumer {
+            member: id.to_owned(),
+            instance: self.instance.clone(),
+            rack: self.rack.clone(),
+            epoch: self.epoch,
+            client_id: self.client.client_id.clone(),
+            client_host: self.client.host.clone(),
+            topics: self.subscription.names.clone(),
+            pattern: self.subscription.pattern.as_ref().map(|(text, _)| text.clone()),
+            assignment: named(&self.assigned),
+            target: named(&self.target),
+            ..DescribedConsumer::default()
+        }
+    }
+}
+
+fn release(held: &mut Partitions, some: &Partitions) {
+    for partition in some {
+        held.remove(partition);
+    }
+}
+
+pub(crate) fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> usize {
+    texts.map(|text| size_of::<String>() + text.len()).sum()
+}

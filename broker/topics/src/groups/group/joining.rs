@@ -1,0 +1,310 @@
+//! Joining: who is in the next generation, and who leads it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGroupResponse};
+
+use super::{Caller, Group, Member, State, Tell, Whom, failed};
+use crate::groups::MAX_MEMBERS;
+
+/// The first members of a group are waited for: mostly several start at once.
+const GATHERING: Duration = Duration::from_millis(250);
+
+/// Assignment strategies of a member: comparing them takes quadratic time.
+const MAX_PROTOCOLS: usize = 64;
+/// What a member may ask for, as with Kafka but for the shortest one.
+const SESSIONS_MS: std::ops::RangeInclusive<i32> = 100..=1_800_000;
+
+impl Group {
+    /// A member joins, for the first time or again. It is told when all have.
+    pub(crate) fn join(
+        &mut self,
+        request: JoinGroupRequest,
+        client: Caller,
+        now: Instant,
+        tell: Tell<JoinGroupResponse>,
+    ) {
+        self.pass(now);
+        let mut tell = Some(tell);
+        if let Err((error, member)) = self.take(request, client, now, &mut tell)
+            && let Some(tell) = tell
+        {
+            // A client that is gone wants no answer.
+            let _ = tell.send(JoinGroupResponse {
+                error,
+                generation: -1,
+                protocol: Some(String::new()),
+                member,
+                ..JoinGroupResponse::default()
+            });
+        }
+    }
+
+    /// Takes a member in, and `tell` with it. What can not be: why, and the id that the client is to have.
+    fn take(
+        &mut self,
+        request: JoinGroupRequest,
+        client: Caller,
+        now: Instant,
+        tell: &mut Option<Tell<JoinGroupResponse>>,
+    ) -> Result<(), (ErrorCode, String)> {
+        if let Some(error) = self.cannot_join(&request) {
+            return Err((error, request.member));
+        }
+        let session = Duration::from_millis(request.session_timeout_ms as u64);
+        let id = match (&*request.member, request.instance.as_deref()) {
+            ("", None) if client.requires_member_id => {
+                // So that a client that gives up waiting does not come back as one more.
+                let id = new_id(&client);
+                self.promised.insert(id.clone(), now + session);
+                return Err((ErrorCode::MEMBER_ID_REQUIRED, id));
+            }
+            ("", instance) => {
+                let id = new_id(&client);
+                let before = instance.and_then(|instance| self.id_of(instance));
+                if let Some(before) = before {
+                    self.replace(&before, &id);
+                    // It gets what it had, and nobody else hears of it.
+                    if self.state == State::Stable && self.has_same(&id, &request.protocols) {
+                        self.welcome_back(&before, &id, client.can_skip_assignment, now, tell);
+                        return Ok(());
+                    }
+                }
+                id
+            }
+            (member, instance) => match self.find(Whom { member, instance }) {
+                Ok(()) => request.member.clone(),
+                Err(ErrorCode::UNKNOWN_MEMBER_ID) if self.promised.remove(member).is_some() => {
+                    request.member.clone()
+                }
+                Err(error) => return Err((error, request.member)),
+            },
+        };
+        let is_same = self.has_same(&id, &request.protocols);
+        let assignment = self.members.get(&id).map(|member| member.assignment.clone());
+        let rebalance = u64::try_from(request.rebalance_timeout_ms).map_or(session, Duration::from_millis);
+        self.protocol_type = request.protocol_type;
+        let member = Member {
+            instance: request.instance,
+            client,
+            session,
+            rebalance,
+            protocols: request.protocols,
+            assignment: assignment.unwrap_or_default(),
+            heard: now,
+            joining: tell.take(),
+            syncing: None,
+        };
+        self.members.insert(id.clone(), member);
+        match self.state {
+            // It did not hear what it was told.
+            State::Syncing if is_same => self.tell_joined(&id, now),
+            // The leader joins again when it has found something new to hand out.
+            State::Stable if is_same && self.leader != id => self.tell_joined(&id, now),
+            _ => self.begin_joining(now),
+        }
+        Ok(())
+    }
+
+    /// The member is there already, and can do just that.
+    fn has_same(&self, id: &str, protocols: &[GroupProtocol]) -> bool {
+        self.members
+            .get(id)
+            .is_some_and(|member| member.protocols == protocols)
+    }
+
+    fn cannot_join(&self, request: &JoinGroupRequest) -> Option<ErrorCode> {
+        if !SESSIONS_MS.contains(&request.session_timeout_ms) {
+            return Some(ErrorCode::INVALID_SESSION_TIMEOUT);
+        }
+        if request.protocols.len() > MAX_PROTOCOLS {
+            return Some(ErrorCode::INVALID_REQUEST);
+        }
+        let others = || {
+            let others = self.members.iter().filter(|(id, _)| **id != request.member);
+            others.map(|(_, member)| member)
+        };
+        let all_can = |name: &str| others().all(|member| member.can(name));
+        let fits = request.protocols.iter().any(|protocol| all_can(&protocol.name));
+        let is_other_type = others().next().is_some() && request.protocol_type != self.protocol_type;
+        if !fits || is_other_type || request.protocol_type.is_empty() {
+            return Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        }
+        let is_full = others().count() + self.promised.len() >= MAX_MEMBERS;
+        is_full.then_some(ErrorCode::GROUP_MAX_SIZE_REACHED)
+    }
+
+    /// The member that has this name of its own.
+    pub(super) fn id_of(&self, instance: &str) -> Option<String> {
+        let mut members = self.members.iter();
+        let is_it = |member: &Member| member.instance.as_deref() == Some(instance);
+        members
+            .find(|(_, member)| is_it(member))
+            .map(|(id, _)| id.clone())
+    }
+
+    /// A member is there again under another id; whoever has the old one is turned away.
+    fn replace(&mut self, before: &str, id: &str) {
+        if let Some(mut member) = self.members.remove(before) {
+            member.refuse(ErrorCode::FENCED_INSTANCE_ID);
+            self.members.insert(id.to_owned(), member);
+        }
+        if self.leader == before {
+            self.leader = id.to_owned();
+        }
+    }
+
+    fn welcome_back(
+        &mut self,
+        before: &str,
+        id: &str,
+        can_skip_assignment: bool,
+        now: Instant,
+        tell: &mut Option<Tell<JoinGroupResponse>>,
+    ) {
+        let mut answer = self.joined(id);
+        if self.leader == id {
+            // It would hand out anew what nobody else asks for. In older versions, it is told that another one leads.
+            answer.skips_assignment = can_skip_assignment;
+            if !can_skip_assignment {
+                answer.leader = before.to_owned();
+                answer.members = Vec::new();
+            }
+        }
+        if let Some(member) = self.members.get_mut(id) {
+            member.heard = now;
+        }
+        if let Some(tell) = tell.take() {
+            let _ = tell.send(answer);
+        }
+    }
+
+    /// All members are to join.
+    pub(super) fn begin_joining(&mut self, now: Instant) {
+        if self.state != State::Joining {
+            for member in self.members.values_mut() {
+                if let Some(tell) = member.syncing.take() {
+                    let _ = tell.send(failed(ErrorCode::REBALANCE_IN_PROGRESS));
+                }
+            }
+            self.is_gathering = self.state == State::Empty;
+            let patience = match self.is_gathering {
+                true => GATHERING,
+                false => self.rebalance(),
+            };
+            self.until = Some(now + patience);
+            self.state = State::Joining;
+        }
+        self.go_on(now);
+    }
+
+    fn rebalance(&self) -> Duration {
+        let members = self.members.values();
+        members.map(|member| member.rebalance).max().unwrap_or_default()
+    }
+
+    /// Ends joining where nobody is waited for any more.
+    pub(super) fn go_on(&mut self, now: Instant) {
+        let is_due = self.until.is_some_and(|until| now >= until);
+        let has_all =
+            self.promised.is_empty() && self.members.values().all(|member| member.joining.is_some());
+        if self.state == State::Joining && (is_due || (has_all && !self.is_gathering)) {
+            self.complete(now);
+        }
+    }
+
+    /// Those who joined are the next generation. Members with names of their own stay, as long as their sessions do.
+    fn complete(&mut self, now: Instant) {
+        self.members
+            .retain(|_, member| member.joining.is_some() || member.instance.is_some());
+        let joined = |members: &BTreeMap<String, Member>, id: &String| {
+            members.get(id).is_some_and(|member| member.joining.is_some())
+        };
+        if !joined(&self.members, &self.leader) {
+            let ids = self.members.keys();
+            let Some(leader) = ids.clone().find(|id| joined(&self.members, id)) else {
+                return self.wait_on(now);
+            };
+            self.leader = leader.clone();
+        }
+        self.generation = self.generation.checked_add(1).unwrap_or(1);
+        self.protocol = self.elect();
+        self.state = State::Syncing;
+        self.until = Some(now + self.rebalance());
+        self.is_gathering = false;
+        let ids: Vec<String> = self.members.keys().cloned().collect();
+        for id in ids {
+            self.tell_joined(&id, now);
+        }
+    }
+
+    /// Nobody has joined.
+    pub(super) fn wait_on(&mut self, now: Instant) {
+        match self.members.is_empty() {
+            true => {
+                self.state = State::Empty;
+                self.generation = self.generation.checked_add(1).unwrap_or(1);
+                self.protocol.clear();
+                self.leader.clear();
+                self.until = None;
+            }
+            false => self.until = Some(now + self.rebalance()),
+        }
+    }
+
+    /// Of what all can do, what most like best.
+    fn elect(&self) -> String {
+        let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
+        for member in self.members.values() {
+            let mut liked = member.protocols.iter().map(|protocol| &*protocol.name);
+            if let Some(best) = liked.find(|name| self.members.values().all(|member| member.can(name))) {
+                *votes.entry(best).or_default() += 1;
+            }
+        }
+        let elected = votes.into_iter().max_by_key(|(_, votes)| *votes);
+        elected.map_or_else(String::new, |(name, _)| name.to_owned())
+    }
+
+    fn tell_joined(&mut self, id: &str, now: Instant) {
+        let answer = self.joined(id);
+        if let Some(member) = self.members.get_mut(id) {
+            member.heard = now;
+            if let Some(tell) = member.joining.take() {
+                let _ = tell.send(answer);
+            }
+        }
+    }
+
+    fn joined(&self, id: &str) -> JoinGroupResponse {
+        let metadata = |member: &Member| {
+            let mut protocols = member.protocols.iter();
+            let elected = protocols.find(|protocol| protocol.name == self.protocol);
+            elected
+                .map(|protocol| protocol.metadata.clone())
+                .unwrap_or_default()
+        };
+        let members = self.members.iter().map(|(id, member)| GroupMember {
+            member: id.clone(),
+            instance: member.instance.clone(),
+            metadata: metadata(member),
+        });
+        JoinGroupResponse {
+            generation: self.generation,
+            protocol_type: Some(self.protocol_type.clone()),
+            protocol: Some(self.protocol.clone()),
+            leader: self.leader.clone(),
+            member: id.to_owned(),
+            members: match self.leader == id {
+                true => members.collect(),
+                false => Vec::new(),
+            },
+            ..JoinGroupResponse::default()
+        }
+    }
+}
+
+fn new_id(client: &Caller) -> String {
+    format!("{}-{:016x}", client.client_id, rand::random::<u64>())
+}

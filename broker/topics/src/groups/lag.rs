@@ -1,0 +1,115 @@
+//! How far groups are behind, for operators.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstem_streams::Error;
+use mainstem_streams::command::StreamId;
+use serde::Serialize;
+
+use super::members::Members;
+use super::offsets;
+use crate::service::Topics;
+use crate::topic::stream_of;
+
+/// Partitions whose ends are asked for at once.
+const AT_ONCE: usize = 1024;
+
+#[derive(Debug, Serialize)]
+pub struct GroupLag {
+    pub account: String,
+    pub group: String,
+    protocol: String,
+    state: String,
+    members: usize,
+    /// Of all partitions whose ends are known.
+    lag: u64,
+    pub partitions: Vec<PartitionLag>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct PartitionLag {
+    pub topic: String,
+    partition: i32,
+    offset: i64,
+    /// `None`: nobody answers for the partition now.
+    end: Option<u64>,
+    pub lag: Option<u64>,
+}
+
+impl GroupLag {
+    fn new(account: &str, group: &str, members: &Members) -> Self {
+        let listed = members.listed(group);
+        Self {
+            account: account.to_owned(),
+            group: listed.group,
+            protocol: listed.kind,
+            state: listed.state,
+            members: members.len(),
+            lag: 0,
+            partitions: Vec::new(),
+        }
+    }
+}
+
+/// The groups of an account in the order of their names, or one of them. None, unless this node coordinates them.
+pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+    let mut groups = BTreeMap::new();
+    for entry in store.active_groups(account) {
+        if only.is_none_or(|only| only == entry.name) {
+            groups.insert(
+                entry.name.clone(),
+                GroupLag::new(account, &entry.name, &entry.members()),
+            );
+        }
+    }
+    if store.coordinated(account).is_err() {
+        return Ok(Vec::new());
+    }
+    let mut ids = BTreeSet::new();
+    let read = offsets::each(
+        &store.streams,
+        account,
+        only,
+        |group, (topic, partition), _, committed| {
+            let group = groups
+                .entry(group)
+                .or_insert_with_key(|group| GroupLag::new(account, group, &Members::default()));
+            if store.streams.by_id(StreamId(committed.stream)).is_some() && committed.offset >= 0 {
+                ids.insert(StreamId(committed.stream));
+                group.partitions.push(PartitionLag {
+                    topic,
+                    partition,
+                    offset: committed.offset,
+                    end: None,
+                    lag: None,
+                });
+            }
+        },
+    );
+    read.await?;
+    let mut ends = BTreeMap::new();
+    for some in Vec::from_iter(ids).chunks(AT_ONCE) {
+        let infos = store.streams.infos(some).await;
+        ends.extend(
+            infos
+                .into_iter()
+                .map(|info| (info.config.name, info.state.last_seq)),
+        );
+    }
+    for group in groups.values_mut() {
+        // Of two the later one stays.
+        group.partitions.reverse();
+        group
+            .partitions
+            .sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+        group
+            .partitions
+            .dedup_by(|one, other| (&one.topic, one.partition) == (&other.topic, other.partition));
+        for of in &mut group.partitions {
+            of.end = ends.get(&*stream_of(&of.topic, of.partition as u32)).copied();
+            of.lag = of.end.map(|end| end.saturating_sub(of.offset as u64));
+            group.lag += of.lag.unwrap_or_default();
+        }
+    }
+    Ok(groups.into_values().collect())
+}

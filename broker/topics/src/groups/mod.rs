@@ -1,0 +1,191 @@
+//! Groups of consumers. The node that leads the stream of an account's offsets coordinates all of its groups: who is in them is in its
+//! RAM, and members join again where another node takes the lead.
+
+mod assigned;
+mod group;
+pub mod lag;
+mod members;
+pub(crate) mod offsets;
+mod operate;
+mod positions;
+mod requests;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use foldhash::HashMap;
+use mainstem_streams::{Lead, StreamRef};
+use wire_kafka::ErrorCode;
+
+pub use self::group::Caller;
+pub(crate) use self::group::Whom;
+use self::members::Members;
+use self::offsets::Offsets;
+pub(crate) use self::positions::fail_rest;
+use crate::error::of_coordinator;
+use crate::service::Topics;
+
+/// An account may have so many groups before it is looked which of them nobody needs any more.
+const MANY: usize = 1024;
+/// Of a group.
+const MAX_MEMBERS: usize = 10_000;
+/// Memory for the members of all groups of an account.
+const MAX_ACCOUNT_BYTES: usize = 128 << 20;
+/// Estimated memory of a member or a group, besides what clients supply.
+const OVERHEAD_BYTES: usize = 512;
+
+/// The groups that this node coordinates, by account.
+#[derive(Default)]
+pub(crate) struct Coordinator(Mutex<HashMap<String, Account>>);
+
+#[derive(Default)]
+struct Account {
+    groups: HashMap<String, Arc<Entry>>,
+    /// How many were needed when that was looked at last.
+    needed: usize,
+    /// An upper estimate of the groups' memory, recounted when it reaches the limit.
+    bytes: usize,
+}
+
+/// A group, during one lead of the stream of offsets. What is known from before means nothing.
+pub(crate) struct Entry {
+    name: String,
+    stream: StreamRef,
+    lead: Lead,
+    members: Mutex<Members>,
+    /// What was committed, once it was asked for. Whoever commits has its turn.
+    pub(crate) offsets: tokio::sync::Mutex<Option<Offsets>>,
+}
+
+impl Topics {
+    /// The stream of an account's offsets, if this node leads it.
+    pub(crate) fn coordinated(&self, account: &str) -> Result<(StreamRef, Lead), ErrorCode> {
+        let stream = self
+            .streams
+            .find(account, offsets::STREAM)
+            .map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        let lead = self.streams.lead_of(&stream).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        Ok((stream, lead))
+    }
+
+    /// No other node has coordinated the account since, as a majority says.
+    pub(crate) async fn confirm_lead(&self, account: &str, lead: Lead) -> Result<(), ErrorCode> {
+        self.streams
+            .catch_up(account, offsets::STREAM)
+            .await
+            .map_err(|error| of_coordinator(&error))?;
+        match self.coordinated(account)?.1 == lead {
+            true => Ok(()),
+            false => Err(ErrorCode::NOT_COORDINATOR),
+        }
+    }
+
+    /// A group that this node coordinates.
+    pub(crate) fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
+        let mut accounts = self.groups.lock();
+        let (stream, lead) = self.coordinated(account)?;
+        if name.is_empty() {
+            return Err(ErrorCode::INVALID_GROUP_ID);
+        }
+        let of_account = accounts.entry(account.to_owned()).or_default();
+        if let Some(entry) = of_account
+            .groups
+            .get(name)
+            .filter(|entry| entry.is_of(&stream, lead))
+        {
+            return Ok(Arc::clone(entry));
+        }
+        if of_account.groups.len() >= MANY.max(2 * of_account.needed) {
+            of_account.sweep(&stream, lead);
+        }
+        let name = name.to_owned();
+        let entry = Arc::new(Entry {
+            name: name.clone(),
+            stream,
+            lead,
+            members: Mutex::default(),
+            offsets: None.into(),
+        });
+        of_account.groups.insert(name, Arc::clone(&entry));
+        Ok(entry)
+    }
+
+    /// Accounts for memory that a request may add to a group.
+    fn reserve(&self, entry: &Entry, bytes: usize) -> Result<(), ErrorCode> {
+        let bytes = bytes + 2 * (entry.name.len() + OVERHEAD_BYTES);
+        let mut accounts = self.groups.lock();
+        let account = accounts
+            .get_mut(&**entry.stream.account())
+            .ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if account.bytes + bytes > MAX_ACCOUNT_BYTES {
+            let (stream, lead) = self.coordinated(entry.stream.account())?;
+            account.sweep(&stream, lead);
+            account.bytes = account
+                .groups
+                .values()
+                .map(|group| OVERHEAD_BYTES + 2 * group.name.len() + group.members().bytes())
+                .sum();
+        }
+        if account.bytes + bytes > MAX_ACCOUNT_BYTES {
+            return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+        }
+        account.bytes += bytes;
+        Ok(())
+    }
+
+    /// The member count of each non-empty group that this node coordinates.
+    pub fn group_sizes(&self) -> Vec<usize> {
+        let accounts = self.streams.accounts();
+        accounts
+            .iter()
+            .flat_map(|account| self.active_groups(account))
+            .map(|group| group.members().len())
+            .collect()
+    }
+
+    /// The groups of an account that this node coordinates, and that have members.
+    pub(crate) fn active_groups(&self, account: &str) -> Vec<Arc<Entry>> {
+        let mut accounts = self.groups.lock();
+        let (Ok((stream, lead)), Some(of_account)) = (self.coordinated(account), accounts.get_mut(account))
+        else {
+            accounts.remove(account);
+            return Vec::new();
+        };
+        of_account.sweep(&stream, lead);
+        of_account
+            .groups
+            .values()
+            .filter(|entry| entry.members().len() > 0)
+            .cloned()
+            .collect()
+    }
+}
+
+impl Coordinator {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Account>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Account {
+    /// Forgets groups without members that nobody asks for: what they committed is read again when somebody does.
+    fn sweep(&mut self, stream: &StreamRef, lead: Lead) {
+        let is_needed = |entry: &Arc<Entry>| !entry.members().is_idle() || Arc::strong_count(entry) > 1;
+        self.groups
+            .retain(|_, entry| entry.is_of(stream, lead) && is_needed(entry));
+        self.needed = self.groups.len();
+    }
+}
+
+impl Entry {
+    /// Who is in the group by now.
+    pub(crate) fn members(&self) -> MutexGuard<'_, Members> {
+        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        members.pass(Instant::now());
+        members
+    }
+
+    fn is_of(&self, stream: &StreamRef, lead: Lead) -> bool {
+        (self.stream.id(), self.lead) == (stream.id(), lead)
+    }
+}

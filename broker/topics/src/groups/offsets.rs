@@ -1,0 +1,253 @@
+//! What groups have committed: the last message of each subject of a stream that the account has for that. `GROUP.TOPIC.PARTITION` is
+//! the subject, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`.
+
+use std::collections::BTreeMap;
+
+use mainstem_core::address;
+use mainstem_core::subject;
+use mainstem_record::{Native, Origin, Reader, Record, Truncated, Writer};
+use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{
+    CAPTURES_KEY, Chain, Error, GetBatch, PurgeOptions, StoredMessage, StreamRef, Streams,
+};
+use wire_kafka::ErrorCode;
+
+use super::Entry;
+use crate::error::of_coordinator;
+use crate::service::Topics;
+
+pub(crate) const STREAM: &str = "$KAFKA_offsets";
+const VERSION: u8 = 1;
+/// How often it is looked for what changes while it is read.
+const LOOKS: usize = 3;
+
+/// A topic, and the number of one of its partitions.
+pub(crate) type Partition = (String, i32);
+
+/// Where a consumer goes on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Committed {
+    pub(crate) offset: i64,
+    pub(crate) leader_epoch: i32,
+    pub(crate) metadata: String,
+    /// The partition's stream: one that is made again under the same name is another one.
+    pub(crate) stream: u64,
+}
+
+/// What one group has committed, by topic and partition, and where that stands.
+#[derive(Default)]
+pub(crate) struct Offsets(pub(crate) BTreeMap<Partition, (u64, Committed)>);
+
+impl Committed {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        out.put_varint(self.offset as u64);
+        out.put_signed(self.leader_epoch.into());
+        out.put_varint(self.stream);
+        out.put_bytes(self.metadata.as_bytes());
+        out
+    }
+
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, Truncated> {
+        let mut reader = Reader::new(payload);
+        if reader.u8()? != VERSION {
+            return Err(Truncated);
+        }
+        Ok(Self {
+            offset: reader.varint()? as i64,
+            leader_epoch: reader.signed()? as i32,
+            stream: reader.varint()?,
+            metadata: String::from_utf8_lossy(reader.bytes()?).into_owned(),
+        })
+    }
+}
+
+pub(crate) fn token(name: &str) -> String {
+    let mut token = Vec::new();
+    address::name_to_token(name.as_bytes(), &mut token);
+    String::from_utf8_lossy(&token).into_owned()
+}
+
+pub(crate) fn name(token: &[u8]) -> Option<String> {
+    let mut name = Vec::new();
+    address::token_to_name(token, &mut name).then(|| String::from_utf8_lossy(&name).into_owned())
+}
+
+/// The topic and partition that a subject names, behind its group.
+fn place(subject: &[u8]) -> Option<(String, i32)> {
+    let mut tokens = subject::tokens(subject).skip(1);
+    let topic = name(tokens.next()?)?;
+    let partition = std::str::from_utf8(tokens.next()?).ok()?.parse().ok()?;
+    Some((topic, partition))
+}
+
+/// The stream of an account's offsets, which is made if there is none.
+pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
+    let config = StreamConfig {
+        name: STREAM.into(),
+        max_msgs_per_subject: 1,
+        metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
+        ..StreamConfig::default()
+    };
+    streams.provide(account, &config).await
+}
+
+/// Shows the last message of each subject that matches, as far as it was acknowledged.
+pub(crate) async fn each_last(
+    streams: &Streams,
+    account: &str,
+    filter: &str,
+    mut show: impl FnMut(StoredMessage),
+) -> Result<(), Error> {
+    streams.catch_up(account, STREAM).await?;
+    let mut get = GetBatch {
+        subjects: vec![filter.into()],
+        multi_last: true,
+        ..GetBatch::default()
+    };
+    // One that is replaced while the others are read is left out, and found behind them.
+    for _ in 0..LOOKS {
+        let mut batch = streams.get_batch(account, STREAM, &get).await?;
+        loop {
+            match batch.read().await? {
+                messages if messages.is_empty() => break,
+                messages => messages.into_iter().for_each(&mut show),
+            }
+        }
+        get.seq = batch.end().await?.up_to_seq + 1;
+        if streams.ends(account, STREAM)?.last_seq < get.seq {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Shows what one group has committed, or all, with the sequence of each. Of one that comes twice the later one counts.
+pub(crate) async fn each(
+    streams: &Streams,
+    account: &str,
+    group: Option<&str>,
+    mut show: impl FnMut(String, Partition, u64, Committed),
+) -> Result<(), Error> {
+    let filter = format!("{}.>", group.map_or_else(|| "*".to_owned(), token));
+    let read = each_last(streams, account, &filter, |message| {
+        let group = subject::tokens(&message.subject)
+            .next()
+            .and_then(name)
+            .unwrap_or_default();
+        match (place(&message.subject), Committed::decode(&message.payload)) {
+            (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
+            _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
+        }
+    });
+    read.await
+}
+
+/// A message that is stored only in the place of the one with that sequence; 0: of none.
+pub(crate) fn successor<'a>(seq: u64, subject: &'a str, payload: &'a [u8]) -> Publish<'a> {
+    Publish {
+        conditions: Conditions {
+            expected_last_subject_seq: Some(seq),
+            ..Conditions::default()
+        },
+        record: Record::Native(Native {
+            origin: Origin::KAFKA,
+            subject: subject.as_bytes(),
+            payload,
+            ..Native::default()
+        }),
+    }
+}
+
+/// Forgets what a group has committed for a partition of a topic, or all of it.
+pub(crate) async fn forget(
+    streams: &Streams,
+    account: &str,
+    group: &str,
+    place: Option<(&str, i32)>,
+) -> Result<u64, Error> {
+    let filter = match place {
+        Some((topic, partition)) => format!("{}.{}.{partition}", token(group), token(topic)),
+        None => format!("{}.>", token(group)),
+    };
+    let purge = PurgeOptions {
+        filter: Some(filter.into()),
+        ..PurgeOptions::default()
+    };
+    streams.purge(account, STREAM, purge).await
+}
+
+impl Entry {
+    /// All that the group has committed, unless that is known.
+    pub(super) async fn loaded(&self, store: &Topics, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let mut offsets = Offsets::default();
+        store.streams.settle(self.stream.account(), STREAM).await;
+        let read = each(
+            &store.streams,
+            self.stream.account(),
+            Some(&self.name),
+            |_, place, seq, committed| {
+                offsets.0.insert(place, (seq, committed));
+            },
+        );
+        read.await.map_err(|error| of_coordinator(&error))?;
+        Ok(offsets)
+    }
+
+    /// Stores offsets that were decided at a sequence of the stream: what was stored since stays.
+    pub(crate) async fn commit(
+        &self,
+        store: &Topics,
+        commits: BTreeMap<Partition, Committed>,
+        decided_seq: u64,
+    ) -> Result<(), ErrorCode> {
+        let mut turn = self.offsets.lock().await;
+        // Unless all goes well, they are read again by whoever asks next.
+        let mut offsets = self.loaded(store, turn.take()).await?;
+        let (chain, mut under_way) = (Chain::during(self.lead), Vec::new());
+        for (place, committed) in commits {
+            let before = offsets.0.get(&place).map_or(0, |(seq, _)| *seq);
+            if before < decided_seq {
+                let subject = format!("{}.{}.{}", token(&self.name), token(&place.0), place.1);
+                let stored = store.streams.store_next(
+                    &chain,
+                    &self.stream,
+                    &successor(before, &subject, &committed.encode()),
+                );
+                under_way.push((place, committed, stored));
+            }
+        }
+        for (place, committed, stored) in under_way {
+            let seq = stored.await.map_err(|error| of_coordinator(&error))?.seq;
+            offsets.0.insert(place, (seq, committed));
+        }
+        *turn = Some(offsets);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_stored_comes_back() {
+        let committed = Committed {
+            offset: 1 << 40,
+            leader_epoch: -1,
+            metadata: "a b".into(),
+            stream: 7,
+        };
+        let payload = committed.encode();
+        assert_eq!(Committed::decode(&payload), Ok(committed));
+        assert!(Committed::decode(&payload[..payload.len() - 1]).is_err());
+        assert!(Committed::decode(&[9]).is_err());
+        let subject = format!("{}.{}.3", token("my group.>"), token("a.b"));
+        assert_eq!(subject, "my%20group%2E>.a%2Eb.3");
+        assert_eq!(place(subject.as_bytes()), Some(("a.b".to_owned(), 3)));
+    }
+}

@@ -1,0 +1,170 @@
+//! Groups as operators see them, and how they get rid of one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    DeleteGroupsRequest, DeleteGroupsResponse, DeletedGroup, DescribedConsumers, DescribedGroup,
+    ListGroupsRequest, ListGroupsResponse, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
+    UncommittedPartitionResult, UncommittedTopicResult,
+};
+
+use super::members::Members;
+use super::offsets;
+use crate::admin::Operation;
+use crate::error::of_coordinator;
+use crate::scope::Scope;
+use crate::topic::Topic;
+
+impl Scope<'_> {
+    /// Deleting a group removes offsets that other users committed.
+    pub fn may_delete_groups(&self) -> bool {
+        self.may_administer(Operation::Purge, offsets::STREAM)
+    }
+
+    pub async fn describe_classic(&self, group: &str) -> Result<DescribedGroup, ErrorCode> {
+        let entry = self.entry(group)?;
+        let mut described = entry.members().classic.describe(group);
+        if described.members.is_empty() && described.protocol_type.is_empty() {
+            let listed = entry.members().listed(group);
+            (described.state, described.protocol_type) =
+                match entry.loaded(self.store, None).await?.0.is_empty() {
+                    true if entry.members().len() == 0 => ("Dead".to_owned(), String::new()),
+                    _ => (listed.state, listed.protocol_type),
+                };
+        }
+        Ok(described)
+    }
+
+    /// Who is told that there is no such group asks by the classic protocol.
+    pub fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
+        match &*self.entry(group)?.members() {
+            members if members.is_assigned() => Ok(members
+                .assigned
+                .describe(group, &|id| Some(self.topic_by_id(id)?.name))),
+            _ => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+        }
+    }
+
+    /// Those with members, and those that have committed something. Each node tells of those that it coordinates.
+    pub async fn list_groups(&self, request: &ListGroupsRequest) -> ListGroupsResponse {
+        let account = self.account();
+        if self.store.coordinated(account).is_err() {
+            return ListGroupsResponse::default();
+        }
+        let mut groups = BTreeMap::new();
+        for entry in self.store.active_groups(account) {
+            groups.insert(entry.name.clone(), entry.members().listed(&entry.name));
+        }
+        let read = offsets::each(&self.store.streams, account, None, |group, _, _, _| {
+            groups
+                .entry(group)
+                .or_insert_with_key(|group| Members::default().listed(group));
+        });
+        let error = read
+            .await
+            .err()
+            .map(|error| of_coordinator(&error))
+            .unwrap_or_default();
+        let [states, kinds] = [&request.states, &request.kinds].map(|names| {
+            names
+                .iter()
+                .map(|name| name.to_ascii_lowercase())
+                .collect::<BTreeSet<_>>()
+        });
+        let fits = |wanted: &BTreeSet<String>, is: &str| {
+            wanted.is_empty() || wanted.contains(&is.to_ascii_lowercase())
+        };
+        let is_wanted = |group: &ListedGroup| fits(&states, &group.state) && fits(&kinds, &group.kind);
+        ListGroupsResponse {
+            throttle_ms: 0,
+            error,
+            groups: groups.into_values().filter(is_wanted).collect(),
+        }
+    }
+
+    pub async fn delete_groups(&self, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+        let mut groups = Vec::with_capacity(request.groups.len());
+        for group in request.groups {
+            let deleted = self.delete_one(&group).await;
+            groups.push(DeletedGroup {
+                group,
+                error: deleted.err().unwrap_or_default(),
+            });
+        }
+        DeleteGroupsResponse {
+            throttle_ms: 0,
+            groups,
+        }
+    }
+
+    async fn delete_one(&self, group: &str) -> Result<(), ErrorCode> {
+        let (streams, account) = (&self.store.streams, self.account());
+        if !self.may_delete_groups() {
+            return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
+        }
+        let entry = self.entry(group)?;
+        // Nobody commits meanwhile.
+        let mut offsets = entry.offsets.lock().await;
+        let had_members = match &mut *entry.members() {
+            members if members.len() > 0 => return Err(ErrorCode::NON_EMPTY_GROUP),
+            members => !std::mem::take(members).classic.protocol_type().is_empty(),
+        };
+        *offsets = None;
+        let removed = offsets::forget(streams, account, group, None).await;
+        let removed = removed.map_err(|error| of_coordinator(&error))?;
+        match removed {
+            0 if !had_members => Err(ErrorCode::GROUP_ID_NOT_FOUND),
+            _ => Ok(()),
+        }
+    }
+
+    /// Forgets what a group has committed for partitions that no member reads.
+    pub async fn forget_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
+        let entry = match self.entry(&request.group) {
+            Ok(entry) => entry,
+            Err(error) => {
+                return OffsetDeleteResponse {
+                    error,
+                    ..OffsetDeleteResponse::default()
+                };
+            }
+        };
+        let (streams, account) = (&self.store.streams, self.account());
+        let mut offsets = entry.offsets.lock().await;
+        *offsets = None;
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            tokio::task::coop::consume_budget().await;
+            let found = Topic::find(streams, account, &topic.name);
+            let is_read = found.as_ref().is_some_and(|topic| entry.members().reads(topic));
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for of in topic.partitions {
+                let place = Some((&*topic.name, of.partition));
+                let error = match self.partition(found.as_ref(), of.partition, Topic::may_read) {
+                    Err(error) => error,
+                    Ok(_) if is_read => ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC,
+                    Ok(_) => {
+                        let forgotten = offsets::forget(streams, account, &request.group, place).await;
+                        forgotten
+                            .err()
+                            .map(|error| of_coordinator(&error))
+                            .unwrap_or_default()
+                    }
+                };
+                partitions.push(UncommittedPartitionResult {
+                    partition: of.partition,
+                    error,
+                });
+            }
+            topics.push(UncommittedTopicResult {
+                name: topic.name,
+                partitions,
+            });
+        }
+        OffsetDeleteResponse {
+            topics,
+            ..OffsetDeleteResponse::default()
+        }
+    }
+}

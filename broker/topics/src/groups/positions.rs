@@ -1,0 +1,174 @@
+//! How far groups have come: what they commit, and ask for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    CommitPartition, CommitTopic, CommittedPartition, CommittedTopic, FoundOffset, FoundOffsetsTopic,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetsTopic,
+};
+
+use super::group::Whom;
+use super::offsets::{Committed, Partition};
+use crate::scope::Scope;
+use crate::topic::Topic;
+
+/// What a client may note with an offset, as with Kafka.
+const MAX_METADATA_BYTES: usize = 4096;
+/// Each stored offset repeats the group's name.
+const MAX_NAME_BYTES_PER_COMMIT: usize = 32 << 20;
+
+/// Says the same of all partitions of which nothing was said yet.
+pub(crate) fn fail_rest(topics: &mut [CommittedTopic], error: ErrorCode) {
+    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    partitions
+        .filter(|of| of.error.is_none())
+        .for_each(|of| of.error = error);
+}
+
+impl Scope<'_> {
+    pub async fn commit(&self, request: OffsetCommitRequest) -> OffsetCommitResponse {
+        let (mut topics, commits) = self.check_commits(&request.group, request.topics);
+        let whom = Whom {
+            member: &request.member,
+            instance: request.instance.as_deref(),
+        };
+        let stored = async {
+            let entry = self.entry(&request.group)?;
+            entry
+                .members()
+                .may_commit(whom, request.generation, Instant::now())?;
+            entry.commit(self.store, commits, u64::MAX).await
+        };
+        fail_rest(&mut topics, stored.await.err().unwrap_or_default());
+        OffsetCommitResponse {
+            throttle_ms: 0,
+            topics,
+        }
+    }
+
+    /// What is refused of some offsets, and the others.
+    pub(crate) fn check_commits(
+        &self,
+        group: &str,
+        topics: Vec<CommitTopic>,
+    ) -> (Vec<CommittedTopic>, BTreeMap<Partition, Committed>) {
+        let (mut answers, mut commits) = (Vec::new(), BTreeMap::new());
+        for CommitTopic { name, partitions } in topics {
+            let topic = self.topic(&name);
+            let mut take = |of: CommitPartition| {
+                let stream = self
+                    .partition(topic.as_ref(), of.partition, Topic::may_read)?
+                    .id()
+                    .0;
+                let metadata = of.metadata.unwrap_or_default();
+                if metadata.len() > MAX_METADATA_BYTES
+                    || commits.len() * group.len() > MAX_NAME_BYTES_PER_COMMIT
+                {
+                    return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
+                }
+                let committed = Committed {
+                    offset: of.offset,
+                    leader_epoch: of.leader_epoch,
+                    metadata,
+                    stream,
+                };
+                commits.insert((name.clone(), of.partition), committed);
+                Ok(())
+            };
+            let told = |of: CommitPartition| CommittedPartition {
+                partition: of.partition,
+                error: take(of).err().unwrap_or_default(),
+            };
+            let partitions = partitions.into_iter().map(told).collect();
+            answers.push(CommittedTopic { name, partitions });
+        }
+        (answers, commits)
+    }
+
+    /// A group's committed offsets for some partitions, or for all that the principal may read.
+    pub async fn committed(
+        &self,
+        group: &str,
+        wanted: Option<Vec<OffsetsTopic>>,
+        must_be_stable: bool,
+    ) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
+        tokio::task::coop::consume_budget().await;
+        let (entry, account) = (self.entry(group)?, self.account());
+        let mut turn = entry.offsets.lock().await;
+        let loaded = entry.loaded(self.store, turn.take()).await?;
+        let known = &turn.insert(loaded).0;
+        let pending = match must_be_stable {
+            true => self.store.book(account).await?.pending(group),
+            false => BTreeSet::new(),
+        };
+        self.store.confirm_lead(account, entry.lead).await?;
+        let is_all = wanted.is_none();
+        let wanted = wanted.unwrap_or_else(|| {
+            let mut all = BTreeMap::<&str, Vec<i32>>::new();
+            known
+                .keys()
+                .for_each(|(topic, partition)| all.entry(topic).or_default().push(*partition));
+            all.into_iter()
+                .map(|(name, partitions)| OffsetsTopic {
+                    name: name.to_owned(),
+                    partitions,
+                })
+                .collect()
+        });
+        let of_topic = |wanted: &OffsetsTopic| {
+            let topic = self.topic(&wanted.name);
+            found(wanted, |partition| {
+                if topic.is_none() {
+                    return nothing(partition);
+                }
+                let place = (wanted.name.clone(), partition);
+                match (
+                    self.partition(topic.as_ref(), partition, Topic::may_read),
+                    known.get(&place),
+                ) {
+                    (Err(error @ ErrorCode::TOPIC_AUTHORIZATION_FAILED), _) if !is_all => FoundOffset {
+                        error,
+                        ..nothing(partition)
+                    },
+                    (Ok(_), _) if pending.contains(&place) => FoundOffset {
+                        error: ErrorCode::UNSTABLE_OFFSET_COMMIT,
+                        ..nothing(partition)
+                    },
+                    (Ok(stream), Some((_, committed))) if stream.id().0 == committed.stream => FoundOffset {
+                        offset: committed.offset,
+                        leader_epoch: committed.leader_epoch,
+                        metadata: Some(committed.metadata.clone()),
+                        ..nothing(partition)
+                    },
+                    _ => nothing(partition),
+                }
+            })
+        };
+        let mut topics: Vec<_> = wanted.iter().map(of_topic).collect();
+        topics.retain_mut(|topic| {
+            topic
+                .partitions
+                .retain(|of| !is_all || *of != nothing(of.partition));
+            !topic.partitions.is_empty()
+        });
+        Ok(topics)
+    }
+}
+
+fn found(topic: &OffsetsTopic, find: impl Fn(i32) -> FoundOffset) -> FoundOffsetsTopic {
+    FoundOffsetsTopic {
+        name: topic.name.clone(),
+        partitions: topic.partitions.iter().copied().map(find).collect(),
+    }
+}
+
+fn nothing(partition: i32) -> FoundOffset {
+    FoundOffset {
+        partition,
+        offset: -1,
+        metadata: Some(String::new()),
+        ..FoundOffset::default()
+    }
+}

@@ -1,0 +1,210 @@
+//! What members of groups ask. What they commit and what operators see have files of their own.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mainstem_streams::{Error, Place};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, HeartbeatRequest, HeartbeatResponse,
+    JoinGroupRequest, JoinGroupResponse, LeavingMember, LeftMember, SyncGroupRequest, SyncGroupResponse,
+};
+
+use super::assigned::{Circumstances, MAX_PATTERN_BYTES, PartitionCounts, Subscription, text_bytes};
+use super::group::{Caller, Whom, protocol_bytes};
+use super::{Entry, MAX_MEMBERS, offsets};
+use crate::error::{Refused, refused};
+use crate::scope::Scope;
+use crate::topic::Topic;
+
+/// Time between two looks at whether a group still waits for somebody.
+const LOOK: Duration = Duration::from_millis(100);
+
+impl Scope<'_> {
+    pub(crate) fn entry(&self, group: &str) -> Result<Arc<Entry>, ErrorCode> {
+        if !self.is_enabled {
+            return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
+        }
+        self.store.group(self.account(), group)
+    }
+
+    /// The group, if its account has memory for `bytes` more.
+    fn entry_with_room(&self, group: &str, bytes: usize) -> Result<Arc<Entry>, ErrorCode> {
+        let entry = self.entry(group)?;
+        if bytes > 0 {
+            self.store.reserve(&entry, bytes)?;
+        }
+        Ok(entry)
+    }
+
+    /// The node that coordinates all groups and transactions of the account.
+    pub async fn coordinator(&self) -> Result<u64, Refused> {
+        let streams = &self.store.streams;
+        if !self.is_enabled {
+            return Err(refused(Error::AccountDisabled));
+        }
+        let not_now = |why: &str| (ErrorCode::COORDINATOR_NOT_AVAILABLE, why.to_owned());
+        let stream = offsets::stream(streams, self.account()).await;
+        let stream = stream.map_err(|error| not_now(&error.to_string()))?;
+        match streams.place_when_led(&stream).await {
+            Place::Here => Ok(streams.node_id()),
+            Place::There(node) => Ok(node),
+            Place::Nowhere => Err(not_now("the offsets stream has no leader")),
+        }
+    }
+
+    pub async fn join(&self, request: JoinGroupRequest, caller: Caller) -> JoinGroupResponse {
+        let refused = |error| JoinGroupResponse {
+            error,
+            generation: -1,
+            protocol: Some(String::new()),
+            ..JoinGroupResponse::default()
+        };
+        // The member ID repeats the client ID.
+        let texts = [&caller.client_id, &caller.client_id, &request.protocol_type]
+            .into_iter()
+            .chain(&request.instance);
+        let bytes = text_bytes(texts) + protocol_bytes(&request.protocols);
+        let entry = match self.entry_with_room(&request.group, bytes) {
+            Ok(entry) => entry,
+            Err(error) => return refused(error),
+        };
+        let (tell, answer) = oneshot::channel();
+        match &mut *entry.members() {
+            members if members.is_assigned() => return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            members => members.classic.join(request, caller, Instant::now(), tell),
+        }
+        self.heard(&entry, answer).await.unwrap_or_else(refused)
+    }
+
+    pub async fn sync(&self, request: SyncGroupRequest) -> SyncGroupResponse {
+        let refused = |error| SyncGroupResponse {
+            error,
+            ..SyncGroupResponse::default()
+        };
+        let bytes = request.assignments.iter().map(|of| of.assignment.len()).sum();
+        let entry = match self.entry_with_room(&request.group, bytes) {
+            Ok(entry) => entry,
+            Err(error) => return refused(error),
+        };
+        let (tell, answer) = oneshot::channel();
+        entry.members().classic.sync(request, Instant::now(), tell);
+        self.heard(&entry, answer).await.unwrap_or_else(refused)
+    }
+
+    /// What a group has to say, when it does.
+    async fn heard<T>(&self, entry: &Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
+        loop {
+            match timeout(LOOK, &mut answer).await {
+                Ok(answer) => return answer.map_err(|_| ErrorCode::NOT_COORDINATOR),
+                // All others have gone to the node that coordinates now.
+                Err(_) if self.store.coordinated(self.account())?.1 != entry.lead => {
+                    return Err(ErrorCode::NOT_COORDINATOR);
+                }
+                Err(_) => drop(entry.members()),
+            }
+        }
+    }
+
+    pub fn beat_assigned(
+        &self,
+        request: ConsumerGroupHeartbeatRequest,
+        caller: Caller,
+    ) -> ConsumerGroupHeartbeatResponse {
+        let texts = || {
+            request
+                .topics
+                .iter()
+                .flatten()
+                .chain(&request.instance)
+                .chain(&request.rack)
+                .chain([&request.member, &caller.client_id])
+        };
+        let bytes = match (&request.topics, &request.pattern) {
+            (None, None) => 0,
+            (_, Some(pattern)) if !pattern.is_empty() => text_bytes(texts()) + MAX_PATTERN_BYTES,
+            _ => text_bytes(texts()),
+        };
+        let at = Circumstances {
+            caller,
+            now: Instant::now(),
+            session: Duration::from_millis(self.store.options.load().session_timeout_ms),
+            resolve: &|subscription| self.resolve(subscription),
+        };
+        let entry = self
+            .entry_with_room(&request.group, bytes)
+            .map_err(|error| (error, String::new()));
+        let answer = entry.and_then(|entry| match &mut *entry.members() {
+            members if members.classic.len() == 0 => members.assigned.beat(request, &at),
+            _ => Err((
+                ErrorCode::GROUP_ID_NOT_FOUND,
+                "the group has members using the classic protocol: stop them first".to_owned(),
+            )),
+        });
+        answer.unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {
+            error,
+            error_message: (!why.is_empty()).then_some(why),
+            ..ConsumerGroupHeartbeatResponse::default()
+        })
+    }
+
+    /// A pattern matches only what the client may read.
+    fn resolve(&self, subscription: &Subscription) -> Result<PartitionCounts, ErrorCode> {
+        let may_read = |topic: &Topic| self.may(topic, Topic::may_read);
+        let mut topics: Vec<_> = subscription
+            .names
+            .iter()
+            .filter_map(|name| self.topic(name))
+            .collect();
+        if !topics.iter().all(may_read) {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        if let Some((_, pattern)) = &subscription.pattern {
+            topics.extend(
+                self.topics()
+                    .into_iter()
+                    .filter(|topic| pattern.is_match(&topic.name) && may_read(topic)),
+            );
+        }
+        Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
+    }
+
+    pub fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
+        let whom = Whom {
+            member: &request.member,
+            instance: request.instance.as_deref(),
+        };
+        let beaten = self.entry(&request.group).and_then(|entry| {
+            entry
+                .members()
+                .classic
+                .beat(whom, request.generation, Instant::now())
+        });
+        HeartbeatResponse {
+            throttle_ms: 0,
+            error: beaten.err().unwrap_or_default(),
+        }
+    }
+
+    pub fn leave(&self, group: &str, members: Vec<LeavingMember>) -> Result<Vec<LeftMember>, ErrorCode> {
+        let entry = self.entry(group)?;
+        if members.len() > MAX_MEMBERS {
+            return Err(ErrorCode::INVALID_REQUEST);
+        }
+        let left = members.into_iter().map(|member| {
+            let whom = Whom {
+                member: &member.member,
+                instance: member.instance.as_deref(),
+            };
+            let left = entry.members().leave(whom, Instant::now());
+            LeftMember {
+                error: left.err().unwrap_or_default(),
+                member: member.member,
+                instance: member.instance,
+            }
+        });
+        Ok(left.collect())
+    }
+}

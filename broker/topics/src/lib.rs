@@ -1,0 +1,26 @@
+//! Kafka's data model on streams: topics, their settings and records, consumer groups and transactions.
+//!
+//! A frontend calls [`Topics::scope`] with a principal, and every operation of that [`Scope`] checks its permissions and account limits.
+//! The crate uses the codec's record batches, error codes and version-independent structures. It must never know a connection or a
+//! request version.
+//!
+//! Batches are stored and fetched as their producer wrote them, and converted only for other protocols. Deliberate deviations from Kafka:
+//! - Records have no leader epochs: what a consumer has seen is committed, and never changes.
+//! - An abort removes the records of its transaction, also for `read_uncommitted` consumers.
+
+mod admin;
+pub mod calls;
+pub mod error;
+pub mod groups;
+mod orders;
+pub mod records;
+mod scope;
+mod service;
+pub mod settings;
+mod topic;
+mod transactions;
+
+pub use admin::{Operation, TopicSpec};
+pub use scope::Scope;
+pub use service::{Counts, Options, Topics, count};
+pub use topic::{Topic, TopicId};

@@ -1,0 +1,213 @@
+//! What is done to the stream of a partition by the node that leads it, whichever node is asked.
+
+use std::hash::BuildHasher as _;
+
+use foldhash::fast::FixedState;
+use mainstem_record::{Reader, Truncated, Writer};
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{Error, Place, StreamRef};
+use tokio::sync::Mutex;
+use wire_kafka::ErrorCode;
+
+use crate::calls::{self, text};
+use crate::error::{Refused, refused};
+use crate::service::Topics;
+use crate::settings;
+use crate::topic::{self, MARK_KEY, PARTITIONS_KEY};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Delete,
+    Change(Change),
+}
+
+/// How a stream is to be set up from now on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Change {
+    /// Settings that are not named are as by default.
+    pub(crate) is_whole: bool,
+    /// `None`: as by default.
+    pub(crate) settings: Vec<(String, Option<String>)>,
+    /// So many partitions, which are more than before; 0: as many.
+    pub(crate) partitions: u32,
+}
+
+/// One change of a stream at a time, so that none takes another one back. Streams share a few turns.
+pub(crate) struct Turns([Mutex<()>; 64]);
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Mutex::default()))
+    }
+}
+
+impl Turns {
+    fn of(&self, stream: (&str, &str)) -> &Mutex<()> {
+        let hash = FixedState::default().hash_one(stream);
+        &self.0[hash as usize % self.0.len()]
+    }
+}
+
+const DELETE: u8 = 0;
+const CHANGE: u8 = 1;
+
+impl Order {
+    /// Has the order carried out. `mark`: of the topic that the stream has to belong to.
+    pub(crate) async fn give(
+        &self,
+        store: &Topics,
+        stream: &StreamRef,
+        mark: Option<&str>,
+    ) -> Result<(), Refused> {
+        let (streams, account, name) = (&store.streams, stream.account(), stream.name());
+        match streams
+            .ask_leader(stream, calls::order(account, name, mark, self))
+            .await
+        {
+            Ok(Some(answer)) => calls::read_outcome(&answer),
+            Ok(None) => self.carry_out(store, (account, name), mark).await,
+            // Deleting needs only the metadata group.
+            Err(Error::NotAvailable)
+                if streams.place_of(stream) == Place::Nowhere && *self == Self::Delete =>
+            {
+                self.carry_out(store, (account, name), mark).await
+            }
+            Err(error) => Err(refused(error)),
+        }
+    }
+
+    /// The same on the node that leads the stream.
+    pub(crate) async fn carry_out(
+        &self,
+        store: &Topics,
+        stream: (&str, &str),
+        mark: Option<&str>,
+    ) -> Result<(), Refused> {
+        let streams = &store.streams;
+        let _turn = store.turns.of(stream).lock().await;
+        streams.refresh().await.map_err(refused)?;
+        let (account, name) = stream;
+        let config = streams.config(account, name);
+        let config = config.filter(|config| topic::mark(config) == mark);
+        let config = config.ok_or_else(|| refused(Error::StreamNotFound))?;
+        let done = match self {
+            Self::Delete => streams.delete_stream(account, name).await,
+            Self::Change(change) => {
+                let changed = change.apply(&config)?;
+                streams.update_stream(account, changed, false).await.map(drop)
+            }
+        };
+        done.map_err(refused)
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let Self::Change(change) = self else {
+            out.push(DELETE);
+            return;
+        };
+        out.push(CHANGE);
+        out.push(change.is_whole.into());
+        out.put_varint(change.partitions.into());
+        out.put_varint(change.settings.len() as u64);
+        for (name, value) in &change.settings {
+            out.put_bytes(name.as_bytes());
+            out.push(value.is_some().into());
+            out.put_bytes(value.as_deref().unwrap_or_default().as_bytes());
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        match reader.u8()? {
+            DELETE => return Ok(Self::Delete),
+            CHANGE => {}
+            _ => return Err(Truncated),
+        }
+        let mut change = Change {
+            is_whole: reader.u8()? != 0,
+            partitions: u32::try_from(reader.varint()?).map_err(|_| Truncated)?,
+            settings: Vec::new(),
+        };
+        for _ in 0..reader.varint()? {
+            let (name, has_value) = (text(reader)?, reader.u8()? != 0);
+            let value = text(reader)?;
+            change.settings.push((name, has_value.then_some(value)));
+        }
+        Ok(Self::Change(change))
+    }
+}
+
+impl Change {
+    /// What a stream is configured with after the change.
+    ///
+    /// # Errors
+    /// Why it can not be had.
+    pub(crate) fn apply(&self, config: &StreamConfig) -> Result<StreamConfig, Refused> {
+        let mut config = config.clone();
+        if self.is_whole {
+            settings::reset(&mut config);
+        }
+        for (name, value) in &self.settings {
+            let taken = settings::take(&mut config, name, value.as_deref());
+            taken.map_err(|why| (ErrorCode::INVALID_CONFIG, why))?;
+        }
+        if config.metadata.contains_key(MARK_KEY) {
+            // It follows from the topic's age again.
+            config.duplicate_window_ns = 0;
+        }
+        if self.partitions > 0 {
+            let before = topic::partitions_of(&config);
+            if self.partitions <= before {
+                let why = format!("the topic has {before} partitions; the count can only be increased");
+                return Err((ErrorCode::INVALID_PARTITIONS, why));
+            }
+            let count = self.partitions.to_string().into();
+            config.metadata.insert(PARTITIONS_KEY.into(), count);
+        }
+        Ok(config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn orders_come_back() {
+        let settings = [("a", None), ("b", Some("")), ("c", Some("1"))];
+        let settings = settings.map(|(name, value)| (name.to_owned(), value.map(str::to_owned)));
+        let change = Change {
+            is_whole: true,
+            settings: settings.into(),
+            partitions: 300,
+        };
+        for order in [Order::Delete, Order::Change(change)] {
+            let mut out = Vec::new();
+            order.encode(&mut out);
+            assert_eq!(Order::decode(&mut Reader::new(&out)), Ok(order));
+            assert!(Order::decode(&mut Reader::new(&out[..out.len() - 1])).is_err());
+        }
+    }
+
+    #[test]
+    fn topics_only_get_more_partitions() {
+        let change = |partitions| Change {
+            partitions,
+            ..Change::default()
+        };
+        let config = change(3).apply(&StreamConfig::default()).unwrap();
+        assert_eq!(topic::partitions_of(&config), 3);
+        assert!(change(3).apply(&config).is_err() && change(4).apply(&config).is_ok());
+        let settings = Change {
+            settings: vec![("retention.ms".into(), Some("5".into()))],
+            ..Change::default()
+        };
+        let config = settings.apply(&config).unwrap();
+        assert_eq!((config.max_age_ns, topic::partitions_of(&config)), (5_000_000, 3));
+        let whole = Change {
+            is_whole: true,
+            ..Change::default()
+        };
+        let config = whole.apply(&config).unwrap();
+        assert_eq!((config.max_age_ns, topic::partitions_of(&config)), (0, 3));
+    }
+}

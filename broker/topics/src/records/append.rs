@@ -1,0 +1,224 @@
+//! Appending: each batch is stored as it came.
+//!
+//! The partition remembers the last batches of each producer that numbers them: one that is sent again is answered with its first
+//! offset, and one out of turn is refused. While some node of the cluster is too old for that, the numbers are the batch's message id.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use mainstem_record::{Batch as Stored, Origin, Record};
+use mainstem_streams::command::{Conditions, Numbering, Publish, Storable, Write};
+use mainstem_streams::{Error, FrontId, PublishBatch, Stored as Place, StreamRef};
+use tokio::time::{Instant, timeout_at};
+use wire_kafka::messages::ProduceTopic;
+use wire_kafka::{Batch, ErrorCode};
+
+use super::convert;
+use super::sequences::{Numbered, Place as Turn, Sequences};
+use super::validate::{self, Refusal, Taken};
+use crate::scope::Scope;
+use crate::service::{Topics, count};
+use crate::topic::Topic;
+use crate::transactions::requests::writer;
+
+/// Between two looks at whether a stream takes more.
+const STALL_CHECK: Duration = Duration::from_millis(1);
+
+type Outcome = BoxFuture<'static, Result<Place, Error>>;
+
+/// A batch that awaits its commit.
+pub struct Appending {
+    outcome: Outcome,
+    records: i64,
+    numbered: Option<Numbered>,
+    appended_ms: Option<i64>,
+}
+
+impl Scope<'_> {
+    /// Validates a batch and submits it. Batches are stored in the order of these calls. `enlisted` is the outcome of
+    /// [`enlist`](Self::enlist), if the producer relies on it.
+    pub async fn append(
+        &self,
+        topic: &str,
+        partition: i32,
+        records: &[u8],
+        sequences: &Sequences,
+        enlisted: Result<(), ErrorCode>,
+    ) -> Result<Appending, Refusal> {
+        tokio::task::coop::consume_budget().await;
+        let numbered = Batch::read(records)
+            .ok()
+            .filter(|(batch, _)| batch.producer_id() >= 0);
+        let turn = numbered.map(|(batch, _)| {
+            (
+                Turn::of(batch.producer_id(), topic, partition),
+                batch.base_sequence(),
+            )
+        });
+        let appending = async {
+            let topic = self.topic(topic).ok_or(Error::StreamNotFound)?;
+            if topic.subject().is_none() {
+                let why = "the stream captures several subjects, and a record does not specify one";
+                return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
+            }
+            let stream = self
+                .partition(Some(&topic), partition, Topic::may_write)
+                .map_err(|error| Refusal::new(error, ""))?;
+            enlisted
+                .map_err(|error| Refusal::new(error, "the partition was not added to the transaction"))?;
+            store(self, &topic, stream, records, sequences, turn).await
+        };
+        let appending = appending.await;
+        if let (Err(refusal), Some(turn)) = (&appending, turn) {
+            sequences.refused(turn, refusal.error);
+        }
+        appending
+    }
+
+    /// Adds the partitions of these batches to their transaction, unless they are part of it (KIP-890).
+    pub async fn enlist(&self, id: &str, topics: &[ProduceTopic<'_>]) -> Result<(), ErrorCode> {
+        let mut enlistment = None;
+        for of_topic in topics {
+            let topic = self.topic(of_topic.name);
+            for of in &of_topic.partitions {
+                if let Ok(stream) = self.partition(topic.as_ref(), of.partition, Topic::may_write)
+                    && let Some(Numbering {
+                        writer,
+                        is_transactional: true,
+                        ..
+                    }) = Batch::read(of.records)
+                        .ok()
+                        .and_then(|(batch, _)| numbering(&batch))
+                    && self.store.streams.is_in_transaction(&stream, writer).await != Ok(true)
+                {
+                    enlistment
+                        .get_or_insert_with(|| self.enlistment(id.to_owned(), writer))
+                        .streams
+                        .insert(stream.id());
+                }
+            }
+        }
+        let Some(enlistment) = enlistment else {
+            return Ok(());
+        };
+        enlistment.give(self.store).await.map_err(|error| match error {
+            ErrorCode::PRODUCER_FENCED => ErrorCode::INVALID_PRODUCER_EPOCH,
+            ErrorCode::INVALID_PRODUCER_ID_MAPPING
+            | ErrorCode::INVALID_REQUEST
+            | ErrorCode::POLICY_VIOLATION => error,
+            // As Kafka says it: all producers try again then.
+            _ => ErrorCode::NOT_ENOUGH_REPLICAS,
+        })
+    }
+}
+
+fn numbering(batch: &Batch<'_>) -> Option<Numbering> {
+    (batch.producer_id() >= 0).then(|| Numbering {
+        writer: writer(batch.producer_id(), batch.producer_epoch()),
+        first: batch.base_sequence() as u32,
+        is_transactional: batch.is_transactional(),
+    })
+}
+
+async fn store(
+    scope: &Scope<'_>,
+    topic: &Topic,
+    stream: StreamRef,
+    records: &[u8],
+    sequences: &Sequences,
+    turn: Option<(Turn, i32)>,
+) -> Result<Appending, Refusal> {
+    let Topics {
+        streams,
+        counts,
+        tickets,
+        ..
+    } = scope.store;
+    let Taken {
+        batch,
+        data,
+        appended_ms,
+    } = validate::take(scope, topic, records).await?;
+    let level = streams.level_2().await.map_err(|_| Error::NotAvailable)?;
+    while stream.is_full() {
+        tokio::time::sleep(STALL_CHECK).await;
+    }
+    count(&counts.records_in, batch.count() as u64);
+    count(&counts.bytes_in, batch.bytes().len() as u64);
+    let (subject, id) = (
+        topic.subject().unwrap_or_default(),
+        turn.map(|_| number_of(&batch)),
+    );
+    let write = Write {
+        made_ms: appended_ms.unwrap_or(batch.max_timestamp_ms()),
+        numbering: numbering(&batch),
+        publish: Publish {
+            conditions: Conditions {
+                msg_id: id.as_deref().unwrap_or_default(),
+                ..Conditions::default()
+            },
+            record: Record::Batch(Stored {
+                origin: Origin::KAFKA,
+                messages: batch.count() as u32,
+                subject: &subject,
+                properties: b"",
+                data: &data,
+            }),
+        },
+    };
+    let command: &dyn Storable = match level {
+        Some(_) => &write,
+        None if batch.is_transactional() => return Err(Error::NotAvailable.into()),
+        None => &write.publish,
+    };
+    let numbered = turn
+        .map(|turn| sequences.next(streams, &stream, turn))
+        .transpose()?;
+    let outcome: Outcome = match &numbered {
+        Some(numbered) => Box::pin(streams.store_next(numbered.chain(), &stream, command)),
+        None => {
+            let mut publishes = PublishBatch::of(FrontId::KAFKA);
+            let mut publishing = publishes.to(&stream, 1, data.len())?;
+            let (ticket, outcome) = tickets.new_one();
+            publishing.push(command, &ticket);
+            publishes.send();
+            Box::pin(async move { outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) })
+        }
+    };
+    Ok(Appending {
+        outcome,
+        records: batch.count().into(),
+        numbered,
+        appended_ms,
+    })
+}
+
+/// What tells a numbered batch from all others. It is stored.
+fn number_of(batch: &Batch<'_>) -> Vec<u8> {
+    let mut id = b"K".to_vec();
+    id.extend_from_slice(&batch.producer_id().to_be_bytes());
+    id.extend_from_slice(&batch.producer_epoch().to_be_bytes());
+    id.extend_from_slice(&batch.base_sequence().to_be_bytes());
+    id
+}
+
+impl Appending {
+    /// Whether later batches of its producer depend on its outcome.
+    pub fn is_numbered(&self) -> bool {
+        self.numbered.is_some()
+    }
+
+    /// The offset of the first record, and the time that all were given.
+    pub async fn stored(self, until: Instant, sequences: &Sequences) -> Result<(i64, Option<i64>), Refusal> {
+        // One that takes too long may be stored or not.
+        let outcome = timeout_at(until, self.outcome).await;
+        let outcome = outcome.unwrap_or(Err(Error::OutcomeUnknown));
+        if let Some(numbered) = &self.numbered {
+            sequences.note(numbered, outcome.as_ref().err());
+        }
+        Ok((
+            convert::offset_of(outcome?.seq) - self.records + 1,
+            self.appended_ms,
+        ))
+    }
+}

@@ -1,0 +1,268 @@
+//! Records as messages of others, and messages of others as records.
+//!
+//! Keys and headers are converted by [`mainstem_message::kafka`]. A message without a key has its subject as the key.
+
+use std::ops::ControlFlow;
+
+use mainstem_message::kafka;
+use mainstem_record::{Batch as Stored, Native, Origin};
+use mainstem_streams::Fetched;
+use wire_kafka::{Batch, BatchBuilder, Compression, Entry, InvalidRecords, Record, Seen};
+
+use super::decode::{INLINE_BYTES, MAX_RECORD_BYTES, STORED_BYTES, read};
+
+/// Shows the records of a batch as messages, from number `from` on. Returns how many were passed over, because they can not be read.
+pub fn unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> u64 {
+    unpack_within(stored, from, STORED_BYTES, show).unwrap_or_default()
+}
+
+/// As [`unpack`]; `None` if that takes too long for an async task.
+pub fn try_unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> Option<u64> {
+    unpack_within(stored, from, INLINE_BYTES, show)
+}
+
+type Show<'a> = &'a mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>;
+
+fn unpack_within(stored: &Stored<'_>, from: u32, limit: usize, show: Show<'_>) -> Option<u64> {
+    if stored.origin != Origin::KAFKA {
+        return Some(u64::from(stored.messages.saturating_sub(from)));
+    }
+    let mut passed_over = 0;
+    let mut number = 0;
+    let mut each = |this: u32, seen: Seen<'_>| {
+        number = this + 1;
+        match seen {
+            _ if this < from => ControlFlow::Continue(()),
+            Seen::TooLarge => {
+                passed_over += 1;
+                ControlFlow::Continue(())
+            }
+            Seen::Record(record) => {
+                let message = Native {
+                    origin: Origin::KAFKA,
+                    subject: stored.subject,
+                    headers: &block(&record),
+                    properties: b"",
+                    payload: record.value.unwrap_or_default(),
+                };
+                show(this, message)
+            }
+        }
+    };
+    if let Err(error) = read(stored.data, limit, &mut each) {
+        if limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge) {
+            return None;
+        }
+        tracing::warn!("skipping records of a batch: {error}");
+        passed_over += u64::from(stored.messages.saturating_sub(number.max(from)));
+    }
+    Some(passed_over)
+}
+
+/// The header block of a record; empty: there is nothing to say.
+pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
+    kafka::encode(
+        record.key,
+        record.headers().map(|header| (header.name, header.value)),
+    )
+}
+
+/// Adds a message to a batch, at its offset.
+pub(crate) fn pack(builder: &mut BatchBuilder, of: &Fetched, subject: &[u8], block: &[u8], payload: &[u8]) {
+    let decoded = kafka::decode(block);
+    let headers: Vec<_> = decoded
+        .headers
+        .iter()
+        .map(|(name, value)| (&**name, Some(&**value)))
+        .collect();
+    let entry = Entry {
+        timestamp_ms: (of.timestamp_ns / 1_000_000) as i64,
+        key: Some(decoded.key.as_deref().unwrap_or(subject)),
+        value: Some(payload),
+        headers: &headers,
+    };
+    builder.push(offset_of(of.first_seq), &entry);
+}
+
+/// Where a message stands in a partition.
+pub(crate) fn offset_of(seq: u64) -> i64 {
+    seq as i64 - 1
+}
+
+/// A batch as it is without those of its records that were removed, uncompressed. The offsets of the others stay. `gone` is sorted.
+/// `None`: it is longer than `max_bytes`. `limit` is as in [`read`].
+pub(crate) fn without(
+    data: &[u8],
+    first_seq: u64,
+    gone: &[u64],
+    max_bytes: usize,
+    limit: usize,
+) -> Result<Option<Vec<u8>>, InvalidRecords> {
+    Ok(rebuilt(data, first_seq, gone, max_bytes, limit)?.map(BatchBuilder::finish))
+}
+
+/// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
+pub fn thin(stored: &Stored<'_>, gone: &[u64]) -> Option<Vec<u8>> {
+    let (batch, _) = Batch::read(stored.data)
+        .ok()
+        .filter(|_| stored.origin == Origin::KAFKA)?;
+    if is_without(&batch, gone) {
+        return None;
+    }
+    let left = rebuilt(stored.data, 0, gone, MAX_RECORD_BYTES, STORED_BYTES).ok()??;
+    let left = match batch.compression().ok()? {
+        Compression::None => left.finish(),
+        _ => left.finish_gzip().ok()?,
+    };
+    // One that was too large to be read would be lost.
+    is_without(&Batch::read(&left).ok()?.0, gone).then_some(left)
+}
+
+/// It has all of its records but these.
+pub(crate) fn is_without(batch: &Batch<'_>, gone: &[u64]) -> bool {
+    batch.count() as usize + gone.len() == batch.last_offset_delta() as usize + 1
+}
+
+fn rebuilt(
+    data: &[u8],
+    first_seq: u64,
+    gone: &[u64],
+    max_bytes: usize,
+    limit: usize,
+) -> Result<Option<BatchBuilder>, InvalidRecords> {
+    let (batch, _) = Batch::read(data)?;
+    let base_offset = offset_of(first_seq);
+    let mut builder = BatchBuilder::new(base_offset);
+    if batch.has_append_time() {
+        builder.has_append_time();
+    }
+    read(data, limit, &mut |number, seen| {
+        let seq = first_seq + u64::from(number);
+        if let (Seen::Record(record), false) = (seen, gone.binary_search(&seq).is_ok()) {
+            let headers: Vec<_> = record
+                .headers()
+                .map(|header| (header.name, header.value))
+                .collect();
+            let entry = Entry {
+                timestamp_ms: batch.timestamp_ms(&record),
+                key: record.key,
+                value: record.value,
+                headers: &headers,
+            };
+            builder.push(offset_of(seq), &entry);
+        }
+        match builder.len() > max_bytes {
+            true => ControlFlow::Break(()),
+            false => ControlFlow::Continue(()),
+        }
+    })?;
+    builder.covers(base_offset + i64::from(batch.last_offset_delta()));
+    Ok((builder.len() <= max_bytes).then_some(builder))
+}
+
+#[cfg(test)]
+mod tests {
+    use wire_kafka::Records;
+
+    use super::*;
+
+    fn batch(values: &[&str]) -> Vec<u8> {
+        let mut builder = BatchBuilder::new(0);
+        for (value, offset) in values.iter().zip(0..) {
+            let headers: [(&[u8], Option<&[u8]>); 2] = [(b"a", Some(b"1")), (b"a", Some(b" 2\n"))];
+            let entry = Entry {
+                timestamp_ms: 1000 + offset,
+                key: Some(b"\xff%20"),
+                value: Some(value.as_bytes()),
+                headers: &headers,
+            };
+            builder.push(offset, &entry);
+        }
+        builder.finish()
+    }
+
+    fn shown(data: &[u8], from: u32, most: usize) -> (Vec<(u32, String, String)>, u64) {
+        let stored = Stored {
+            origin: Origin::KAFKA,
+            messages: 3,
+            subject: b"t",
+            properties: b"",
+            data,
+        };
+        let mut all = Vec::new();
+        let passed_over = unpack(&stored, from, &mut |number, message| {
+            assert_eq!((message.subject, message.origin), (&b"t"[..], Origin::KAFKA));
+            let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+            all.push((
+                number,
+                text(message.payload),
+                text(&mainstem_message::nats::decode(message.headers)),
+            ));
+            match all.len() == most {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        });
+        (all, passed_over)
+    }
+
+    #[test]
+    fn others_see_records_as_messages() {
+        let data = batch(&["x", "y", "z"]);
+        let block = "NATS/1.0\r\nKafka-Key: %FF%2520\r\na: 1\r\na: %202%0A\r\n\r\n";
+        let message = |number, payload: &str| (number, payload.to_owned(), block.to_owned());
+        assert_eq!(
+            shown(&data, 0, 9),
+            (vec![message(0, "x"), message(1, "y"), message(2, "z")], 0)
+        );
+        assert_eq!(shown(&data, 1, 1), (vec![message(1, "y")], 0));
+        assert_eq!(shown(&data[..70], 1, 9), (vec![], 2));
+    }
+
+    #[test]
+    fn records_of_a_thinned_batch_keep_their_numbers() {
+        let thinned = |data: &[u8], gone: &[u64]| {
+            thin(
+                &Stored {
+                    origin: Origin::KAFKA,
+                    messages: 3,
+                    data,
+                    ..Stored::default()
+                },
+                gone,
+            )
+        };
+        let plain = batch(&["x", "y", "z"]);
+        let packed = rebuilt(&plain, 1, &[], usize::MAX, STORED_BYTES)
+            .unwrap()
+            .unwrap()
+            .finish_gzip()
+            .unwrap();
+        for data in [plain, packed] {
+            let (all, _) = shown(&data, 0, 9);
+            let once = thinned(&data, &[0]).unwrap();
+            assert_eq!(shown(&once, 0, 9), (all[1..].to_vec(), 0));
+            assert_eq!(thinned(&once, &[0]), None);
+            let twice = thinned(&once, &[0, 2]).unwrap();
+            assert_eq!(shown(&twice, 1, 9), (all[1..2].to_vec(), 0));
+        }
+    }
+
+    #[test]
+    fn what_was_removed_is_in_no_batch() {
+        let data = batch(&["x", "y", "z"]);
+        let left = without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap().unwrap();
+        assert_eq!(without(&data, 8, &[], 100, STORED_BYTES).unwrap(), None);
+        let (batch, _) = Batch::read(&left).unwrap();
+        assert_eq!(
+            (batch.base_offset(), batch.last_offset_delta(), batch.count()),
+            (7, 2, 1)
+        );
+        assert_eq!(batch.max_timestamp_ms(), 1001);
+        let mut records = Records::new(&batch, 100).unwrap();
+        let Some(Seen::Record(record)) = records.next().unwrap() else {
+            panic!("one is left")
+        };
+        assert_eq!((record.value, record.headers().count()), (Some(&b"y"[..]), 2));
+    }
+}

@@ -1,0 +1,64 @@
+//! Decompressing batches without stalling the threads that all clients share.
+
+use std::ops::ControlFlow;
+
+use mainstem_streams::{Error, Streams};
+use wire_kafka::{Batch, Compression, InvalidRecords, Records, Seen};
+
+/// What an async task may decompress at once.
+pub(crate) const INLINE_BYTES: usize = 4 << 20;
+/// Decompressed size of a new batch.
+pub(crate) const PRODUCED_BYTES: usize = 64 << 20;
+/// Decompressed size up to which a stored batch is read: earlier versions accepted any.
+pub(crate) const STORED_BYTES: usize = 256 << 20;
+/// Longer records are not converted for other protocols.
+pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
+
+/// Calls `decode` with a batch and a decompression limit. If the batch is too large for an async task, calls it again on the
+/// decompression thread.
+pub(crate) async fn bounded<T: Send + 'static>(
+    streams: &Streams,
+    data: &[u8],
+    decode: impl Fn(&[u8], usize) -> Result<T, InvalidRecords> + Send + 'static,
+) -> Result<Result<T, InvalidRecords>, Error> {
+    if Batch::read(data).is_ok_and(|(batch, _)| batch.max_unpacked_bytes() > INLINE_BYTES / 16) {
+        tokio::task::yield_now().await;
+    }
+    tokio::task::coop::consume_budget().await;
+    match decode(data, INLINE_BYTES) {
+        Err(InvalidRecords::TooLarge) => {}
+        decoded => return Ok(decoded),
+    }
+    let data = data.to_vec();
+    streams.decompress(move || decode(&data, STORED_BYTES)).await
+}
+
+/// Shows the records of a batch with their numbers, decompressing at most `limit` bytes.
+pub(crate) fn read(
+    data: &[u8],
+    limit: usize,
+    each: &mut dyn FnMut(u32, Seen<'_>) -> ControlFlow<()>,
+) -> Result<(), InvalidRecords> {
+    let (batch, _) = Batch::read(data)?;
+    // The zstd decoder fills its window, up to 128 MiB, before it yields the first byte.
+    if limit == INLINE_BYTES
+        && batch.compression()? == Compression::Zstd
+        && batch.max_unpacked_bytes() > limit
+    {
+        return Err(InvalidRecords::TooLarge);
+    }
+    let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit.max(data.len()));
+    // Only what was written here has gaps. Of a producer's records the places count, whatever they say.
+    let has_gaps = batch.count() <= batch.last_offset_delta();
+    let mut number = 0;
+    while let Some(seen) = records.next()? {
+        if let (Seen::Record(record), true) = (&seen, has_gaps) {
+            number = record.offset_delta as u32;
+        }
+        if each(number, seen).is_break() {
+            break;
+        }
+        number += 1;
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Where partitions begin and end, what came at a time, and how they begin later.
+
+use mainstem_streams::PurgeOptions;
+use wire_kafka::ErrorCode;
+
+use super::convert::offset_of;
+use super::fetch::Isolation;
+use super::times::Times;
+use crate::admin::Operation;
+use crate::error::code;
+use crate::scope::Scope;
+use crate::topic::Topic;
+
+/// A position to look up.
+#[derive(Clone, Copy, Debug)]
+pub enum Seek {
+    Earliest,
+    Latest,
+    MaxTimestamp,
+    /// The first record at or after this time, in milliseconds since the Unix epoch.
+    Timestamp(i64),
+}
+
+impl Scope<'_> {
+    /// Deletes the records before an offset, or all. Returns the first remaining offset.
+    pub async fn delete_records(
+        &self,
+        topic: Option<&Topic>,
+        partition: i32,
+        before: Option<i64>,
+    ) -> Result<i64, ErrorCode> {
+        let (stream, ends) = self.caught_up(topic, partition).await?;
+        let (first, last, streams) = (ends.start_seq, ends.last_seq, &self.store.streams);
+        if !self.may_administer(Operation::Purge, stream.name()) {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        // The sequence of the last record that goes.
+        let up_to = match before {
+            None => last,
+            Some(offset) => u64::try_from(offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?,
+        };
+        if up_to > last {
+            return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
+        }
+        if up_to < first {
+            return Ok(offset_of(first));
+        }
+        let purge = PurgeOptions {
+            below_seq: up_to + 1,
+            ..PurgeOptions::default()
+        };
+        let purged = streams.purge(stream.account(), stream.name(), purge).await;
+        purged.map_err(|error| code(&error))?;
+        // Where another node leads by now, this one's replica may not know yet.
+        let ends = streams.ends(stream.account(), stream.name());
+        ends.map(|ends| offset_of(ends.start_seq.max(up_to + 1)))
+            .map_err(|error| code(&error))
+    }
+
+    /// An offset, and the time of its record, if that was asked for. -1: there is none.
+    pub async fn find_offset(
+        &self,
+        topic: Option<&Topic>,
+        partition: i32,
+        seek: Seek,
+        isolation: Isolation,
+    ) -> Result<(i64, i64), ErrorCode> {
+        let (stream, ends) = self.caught_up(topic, partition).await?;
+        let last = isolation.last_seq(&ends);
+        let times = || {
+            Times::new(
+                &self.store.streams,
+                &stream,
+                topic.is_some_and(Topic::is_own),
+                last,
+            )
+            .map_err(|error| code(&error))
+        };
+        let found = match seek {
+            Seek::Latest => Ok(Some((last + 1, -1))),
+            Seek::Earliest => Ok(Some((ends.start_seq, -1))),
+            Seek::MaxTimestamp => times()?.newest().await,
+            Seek::Timestamp(timestamp_ms) => times()?.first_since(timestamp_ms).await,
+        };
+        let found = found.map_err(|error| code(&error))?;
+        Ok(found.map_or((-1, -1), |(seq, timestamp_ms)| (offset_of(seq), timestamp_ms)))
+    }
+}

@@ -1,0 +1,122 @@
+//! A node's topic service and its background tasks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use mainstem_core::auth::Principal;
+use mainstem_streams::{Published, Streams};
+use tokio::task::JoinSet;
+
+use crate::orders::Turns;
+use crate::records::{compaction, tickets::Tickets};
+use crate::scope::Scope;
+use crate::{groups, transactions};
+
+const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
+const COMPACTION_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Largest batch, after compression.
+    pub max_batch_bytes: usize,
+    /// Default partition count.
+    pub partitions: u32,
+    pub max_transaction_ms: u64,
+    /// Session timeout of KIP-848 group members.
+    pub session_timeout_ms: u64,
+}
+
+/// Totals since the process started.
+#[derive(Debug, Default)]
+pub struct Counts {
+    pub records_in: AtomicU64,
+    pub bytes_in: AtomicU64,
+    /// Records that could not be converted for other protocols.
+    pub unreadable: AtomicU64,
+    /// Transactions.
+    pub committed: AtomicU64,
+    pub aborted: AtomicU64,
+    /// Records that compaction removed.
+    pub compacted: AtomicU64,
+}
+
+pub fn count(counter: &AtomicU64, more: u64) {
+    counter.fetch_add(more, Ordering::Relaxed);
+}
+
+/// The topics of all accounts.
+pub struct Topics {
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) options: ArcSwap<Options>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) groups: groups::Coordinator,
+    pub(crate) transactions: transactions::Coordinator,
+    pub(crate) tickets: Tickets,
+    pub(crate) turns: Turns,
+}
+
+impl Topics {
+    pub fn new(streams: Arc<Streams>, options: Options, counts: Arc<Counts>) -> Arc<Self> {
+        Arc::new(Self {
+            streams,
+            options: ArcSwap::from_pointee(options),
+            counts,
+            groups: groups::Coordinator::default(),
+            transactions: transactions::Coordinator::default(),
+            tickets: Tickets::default(),
+            turns: Turns::default(),
+        })
+    }
+
+    /// Starts the background tasks on the current runtime. They run until the result is dropped.
+    pub fn start(self: &Arc<Self>) -> JoinSet<()> {
+        let (mut tasks, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
+        tasks.spawn(async move {
+            loop {
+                tokio::time::sleep(TRANSACTIONS_EVERY).await;
+                one.tend_transactions().await;
+            }
+        });
+        tasks.spawn(async move {
+            loop {
+                tokio::time::sleep(COMPACTION_EVERY).await;
+                compaction::tend(&other).await;
+            }
+        });
+        tasks
+    }
+
+    /// The operations available to a principal, in its account.
+    pub fn scope<'a>(&'a self, principal: &'a Principal) -> Scope<'a> {
+        Scope {
+            store: self,
+            principal,
+            is_enabled: self.streams.is_enabled(&principal.account().name),
+        }
+    }
+
+    pub fn set_options(&self, options: Options) {
+        self.options.store(Arc::new(options));
+    }
+
+    pub fn streams(&self) -> &Streams {
+        &self.streams
+    }
+
+    /// Milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> i64 {
+        (self.streams.wall_ns() / 1_000_000) as i64
+    }
+
+    /// Start times of the open transactions that this node coordinates.
+    pub fn open_transactions(&self) -> Vec<i64> {
+        self.transactions.open()
+    }
+
+    /// As [`Outlet::published`](mainstem_streams::Outlet::published).
+    pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        self.tickets.published(outcomes);
+    }
+}

@@ -1,0 +1,369 @@
+//! What is known of a transactional id, and how requests change it. No IO, and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mainstem_record::{Reader, Truncated, Writer as _};
+use mainstem_streams::command::{Marker, MarkerKind, StreamId, Writer};
+use wire_kafka::ErrorCode;
+
+use crate::calls::text;
+use crate::groups::offsets::{Committed, Partition};
+
+const VERSION: u8 = 1;
+/// The last epoch only shuts out the one before it: the producer goes on under another id.
+const LAST_EPOCH: u16 = i16::MAX as u16;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum State {
+    #[default]
+    Empty = 0,
+    Ongoing = 1,
+    /// It is decided, and not all partitions and groups know.
+    PrepareCommit = 2,
+    PrepareAbort = 3,
+    CompleteCommit = 4,
+    CompleteAbort = 5,
+}
+
+impl State {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Empty,
+        Self::Ongoing,
+        Self::PrepareCommit,
+        Self::PrepareAbort,
+        Self::CompleteCommit,
+        Self::CompleteAbort,
+    ];
+
+    /// As Kafka calls it.
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}")
+    }
+
+    pub(crate) fn is_ending(self) -> bool {
+        matches!(self, Self::PrepareCommit | Self::PrepareAbort)
+    }
+
+    pub(crate) fn is_open(self) -> bool {
+        self == Self::Ongoing || self.is_ending()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Transaction {
+    pub(crate) state: State,
+    pub(crate) producer: Writer,
+    /// What the same producer was before: it may not have heard of the change.
+    previous: Option<Writer>,
+    /// Whose markers the last transaction has, and its number.
+    marking: Writer,
+    number: u64,
+    pub(crate) timeout_ms: i32,
+    /// When the last transaction or the producer began, milliseconds since the Unix epoch.
+    pub(crate) begun_ms: i64,
+    pub(crate) streams: BTreeSet<StreamId>,
+    /// What groups will have committed with it.
+    pub(crate) offsets: BTreeMap<String, BTreeMap<Partition, Committed>>,
+}
+
+/// Ids are so many that none comes twice.
+pub(crate) fn new_producer() -> Writer {
+    Writer {
+        id: rand::random_range(1..1 << 63),
+        epoch: 0,
+    }
+}
+
+impl Transaction {
+    /// A producer has begun under this id.
+    pub(crate) fn is_known(&self) -> bool {
+        self.producer.id != 0
+    }
+
+    /// A producer begins, and shuts out who was there. `was`: it is the same one, and begins again.
+    pub(crate) fn init(
+        &mut self,
+        was: Option<Writer>,
+        timeout_ms: i32,
+        now_ms: i64,
+    ) -> Result<(), ErrorCode> {
+        match was {
+            _ if !self.is_known() => self.producer = new_producer(),
+            Some(_) if was == self.previous => return Ok(()),
+            Some(was) if was != self.producer => return Err(ErrorCode::PRODUCER_FENCED),
+            _ => self.next_epoch(),
+        }
+        self.state = if self.state == State::Ongoing {
+            State::PrepareAbort
+        } else {
+            State::Empty
+        };
+        (self.previous, self.timeout_ms, self.begun_ms) = (was, timeout_ms, now_ms);
+        Ok(())
+    }
+
+    pub(crate) fn check(&self, producer: Writer) -> Result<(), ErrorCode> {
+        match (
+            self.is_known() && producer.id == self.producer.id,
+            producer.epoch == self.producer.epoch,
+        ) {
+            (true, true) => Ok(()),
+            (true, false) => Err(ErrorCode::PRODUCER_FENCED),
+            (false, _) => Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING),
+        }
+    }
+
+    /// Begins a transaction, unless one goes on.
+    pub(crate) fn open(&mut self, producer: Writer, now_ms: i64) -> Result<(), ErrorCode> {
+        self.check(producer)?;
+        if self.state != State::Ongoing {
+            self.number += 1;
+            (self.state, self.begun_ms) = (State::Ongoing, now_ms);
+            (self.marking, self.previous) = (producer, None);
+        }
+        Ok(())
+    }
+
+    /// Decides. `is_last`: each transaction has an epoch of its own, as from KIP-890 on.
+    pub(crate) fn end(&mut self, producer: Writer, commits: bool, is_last: bool) -> Result<(), ErrorCode> {
+        let (decided, complete) = match commits {
+            true => (State::PrepareCommit, State::CompleteCommit),
+            false => (State::PrepareAbort, State::CompleteAbort),
+        };
+        let ended_by = if is_last {
+            self.previous
+        } else {
+            Some(self.producer)
+        };
+        if self.state == complete && ended_by == Some(producer) {
+            return Ok(());
+        }
+        self.check(producer)?;
+        // Who adds partitions by producing does not know whether anything has begun.
+        if self.state != State::Ongoing && (commits || !is_last) {
+            return Err(ErrorCode::INVALID_TXN_STATE);
+        }
+        self.state = decided;
+        if is_last {
+            self.next_epoch();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_overdue(&self, now_ms: i64) -> bool {
+        self.state == State::Ongoing && now_ms - self.begun_ms > self.timeout_ms.into()
+    }
+
+    /// It has taken too long.
+    pub(crate) fn give_up(&mut self) {
+        self.state = State::PrepareAbort;
+        self.next_epoch();
+    }
+
+    /// All partitions and groups know what was decided.
+    pub(crate) fn complete(&mut self) {
+        self.state = if self.state == State::PrepareCommit {
+            State::CompleteCommit
+        } else {
+            State::CompleteAbort
+        };
+        self.streams.clear();
+        self.offsets.clear();
+    }
+
+    /// What its partitions are to be told now.
+    pub(crate) fn marker(&self) -> Marker {
+        let kind = match self.state {
+            State::Ongoing => MarkerKind::Begin,
+            State::PrepareCommit | State::CompleteCommit => MarkerKind::Commit,
+            State::Empty | State::PrepareAbort | State::CompleteAbort => MarkerKind::Abort,
+        };
+        Marker {
+            writer: self.marking,
+            number: self.number,
+            kind,
+        }
+    }
+
+    fn next_epoch(&mut self) {
+        self.previous = Some(self.producer);
+        self.producer.epoch += 1;
+        self.marking = self.producer;
+        if self.producer.epoch >= LAST_EPOCH {
+            self.producer = new_producer();
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION, self.state as u8];
+        for writer in [self.producer, self.previous.unwrap_or_default(), self.marking] {
+            put_writer(&mut out, writer);
+        }
+        out.put_varint(self.number);
+        out.put_signed(self.timeout_ms.into());
+        out.put_signed(self.begun_ms);
+        put_streams(&mut out, &self.streams);
+        for (group, offsets) in &self.offsets {
+            out.put_bytes(group.as_bytes());
+            out.put_varint(offsets.len() as u64);
+            for ((topic, partition), committed) in offsets {
+                out.put_bytes(topic.as_bytes());
+                out.put_signed((*partition).into());
+                out.put_bytes(&committed.encode());
+            }
+        }
+        out
+    }
+
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, Truncated> {
+        let reader = &mut Reader::new(payload.strip_prefix(&[VERSION]).ok_or(Truncated)?);
+        let mut read = Self {
+            state: *State::ALL.get(usize::from(reader.u8()?)).ok_or(Truncated)?,
+            producer: get_writer(reader)?,
+            previous: Some(get_writer(reader)?).filter(|previous| previous.id != 0),
+            marking: get_writer(reader)?,
+            number: reader.varint()?,
+            timeout_ms: reader.signed()? as i32,
+            begun_ms: reader.signed()?,
+            streams: get_streams(reader)?,
+            offsets: BTreeMap::new(),
+        };
+        while !reader.is_empty() {
+            let offsets = read.offsets.entry(text(reader)?).or_default();
+            for _ in 0..reader.varint()? {
+                offsets.insert(
+                    (text(reader)?, reader.signed()? as i32),
+                    Committed::decode(reader.bytes()?)?,
+                );
+            }
+        }
+        Ok(read)
+    }
+}
+
+pub(super) fn put_writer(out: &mut Vec<u8>, writer: Writer) {
+    out.put_u64(writer.id);
+    out.put_varint(writer.epoch.into());
+}
+
+pub(super) fn get_writer(reader: &mut Reader<'_>) -> Result<Writer, Truncated> {
+    Ok(Writer {
+        id: reader.u64()?,
+        epoch: reader.varint()? as u16,
+    })
+}
+
+pub(super) fn put_streams(out: &mut Vec<u8>, streams: &BTreeSet<StreamId>) {
+    out.put_varint(streams.len() as u64);
+    streams.iter().for_each(|stream| out.put_varint(stream.0));
+}
+
+pub(super) fn get_streams(reader: &mut Reader<'_>) -> Result<BTreeSet<StreamId>, Truncated> {
+    (0..reader.varint()?)
+        .map(|_| reader.varint().map(StreamId))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const FENCED: Result<(), ErrorCode> = Err(ErrorCode::PRODUCER_FENCED);
+
+    fn ongoing(epoch: u16) -> (Transaction, Writer) {
+        let mut known = Transaction::default();
+        known.init(None, 100, 0).unwrap();
+        known.producer.epoch = epoch;
+        let producer = known.producer;
+        known.open(producer, 5).unwrap();
+        (known, producer)
+    }
+
+    #[test]
+    fn an_end_that_is_said_again_changes_nothing() {
+        for (commits, is_last) in [(true, true), (true, false), (false, true), (false, false)] {
+            let (mut known, producer) = ongoing(0);
+            known.end(producer, commits, is_last).unwrap();
+            assert_eq!(known.producer.epoch, u16::from(is_last));
+            known.complete();
+            let before = known.clone();
+            assert_eq!(known.end(producer, commits, is_last), Ok(()));
+            assert!(known.end(producer, !commits, is_last).is_err());
+            assert_eq!(known, before);
+        }
+    }
+
+    #[test]
+    fn who_is_replaced_can_not_come_back() {
+        let (mut known, old) = ongoing(0);
+        known.init(None, 100, 9).unwrap();
+        assert_eq!(
+            (known.marker().kind, known.marker().writer.epoch),
+            (MarkerKind::Abort, 1)
+        );
+        known.complete();
+        assert_eq!(
+            [
+                known.open(old, 9),
+                known.end(old, false, true),
+                known.init(Some(old), 100, 9)
+            ],
+            [FENCED; 3]
+        );
+    }
+
+    #[test]
+    fn who_took_too_long_commits_nothing_and_may_begin_again() {
+        let (mut known, old) = ongoing(0);
+        assert!(!known.is_overdue(105) && known.is_overdue(106));
+        known.give_up();
+        known.complete();
+        assert_eq!(
+            [
+                known.open(old, 9),
+                known.end(old, true, true),
+                known.end(old, true, false)
+            ],
+            [FENCED; 3]
+        );
+        assert_eq!(
+            [known.end(old, false, true), known.init(Some(old), 100, 9)],
+            [Ok(()); 2]
+        );
+        assert_eq!(known.producer.epoch, 1);
+    }
+
+    #[test]
+    fn behind_the_last_epoch_comes_another_id() {
+        let (mut known, old) = ongoing(LAST_EPOCH - 1);
+        known.end(old, true, true).unwrap();
+        assert_eq!(
+            known.marker().writer,
+            Writer {
+                epoch: LAST_EPOCH,
+                ..old
+            }
+        );
+        assert!(known.producer.id != old.id && known.producer.epoch == 0);
+        known.complete();
+        assert_eq!(known.end(old, true, true), Ok(()));
+    }
+
+    proptest! {
+        #[test]
+        fn round_trip(ends: Option<bool>, streams: Vec<u64>, offsets: Vec<(String, Partition, i64)>) {
+            let (mut known, producer) = ongoing(7);
+            known.streams.extend(streams.into_iter().map(StreamId));
+            for (group, partition, offset) in offsets {
+                known.offsets.entry(group).or_default().insert(partition, Committed { offset, ..Committed::default() });
+            }
+            if let Some(commits) = ends {
+                known.end(producer, commits, true).unwrap();
+            }
+            prop_assert_eq!(Transaction::decode(&known.encode()), Ok(known));
+        }
+    }
+}
