@@ -77,7 +77,8 @@ impl Kind {
     /// As [`Exchanges::bind`](crate::Exchanges::bind) says.
     pub fn check_binding(&self, key: &[u8], arguments: &Table<'_>) -> Result<(), BindingError> {
         match self {
-            Self::Direct | Self::Fanout | Self::Topic => Ok(()),
+            Self::Direct | Self::Fanout => Ok(()),
+            Self::Topic => crate::topic::check_key(key),
             Self::Headers => Rule::new(arguments).map(drop),
             Self::ConsistentHash(_) => weight(key).map(drop),
         }

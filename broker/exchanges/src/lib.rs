@@ -37,7 +37,7 @@ use direct::Direct;
 use headers::Headers;
 use ring::Ring;
 use targets::Targets;
-use topic::Topic;
+use topic::{MAX_WORDS_AFTER_HASH, Topic};
 
 /// What an exchange sends messages to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,6 +62,8 @@ pub enum BindingError {
     Match,
     #[error("the binding key of a consistent-hash exchange must be a weight from 1 to {MAX_WEIGHT}")]
     Weight,
+    #[error("a topic binding key can have at most {MAX_WORDS_AFTER_HASH} words after its first #")]
+    Pattern,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +102,17 @@ impl Exchanges {
         let alternate = alternate.map(Into::into);
         self.exchanges.insert(number, Exchange { bindings, alternate });
         self.numbers.insert(name.into(), number);
+    }
+
+    /// Changes the alternate exchange and keeps the bindings.
+    pub fn set_alternate(&mut self, name: &str, alternate: Option<&str>) {
+        if let Some(exchange) = self
+            .numbers
+            .get(name)
+            .and_then(|number| self.exchanges.get_mut(number))
+        {
+            exchange.alternate = alternate.map(Into::into);
+        }
     }
 
     /// Removes an exchange and its bindings. Those of others to it lead nowhere until they are removed.
@@ -185,11 +198,24 @@ impl Exchanges {
 impl Bindings {
     fn find(&self, message: &Message<'_>, found: &mut Vec<Target>) {
         match self {
-            Self::Direct(direct) => message.keys.iter().for_each(|key| direct.find(key, found)),
+            Self::Direct(direct) => find_by_keys(message.keys, found, |key, found| direct.find(key, found)),
             Self::Fanout(targets) => targets.copy_to(found),
-            Self::Topic(topic) => message.keys.iter().for_each(|key| topic.find(key, found)),
+            Self::Topic(topic) => find_by_keys(message.keys, found, |key, found| topic.find(key, found)),
             Self::Headers(headers) => headers.find(&message.properties.headers.unwrap_or_default(), found),
             Self::ConsistentHash(on, ring) => ring.find(&on.read(message), found),
         }
+    }
+}
+
+/// Removes duplicates as it goes, so that `found` does not grow with the number of keys times the number of targets.
+fn find_by_keys(keys: &[&[u8]], found: &mut Vec<Target>, find: impl Fn(&[u8], &mut Vec<Target>)) {
+    let mut distinct = 0;
+    for key in keys {
+        if found.len() > 2 * distinct {
+            found.sort_unstable();
+            found.dedup();
+            distinct = found.len();
+        }
+        find(key, found);
     }
 }

@@ -2,9 +2,19 @@
 
 use foldhash::HashMap;
 
-use crate::Target;
 use crate::direct::Direct;
 use crate::targets::Targets;
+use crate::{BindingError, Target};
+
+/// Each word after a `#` can be a candidate for every word of a routing key, so this bounds the work per binding.
+pub(crate) const MAX_WORDS_AFTER_HASH: usize = 32;
+
+pub(crate) fn check_key(key: &[u8]) -> Result<(), BindingError> {
+    match words(key).skip_while(|word| *word != b"#").skip(1).count() {
+        0..=MAX_WORDS_AFTER_HASH => Ok(()),
+        _ => Err(BindingError::Pattern),
+    }
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Topic {

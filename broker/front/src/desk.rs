@@ -34,6 +34,8 @@ pub struct Asked {
     /// One of [`Clerk::VERBS`].
     pub verb: &'static str,
     pub account: AccountId,
+    /// The requester, if it is a client of this node to which permissions apply.
+    pub principal: Option<Principal>,
     pub reply: Box<[u8]>,
     pub body: Bytes,
 }
@@ -100,6 +102,7 @@ impl<C: Clerk> Tap for DeskTap<C> {
         let Some(verb) = C::VERBS.iter().find(|verb| verb.as_bytes() == subject) else {
             return;
         };
+        let conn = crate::local::conn(source.conn).filter(|_| source.node == 0);
         for entry in run.entries.iter().filter(|entry| !run.reply(entry).is_empty()) {
             let body = &run.body(entry)[entry.header_len as usize..];
             if body.len() > MAX_QUESTION_BYTES {
@@ -109,6 +112,7 @@ impl<C: Clerk> Tap for DeskTap<C> {
             let _ = self.queue.try_send(Asked {
                 verb,
                 account: source.account,
+                principal: conn.as_ref().and_then(|conn| conn.restricted_principal()),
                 reply: run.reply(entry).into(),
                 body: Bytes::copy_from_slice(body),
             });

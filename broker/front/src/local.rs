@@ -3,7 +3,7 @@
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use mainstem_core::{Conn, Worker};
@@ -47,6 +47,12 @@ pub struct Local<S: Session> {
 thread_local! {
     /// The fronts on this worker, by the types of their sessions.
     static LOCALS: RefCell<Vec<(TypeId, Rc<dyn Any>)>> = const { RefCell::new(Vec::new()) };
+    static WORKER: RefCell<Weak<Worker>> = const { RefCell::new(Weak::new()) };
+}
+
+/// A connection of this thread's worker, whichever its front.
+pub(crate) fn conn(id: u64) -> Option<Rc<Conn>> {
+    WORKER.with_borrow(Weak::upgrade)?.conn(id)
 }
 
 impl<S: Session> Local<S> {
@@ -62,6 +68,7 @@ impl<S: Session> Local<S> {
             pairs: RefCell::default(),
         });
         tokio::task::spawn_local(watch_timers(Rc::clone(&local)));
+        WORKER.set(Rc::downgrade(worker));
         LOCALS.with_borrow_mut(|locals| locals.push((TypeId::of::<S>(), local)));
     }
 

@@ -239,6 +239,16 @@ impl Arguments {
             let (name, needed) = (DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_EXCHANGE);
             return Err(ArgumentError::Alone { name, needed });
         }
+        if let Some(key) = arguments
+            .text(DEAD_LETTER_ROUTING_KEY)
+            .filter(|key| key.len() > wire_amqp::MAX_SHORT_BYTES)
+        {
+            return Err(ArgumentError::Invalid {
+                name: DEAD_LETTER_ROUTING_KEY,
+                received: Value::Text(key),
+                wanted: "a routing key of at most 255 bytes",
+            });
+        }
         let is_stream = arguments.is_stream();
         if has(MAX_AGE) && !is_stream {
             let (name, needed) = (MAX_AGE, "x-queue-type: stream");

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use mainstem_core::auth::Principal;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::error::Error;
 use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef};
@@ -11,8 +12,8 @@ use crate::arguments::Arguments;
 use crate::inboxes::is_of_consumer;
 use crate::life::Life;
 use crate::orders::Order;
-use crate::policies;
-use crate::queues::{CONSUMER, Queues};
+use crate::queues::{CONSUMER, QueueError, Queues};
+use crate::{names, permissions, policies};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -92,7 +93,8 @@ impl Queues {
     ///
     /// # Errors
     /// As [`Queues::counts`].
-    pub async fn purge(&self, stream: &StreamRef) -> Result<u64, Error> {
+    pub async fn purge(&self, who: &Principal, stream: &StreamRef) -> Result<u64, QueueError> {
+        permissions::read_queue(who, &names::name_of(stream))?;
         let answer = self.ask(stream, Order::Purge).await?;
         let before = Counts::read(&answer).map_err(|_| Error::NotAvailable)?;
         Ok(before.ready)

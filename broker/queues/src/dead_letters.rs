@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::error::Error;
@@ -19,9 +20,9 @@ use tokio::sync::oneshot;
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::deaths::{Death, Deaths, place_of_message};
 use crate::delays;
-use crate::names;
 use crate::priorities::{priority_of, subject_by_priority};
 use crate::queues::Queues;
+use crate::{names, permissions, suspension};
 
 /// How a queue's messages died, in the order of [`CAUSES`].
 #[derive(Debug, Default)]
@@ -76,6 +77,8 @@ struct Way {
     key: Option<Box<str>>,
     /// One that no queue takes waits until one does. Otherwise it is dropped.
     keeps_unrouted: bool,
+    /// The queue's owners, if the messages choose the routing key. A policy's exchange does not lift their deny rules.
+    owners: Vec<Principal>,
 }
 
 /// Queues that were looked up, by their names.
@@ -131,8 +134,8 @@ impl Queues {
     pub(crate) async fn post(&self, queue: &StreamRef, letters: &[DeadLetter], mark: &str) -> Vec<u64> {
         let mut safe = Vec::new();
         let Ok(streams) = self.streams() else { return safe };
-        let Some(way) = way_of(&streams, queue) else {
-            // The queue was told otherwise meanwhile, or is gone.
+        let Some(way) = Way::new(self, &streams, queue) else {
+            // The letters stay in the queue, and are offered again.
             return safe;
         };
         let mut found = HashMap::new();
@@ -185,6 +188,13 @@ impl Queues {
         } else {
             keys
         };
+        if !keys.iter().all(|key| way.permits(key)) {
+            tracing::warn!(
+                "dropping a dead letter of queue {:?}: its owner is denied {keys:?}",
+                way.queue
+            );
+            return Some(Vec::new());
+        }
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
         let headers = deaths.write(
@@ -272,7 +282,7 @@ async fn copies_to(
     found: &mut Found,
 ) -> Option<Vec<Copy>> {
     let mut copies = Vec::new();
-    for name in names {
+    for name in names.into_iter().filter(|name| !delays::is_name(name)) {
         if !found.contains_key(&name) {
             let stream = match streams.look_up(account, &names::stream_of(&name)).await {
                 Ok(stream) => Some(stream),
@@ -290,16 +300,38 @@ async fn copies_to(
     Some(copies)
 }
 
-fn way_of(streams: &Streams, stream: &StreamRef) -> Option<Way> {
-    let metadata = streams.metadata(stream.account(), stream.name())?;
-    let arguments = Arguments::in_force(&metadata)?;
-    Some(Way {
-        account: Arc::clone(stream.account()),
-        queue: names::name_of(stream),
-        exchange: arguments.text(DEAD_LETTER_EXCHANGE)?,
-        key: arguments.text(DEAD_LETTER_ROUTING_KEY),
-        keeps_unrouted: arguments.text("x-dead-letter-strategy").as_deref() == Some("at-least-once"),
-    })
+impl Way {
+    /// `None` if the queue is gone, or its dead-lettering was removed or is suspended.
+    fn new(queues: &Queues, streams: &Streams, stream: &StreamRef) -> Option<Self> {
+        if queues.review_dead_letters(stream) {
+            return None;
+        }
+        let metadata = streams.metadata(stream.account(), stream.name())?;
+        let arguments = Arguments::in_force(&metadata)?;
+        let key = arguments.text(DEAD_LETTER_ROUTING_KEY);
+        let owners = match key {
+            Some(_) => Vec::new(),
+            None => queues
+                .suspensions
+                .principals(stream.account(), &suspension::owners_of(&metadata)),
+        };
+        Some(Self {
+            account: Arc::clone(stream.account()),
+            queue: names::name_of(stream),
+            exchange: arguments.text(DEAD_LETTER_EXCHANGE)?,
+            key,
+            owners,
+            keeps_unrouted: arguments.text("x-dead-letter-strategy").as_deref() == Some("at-least-once"),
+        })
+    }
+
+    fn permits(&self, key: &str) -> bool {
+        self.owners.is_empty()
+            || self
+                .owners
+                .iter()
+                .any(|owner| !permissions::denies_key(owner, &self.exchange, key))
+    }
 }
 
 /// The message will never be stored: it would hold up all behind it.

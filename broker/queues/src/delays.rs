@@ -43,7 +43,11 @@ fn name_of(left_ms: u64) -> String {
 
 /// Messages wait there until they are due.
 pub(crate) fn is_one(queue: &StreamRef) -> bool {
-    names::name_of(queue).starts_with(NAME)
+    is_name(&names::name_of(queue))
+}
+
+pub(crate) fn is_name(queue: &str) -> bool {
+    queue.starts_with(NAME)
 }
 
 /// The headers of a message that is to wait for so long.
@@ -119,7 +123,7 @@ impl Queues {
             arguments: arguments.ok(),
             ..Wish::default()
         };
-        self.queue(account, &wish).await
+        self.provide(account, &wish, None).await
     }
 }
 

@@ -1,12 +1,14 @@
 //! Queues as streams, for every front that has them: each is a work-queue stream with one consumer, which all share that read it.
 //!
 //! Owns their names, what they can be told, how they are made and removed, who reads them and what they have, and headers of any text.
-//! It must never know a protocol's frames or a connection.
+//! It also owns the permission rules for queues, exchanges and bindings. It must never know a protocol's frames.
 
 mod arguments;
+pub mod consumers;
 mod counts;
 mod dead_letters;
 mod deaths;
+mod declarations;
 mod delays;
 mod delivery;
 mod fence;
@@ -16,6 +18,7 @@ mod life;
 mod logs;
 mod names;
 mod orders;
+pub mod permissions;
 mod policies;
 mod policy;
 mod priorities;
@@ -23,7 +26,9 @@ mod queues;
 mod reader;
 mod refused;
 mod routes;
+mod suspension;
 mod tickets;
+pub mod topics;
 mod unconfirmed;
 
 use async_recursion::async_recursion as boxed;
@@ -33,21 +38,18 @@ pub use counts::Counts;
 pub use deaths::{DEATHS, Death, Deaths};
 pub use delays::{DELAY, delayed};
 pub use delivery::{Held, Word};
-pub use inboxes::{
-    Inboxes, MAX_SELECTOR_BYTES, Side, confirmations_of, confirmed, inbox_of, is_inbox, selector_of, urgency,
-};
+pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, Side, is_inbox, selector_of, urgency};
 pub use life::{Life, owner_subject};
 pub use logs::{OFFSET, Offset};
 pub use names::{
     TOPICS, is_queue, name_of, stream_of, subject_of, subject_of_exchange, subject_of_stream, topics_of,
 };
-pub use orders::{Order, is_question};
+pub use orders::is_question;
 pub use policies::{Policy, PolicyError};
 pub use policy::{life_ns, policy_of};
 pub use priorities::{priority_of, subject_by_priority, urgent_subjects};
-pub use queues::{CONSUMER, QueueError, Queues, Wish};
+pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};
 pub use reader::{MAX_ASKED, Reader};
 pub use refused::MAX_COPIED_BYTES;
 pub use routes::{Routed, Routes};
 pub use tickets::{Outcome, Ticket, tell_workers};
-pub use unconfirmed::Unconfirmed;

@@ -2,6 +2,7 @@
 
 use mainstem_front::address;
 use mainstem_streams::StreamRef;
+use mainstem_streams::config::StreamConfig;
 
 /// Stands before the name of a queue: in its stream's name, and in its subject.
 pub(crate) const STREAM: &str = "$QUEUE_";
@@ -54,6 +55,16 @@ pub(crate) fn subject_of_name(stream: &str) -> String {
 /// What a queue got from topics has their subjects behind this.
 pub fn topics_of(stream: &StreamRef) -> String {
     subject_of_stream(stream) + TOPICS
+}
+
+/// The topic filters of a durable subscription's queue.
+pub(crate) fn collected_topics(config: &StreamConfig) -> Vec<Vec<u8>> {
+    let prefix = subject_of_name(&config.name) + TOPICS;
+    config
+        .subjects
+        .iter()
+        .filter_map(|subject| Some(subject.strip_prefix(&prefix)?.into()))
+        .collect()
 }
 
 pub fn is_queue(stream: &StreamRef) -> bool {

@@ -17,6 +17,8 @@ pub enum Order {
     Govern,
     /// Keep a policy, or forget it: its name follows, and what it says.
     Policy,
+    /// Add the named user to the owners; without a name, remove them all (format 4).
+    AddOwner,
 }
 
 /// The question of another node is about queues.
@@ -54,6 +56,7 @@ pub(crate) fn asked(question: &[u8]) -> Result<Asked<'_>, Truncated> {
         3 => Order::Purge,
         4 => Order::Govern,
         5 => Order::Policy,
+        6 => Order::AddOwner,
         _ => return Err(Truncated),
     };
     let mut text = || std::str::from_utf8(reader.bytes()?).map_err(|_| Truncated);
@@ -79,6 +82,7 @@ mod tests {
             Order::Purge,
             Order::Govern,
             Order::Policy,
+            Order::AddOwner,
         ];
         for order in orders {
             let question = question("A", "$QUEUE_a", order, &[b"n"]);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use mainstem_core::auth::Principal;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
 use regex::Regex;
@@ -14,6 +15,7 @@ use serde_json::Value as Json;
 use crate::arguments::{ArgumentError, Arguments, QUEUE_TYPE, Value};
 use crate::names;
 use crate::orders::Order;
+use crate::permissions::{self, Denied};
 use crate::priorities::MAX_PRIORITY;
 use crate::queues::Queues;
 
@@ -61,6 +63,8 @@ pub enum PolicyError {
     Argument(#[from] ArgumentError),
     #[error(transparent)]
     Streams(#[from] Error),
+    #[error("permission denied: {0}")]
+    Denied(#[from] Denied),
 }
 
 /// A policy that can be used.
@@ -176,7 +180,9 @@ impl Queues {
     ///
     /// # Errors
     /// It can not be used, or nobody can keep it now.
-    pub async fn set_policy(&self, account: &str, policy: &Policy) -> Result<(), PolicyError> {
+    pub async fn set_policy(&self, who: &Principal, policy: &Policy) -> Result<(), PolicyError> {
+        permissions::change_policies(who)?;
+        let account = &who.account().name;
         policy.read()?;
         let config = StreamConfig {
             name: STREAM.into(),
@@ -196,7 +202,9 @@ impl Queues {
     ///
     /// # Errors
     /// Nobody can do that now.
-    pub async fn remove_policy(&self, account: &str, name: &str) -> Result<bool, Error> {
+    pub async fn remove_policy(&self, who: &Principal, name: &str) -> Result<bool, PolicyError> {
+        permissions::change_policies(who)?;
+        let account = &who.account().name;
         let stream = match self.streams()?.look_up(account, STREAM).await {
             Err(Error::StreamNotFound) => return Ok(false),
             found => found?,
@@ -236,6 +244,7 @@ impl Queues {
 
     /// Has a queue that this node leads go by its policy.
     pub(crate) async fn govern_here(&self, account: &str, stream: &str) -> Result<(), Error> {
+        let _turn = self.update_turn.lock().await;
         let streams = self.streams()?;
         // Another node may have set it just now.
         streams.refresh().await?;
@@ -255,7 +264,7 @@ impl Queues {
         stream: &str,
         (name, text): (&str, Option<&str>),
     ) -> Result<(), Error> {
-        let _turn = self.policy_turn.lock().await;
+        let _turn = self.update_turn.lock().await;
         let streams = self.streams()?;
         streams.refresh().await?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;

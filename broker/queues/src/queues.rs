@@ -4,9 +4,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_streams::{Action, Asked, OWNED_KEY, Place, StreamRef, Streams};
+use mainstem_topology::{Owners, Topologies};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
@@ -15,8 +19,10 @@ use crate::life::Life;
 use crate::logs;
 use crate::names::{self, TOPICS};
 use crate::orders::{self, Asked as Question, Order};
+use crate::permissions::Denied;
 use crate::policies;
 use crate::routes::Routes;
+use crate::suspension::{self, Suspensions};
 
 /// The consumer of each of these streams.
 pub const CONSUMER: &str = "queue";
@@ -45,6 +51,20 @@ pub struct Wish {
     pub life: Life,
     /// What it is told. `None`: any queue is right, and one that is made is told nothing.
     pub arguments: Option<Arguments>,
+    /// The exchange and binding key of the subscription that it serves.
+    pub binding: Option<(Box<str>, Box<str>)>,
+    /// The broker has named it for a subscription, so publish and subscribe allow lists need not include it.
+    pub is_implicit: bool,
+}
+
+impl Wish {
+    /// Any existing queue with this name.
+    pub fn named(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            ..Self::default()
+        }
+    }
 }
 
 /// Why a queue can't be had.
@@ -54,6 +74,14 @@ pub enum QueueError {
     Streams(#[from] Error),
     #[error(transparent)]
     Inequivalent(Box<Inequivalent>),
+    #[error("permission denied: {0}")]
+    Denied(#[from] Denied),
+    #[error(transparent)]
+    Topology(#[from] mainstem_topology::Refusal),
+    #[error(
+        "queues and exchanges are unavailable: streams are disabled for the account (streams.accounts[].enabled)"
+    )]
+    Disabled,
 }
 
 /// What the stream of such a queue captures.
@@ -64,25 +92,39 @@ fn subjects(wish: &Wish) -> Vec<Box<str>> {
     copied.chain([own.clone().into()]).collect()
 }
 
+/// The services that a frontend with queues uses.
+#[derive(Clone)]
+pub struct Backend {
+    pub node: Arc<Node>,
+    pub streams: Arc<Streams>,
+    pub queues: Arc<Queues>,
+    pub topologies: Arc<Topologies>,
+    pub runtime: Handle,
+}
+
 /// A node's way to the queues of its streams.
 pub struct Queues {
     streams: OnceLock<Weak<Streams>>,
+    topologies: OnceLock<Weak<Topologies>>,
+    pub(crate) suspensions: Arc<Suspensions>,
     routes: Arc<dyn Routes>,
     pub(crate) under_way: UnderWay,
     pub(crate) toll: Toll,
-    /// Policies are changed one after the other.
-    pub(crate) policy_turn: tokio::sync::Mutex<()>,
+    /// Serializes read-modify-write updates of stream configurations.
+    pub(crate) update_turn: tokio::sync::Mutex<()>,
 }
 
 impl Queues {
     /// `routes`: where dead letters go.
-    pub fn new(routes: Arc<dyn Routes>) -> Self {
+    pub fn new(routes: Arc<dyn Routes>, node: &Arc<Node>, access: Arc<Access>) -> Self {
         Self {
             streams: OnceLock::new(),
+            topologies: OnceLock::new(),
+            suspensions: Arc::new(Suspensions::new(node, access)),
             routes,
             under_way: UnderWay::default(),
             toll: Toll::default(),
-            policy_turn: tokio::sync::Mutex::default(),
+            update_turn: tokio::sync::Mutex::default(),
         }
     }
 
@@ -91,9 +133,19 @@ impl Queues {
     }
 
     /// There are streams now.
-    pub fn open(&self, streams: &Arc<Streams>) {
+    pub fn open(&self, streams: &Arc<Streams>, topologies: &Arc<Topologies>) {
         // There is one of these for each start of streams.
         let _ = self.streams.set(Arc::downgrade(streams));
+        let _ = self.topologies.set(Arc::downgrade(topologies));
+        topologies.set_authorizer(Arc::<Suspensions>::clone(&self.suspensions));
+        self.review_queues();
+    }
+
+    pub(crate) fn topologies(&self) -> Result<Arc<Topologies>, Error> {
+        self.topologies
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or(Error::NotAvailable)
     }
 
     pub(crate) fn streams(&self) -> Result<Arc<Streams>, Error> {
@@ -107,15 +159,20 @@ impl Queues {
         Box::pin(async move { queues.answer(&question).await })
     }
 
-    /// The stream of a queue.
+    /// Finds or creates a queue without checking permissions. `user` owns a new one.
     ///
     /// # Errors
     /// There is none, or it was told something else, or nobody can say now.
-    pub async fn queue(&self, account: &str, wish: &Wish) -> Result<StreamRef, QueueError> {
+    pub(crate) async fn provide(
+        &self,
+        account: &str,
+        wish: &Wish,
+        user: Option<&str>,
+    ) -> Result<StreamRef, QueueError> {
         let until = Instant::now() + PATIENCE;
         let stream = names::stream_of(&wish.name);
         loop {
-            match self.queue_once(account, &stream, wish).await {
+            match self.queue_once(account, &stream, wish, user).await {
                 // Somebody else takes the lead in a moment.
                 Err(QueueError::Streams(Error::NotAvailable | Error::OutcomeUnknown))
                     if Instant::now() < until =>
@@ -128,19 +185,19 @@ impl Queues {
     }
 
     #[crate::boxed]
-    async fn queue_once(&self, account: &str, name: &str, wish: &Wish) -> Result<StreamRef, QueueError> {
+    async fn queue_once(
+        &self,
+        account: &str,
+        name: &str,
+        wish: &Wish,
+        user: Option<&str>,
+    ) -> Result<StreamRef, QueueError> {
         let streams = self.streams()?;
         let stream = match streams.look_up(account, name).await {
-            Err(Error::StreamNotFound) if wish.is_made => self.make(account, name, wish).await,
+            Err(Error::StreamNotFound) if wish.is_made => self.make(account, name, wish, user).await,
             found => found,
         }?;
-        // Who may read topics may not read just any queue that it names.
-        let is_another = || {
-            let have = streams.subjects(account, name).unwrap_or_default();
-            let want = subjects(wish);
-            have.len() != want.len() || !want.iter().all(|subject| have.contains(subject))
-        };
-        if !wish.topics.is_empty() && is_another() {
+        if self.has_other_topics(account, wish) {
             return Err(Error::StreamNameInUse.into());
         }
         let current = streams.metadata(account, name).unwrap_or_default();
@@ -157,6 +214,16 @@ impl Queues {
             Err(Error::StreamNotFound) => Err(Error::NotAvailable.into()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether `wish` subscribes to topics, and its name belongs to a queue that is no subscription to them.
+    pub(crate) fn has_other_topics(&self, account: &str, wish: &Wish) -> bool {
+        let streams = self.streams().ok().filter(|_| !wish.topics.is_empty());
+        let have = streams.and_then(|streams| streams.subjects(account, &names::stream_of(&wish.name)));
+        have.is_some_and(|have| {
+            let want = subjects(wish);
+            have.len() != want.len() || !want.iter().all(|subject| have.contains(subject))
+        })
     }
 
     /// The queue keeps what is read, as far as this node has heard.
@@ -191,10 +258,17 @@ impl Queues {
         });
     }
 
-    async fn make(&self, account: &str, stream: &str, wish: &Wish) -> Result<StreamRef, Error> {
+    async fn make(
+        &self,
+        account: &str,
+        stream: &str,
+        wish: &Wish,
+        user: Option<&str>,
+    ) -> Result<StreamRef, Error> {
         let arguments = wish.arguments.clone().unwrap_or_default();
         let mut metadata = arguments.to_metadata();
         wish.life.add_to(&mut metadata);
+        suspension::set_owners(&mut metadata, &Owners::of(user));
         let mut config = StreamConfig {
             name: stream.into(),
             description: wish.name.clone(),
@@ -210,7 +284,7 @@ impl Queues {
     }
 
     /// A reader was told that a queue has no consumer: it is made. False: the queue is deleted.
-    pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
+    pub(crate) async fn restore_consumer(&self, stream: &StreamRef) -> bool {
         let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
         let is_there = match found.await {
             Ok(now) => now.id() == stream.id(),
@@ -224,7 +298,7 @@ impl Queues {
     }
 
     /// Sees to it that a queue has its consumer, or has none of it any more. Only the node that leads its stream can do that.
-    pub async fn order(&self, stream: &StreamRef, order: Order) -> Result<(), Error> {
+    pub(crate) async fn order(&self, stream: &StreamRef, order: Order) -> Result<(), Error> {
         self.ask(stream, order).await.map(drop)
     }
 
@@ -291,6 +365,7 @@ impl Queues {
             Order::Count => return self.count_here(account, stream).await,
             Order::Purge => return self.purge_here(account, stream).await,
             Order::Govern => self.govern_here(account, stream).await?,
+            Order::AddOwner => self.add_owner_here(account, stream, asked.name).await?,
             Order::Policy => {
                 let policy = (asked.name.ok_or(Error::BadRequest)?, asked.text);
                 self.keep_policy_here(account, stream, policy).await?;

@@ -2,18 +2,16 @@
 //! What the client has not acknowledged when it goes is another one's at once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use mainstem_core::Node;
 use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams, Window};
-use tokio::runtime::Handle;
 
+use crate::consumers::Options;
 use crate::delivery::Held;
 use crate::fence::Fence;
-use crate::logs::{Course, Offset};
-use crate::queues::CONSUMER;
+use crate::logs::Course;
+use crate::queues::{Backend, CONSUMER, Wish};
 
 /// Messages that are asked for at once.
 pub const MAX_ASKED: u32 = 256;
@@ -26,6 +24,9 @@ const OVERLAP: Duration = Duration::from_secs(1);
 const OUT_OF_STEP: AckKind = AckKind::Nak { delay_ns: 0 };
 
 pub struct Reader {
+    /// What the client asked for, which it must remain permitted to consume.
+    wish: Wish,
+    pub(crate) auto_ack: bool,
     stream: StreamRef,
     inbox: Bytes,
     /// Messages that the client takes without acknowledging them.
@@ -52,12 +53,28 @@ pub struct Reader {
 
 impl Reader {
     /// Whoever reads listens at the inbox already.
-    pub fn new(streams: &Streams, stream: StreamRef, inbox: Bytes, prefetch: u32) -> Self {
+    pub(crate) fn new(
+        backend: &Backend,
+        wish: Wish,
+        stream: StreamRef,
+        inbox: Bytes,
+        options: &Options<'_>,
+    ) -> Self {
+        let course = backend.queues.is_log(&stream).then(|| {
+            Course::begin(
+                &backend.runtime,
+                (&backend.streams, &backend.node),
+                (stream.clone(), inbox.clone()),
+                options.offset,
+            )
+        });
         Self {
-            place: streams.place_of(&stream),
+            wish,
+            auto_ack: options.auto_ack,
+            place: backend.streams.place_of(&stream),
             stream,
             inbox,
-            prefetch,
+            prefetch: options.prefetch,
             asked: 0,
             seen: 0,
             since: Instant::now(),
@@ -66,24 +83,13 @@ impl Reader {
             next_told: 0,
             open: BTreeMap::new(),
             passed: Vec::new(),
-            course: None,
+            course,
             fence: Fence::default(),
         }
     }
 
-    /// The same for a queue that [keeps](crate::Queues::is_log) what is read.
-    pub fn of_log(
-        runtime: &Handle,
-        (streams, node): (&Arc<Streams>, &Arc<Node>),
-        (stream, inbox, prefetch): (StreamRef, Bytes, u32),
-        offset: Offset,
-    ) -> Self {
-        let place = (stream.clone(), inbox.clone());
-        let course = Course::begin(runtime, (streams, node), place, offset);
-        Self {
-            course: Some(course),
-            ..Self::new(streams, stream, inbox, prefetch)
-        }
+    pub fn wish(&self) -> &Wish {
+        &self.wish
     }
 
     /// What was read stays.
@@ -96,11 +102,11 @@ impl Reader {
     }
 
     /// As far as this node has heard. A queue tells only those readers that wait for a message.
-    pub fn is_of_deleted(&self, streams: &Streams) -> bool {
+    pub(crate) fn is_of_deleted(&self, streams: &Streams) -> bool {
         streams.by_id(self.stream.id()).is_none()
     }
 
-    pub fn inbox(&self) -> &Bytes {
+    pub(crate) fn inbox(&self) -> &Bytes {
         &self.inbox
     }
 
@@ -165,35 +171,35 @@ impl Reader {
     }
 
     /// The request for messages is over.
-    pub fn request_ended(&mut self) {
+    pub(crate) fn request_ended(&mut self) {
         self.asked = 0;
     }
 
     /// There is no consumer: nothing is asked for until [`request_ended`](Self::request_ended), or for a while.
-    pub fn has_no_consumer(&mut self) {
+    pub(crate) fn has_no_consumer(&mut self) {
         self.asked = u32::MAX;
         self.since = Instant::now();
     }
 
     /// The client is done with a message.
-    pub fn remove(&mut self, number: u64) -> Option<Held> {
+    pub(crate) fn remove(&mut self, number: u64) -> Option<Held> {
         self.open.remove(&number)
     }
 
     /// The same with all before it.
-    pub fn remove_up_to(&mut self, number: u64) -> Vec<Held> {
+    pub(crate) fn remove_up_to(&mut self, number: u64) -> Vec<Held> {
         let later = self.open.split_off(&number.saturating_add(1));
         std::mem::replace(&mut self.open, later).into_values().collect()
     }
 
-    pub fn say(&self, streams: &Streams, held: Held, kind: AckKind, reply: Option<Bytes>) {
+    pub(crate) fn say(&self, streams: &Streams, held: Held, kind: AckKind, reply: Option<Bytes>) {
         if !self.is_of_log() {
             held.say(streams, &self.stream, kind, reply);
         }
     }
 
     /// Says what became of messages that the client did not get.
-    pub fn say_passed(&mut self, streams: &Streams) {
+    pub(crate) fn say_passed(&mut self, streams: &Streams) {
         for (held, kind) in std::mem::take(&mut self.passed) {
             // The next delivery has the same count, so the inbox tells whose this was. No confirmation has the number 0.
             let owner = (kind == AckKind::Unseen).then(|| [&self.inbox[..], b".0"].concat().into());
@@ -215,13 +221,8 @@ impl Reader {
         }
     }
 
-    /// Asks for more if the client takes more than was asked for.
-    pub fn ask(&mut self, streams: &Streams) {
-        self.ask_up_to(streams, usize::MAX);
-    }
-
-    /// The same where the client takes only so many more, of all that it reads.
-    pub fn ask_up_to(&mut self, streams: &Streams, most: usize) {
+    /// Asks for more if the client takes more than was asked for, and `most` at most.
+    pub(crate) fn ask_up_to(&mut self, streams: &Streams, most: usize) {
         if self.is_stale() && !self.is_of_log() {
             self.asked = 0;
         }
@@ -269,7 +270,7 @@ impl Reader {
     }
 
     /// To be called twice a second: says what the client has to those who may not know. True: more is to be asked for.
-    pub fn follow(&mut self, streams: &Streams) -> bool {
+    pub(crate) fn follow(&mut self, streams: &Streams) -> bool {
         if self.is_of_log() {
             return false;
         }

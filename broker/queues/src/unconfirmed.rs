@@ -62,6 +62,10 @@ impl Unconfirmed {
         self.said.insert(self.last, said);
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.said.is_empty()
+    }
+
     /// The frame that said it.
     pub fn confirmed(&mut self, number: u64) -> Option<u64> {
         let said = self.said.remove(&number)?;

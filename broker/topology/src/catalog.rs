@@ -1,5 +1,6 @@
 //! All exchanges and bindings of an account, as the rows of its stream say.
 
+mod suspension;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,7 @@ use foldhash::{HashMap, HashSet};
 use mainstem_exchanges::Target;
 
 use crate::exchange::{Binding, Exchange, PREDECLARED, is_reserved, number_of, seq_of};
+use crate::owners::Owners;
 use crate::row::{self, BindingRow, Id, Place, Row, To};
 use crate::view::Change;
 
@@ -22,6 +24,9 @@ pub(crate) struct Catalog {
     bindings: BTreeMap<Place, Arc<[u8]>>,
     seqs: HashMap<Id, u64>,
     by_target: BTreeSet<(Target, Place)>,
+    /// Of bindings, and of exchanges that have an alternate.
+    owners: BTreeMap<Place, Owners>,
+    suspended: BTreeSet<Place>,
     /// Rows up to this sequence are in here.
     pub(crate) last_seq: u64,
 }
@@ -44,6 +49,8 @@ impl Catalog {
             bindings: BTreeMap::new(),
             seqs: HashMap::default(),
             by_target: BTreeSet::new(),
+            owners: BTreeMap::new(),
+            suspended: BTreeSet::new(),
             last_seq: 0,
         };
         for (number, (name, kind)) in (1..).zip(PREDECLARED) {
@@ -168,6 +175,8 @@ impl Catalog {
                     None => vec![place],
                 }
             }
+            Some(Row::AlternateOwners(source)) if self.exchanges.contains_key(&source) => Vec::new(),
+            Some(Row::AlternateOwners(source)) => vec![Place { source, seq }],
             Some(Row::Removal(places)) => {
                 let mut dead = Vec::new();
                 for place in places {
@@ -216,7 +225,7 @@ impl Catalog {
     ) -> Option<()> {
         let (id, target) = (row::binding_id(row), binding.to.target());
         if let Some(seq) = self.seqs.get(&id) {
-            // Only where somebody else wrote to the stream.
+            // The row is rewritten when its owners change.
             let before = Place { seq: *seq, ..place };
             let unbound = self.remove_binding(before, changes);
             changes.extend(unbound);
@@ -250,6 +259,7 @@ impl Catalog {
     /// Removes a binding, and returns how others learn of it.
     fn remove_binding(&mut self, place: Place, changes: &mut Vec<Change>) -> Option<Change> {
         let row = self.bindings.remove(&place)?;
+        let was_suspended = self.forget_owners(place);
         self.seqs.remove(&row::binding_id(&row));
         let target = row::binding(&row)?.to.target();
         self.by_target.remove(&(target, place));
@@ -260,7 +270,7 @@ impl Catalog {
         }
         let source = self.exchanges.get_mut(&place.source)?;
         source.bindings -= 1;
-        Some(Change::Unbind {
+        (!was_suspended).then(|| Change::Unbind {
             exchange: Arc::clone(&source.name),
             row,
         })
@@ -282,6 +292,9 @@ impl Catalog {
         for place in own {
             // They go with the exchange.
             self.remove_binding(place, changes);
+        }
+        if let Some(seq) = seq_of(number) {
+            self.forget_owners(Place::of_exchange(seq));
         }
         if let Some(known) = self.exchanges.remove(&number) {
             self.numbers.remove(&known.name);

@@ -14,6 +14,7 @@ use crate::Refusal;
 use crate::catalog::{Catalog, Known};
 use crate::exchange::{Destination, Exchange, is_reserved, seq_of};
 use crate::hub::STREAM;
+use crate::owners::Owners;
 use crate::row::{self, BindingRow, Place, Row, To};
 use crate::topology::{CHANGES, Topology};
 
@@ -31,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 enum Step {
     /// Nothing: it is so since this row.
     None(u64),
-    Write(Vec<u8>),
+    Write(Vec<u8>, Owners),
     /// The same, if nothing else was written since.
     WriteAlone(Vec<u8>),
 }
@@ -40,27 +41,40 @@ type Decision = Result<Step, Refusal>;
 
 /// Each returns when what it did is safe on a majority, and every node that routes does so by it.
 impl Topology {
-    /// Declares an exchange. One that is there already is what was asked for, if it is the same.
+    /// Declares an exchange. One that is there already is what was asked for, if it is the same. `user` becomes an owner of its
+    /// alternate exchange.
     ///
     /// # Errors
     /// [`Refusal::Differs`], [`Refusal::Reserved`], [`Refusal::Kind`], [`Refusal::TooLong`], [`Refusal::TooMany`],
     /// [`Refusal::Failed`]
-    pub async fn declare(&self, name: &str, exchange: &Exchange) -> Result<(), Refusal> {
+    pub async fn declare(&self, name: &str, exchange: &Exchange, user: Option<&str>) -> Result<(), Refusal> {
         check_name("the exchange name", name.as_bytes())?;
         check_arguments(&exchange.arguments)?;
         exchange.parse_kind()?;
         let max = self.hub.limits().exchanges;
+        let user = user.filter(|_| exchange.alternate().is_some());
+        let new_owners = |catalog: &Catalog| {
+            catalog.joined_by(Place::of_exchange(seq_of(catalog.exchange(name)?.number)?), user)
+        };
+        let has_new_owner = new_owners(&self.catalog()).is_some();
+        let records_owner = has_new_owner && self.hub.streams.level_4().await?.is_some();
         self.change(1, |catalog| match catalog.exchange(name) {
             Some(known) => {
                 known.exchange.check_same(name, exchange)?;
-                Ok(Step::None(seq_of(known.number).unwrap_or(0)))
+                Ok(match new_owners(catalog).filter(|_| records_owner) {
+                    Some(owners) => Step::Write(Row::AlternateOwners(known.number).encode(), owners),
+                    None => Step::None(seq_of(known.number).unwrap_or(0)),
+                })
             }
             None if is_reserved(name) => Err(Refusal::Reserved(name.into())),
             None if catalog.exchange_count() >= max => Err(Refusal::TooMany {
                 what: "exchanges",
                 max,
             }),
-            None => Ok(Step::Write(Row::Exchange(name, exchange.clone()).encode())),
+            None => Ok(Step::Write(
+                Row::Exchange(name, exchange.clone()).encode(),
+                Owners::of(user),
+            )),
         })
         .await
     }
@@ -88,7 +102,7 @@ impl Topology {
     }
 
     /// Binds a queue or an exchange to `source`. The same binding may be there already. Whether there is such a queue is for the caller
-    /// to know.
+    /// to know. `user` becomes an owner of the binding.
     ///
     /// # Errors
     /// [`Refusal::NoExchange`], [`Refusal::Binding`], [`Refusal::Reserved`], [`Refusal::TooLong`], [`Refusal::TooMany`],
@@ -99,13 +113,17 @@ impl Topology {
         destination: Destination<'_>,
         key: &[u8],
         arguments: &Table<'_>,
+        user: Option<&str>,
     ) -> Result<(), Refusal> {
         let wanted = Wanted::new(source, destination, key, arguments)?;
         let max = self.hub.limits().bindings;
         self.change(1, |catalog| {
             let (known, row) = wanted.row(catalog)?;
             if let Some(place) = catalog.find(known.number, &row) {
-                return Ok(Step::None(place.seq));
+                return Ok(match catalog.joined_by(place, user) {
+                    Some(owners) => Step::Write(row, owners),
+                    None => Step::None(place.seq),
+                });
             }
             known.exchange.parse_kind()?.check_binding(key, arguments)?;
             if catalog.binding_count() >= max {
@@ -116,7 +134,7 @@ impl Topology {
             }
             match destination {
                 Destination::Queue(name) if catalog.has_clash(name) => Err(Refusal::Clash(name.into())),
-                _ => Ok(Step::Write(row)),
+                _ => Ok(Step::Write(row, Owners::of(user))),
             }
         })
         .await
@@ -194,20 +212,20 @@ impl Topology {
                 (decide(&catalog)?, catalog.last_seq)
             };
             let mut conditions = Conditions::default();
-            let row = match step {
+            let (row, headers) = match step {
                 Step::None(seq) => return Ok(seq),
-                Step::Write(row) => {
+                Step::Write(row, owners) => {
                     conditions.expected_last_subject_seq = Some(last_of_subject);
-                    row
+                    (row, owners.to_headers())
                 }
                 Step::WriteAlone(row) => {
                     conditions.expected_last_seq = Some(last_seq);
-                    row
+                    (row, Vec::new())
                 }
             };
             let is_alone = conditions.expected_last_seq.is_some();
             let mut pause = PAUSE;
-            match self.store(&row, conditions).await {
+            match self.store(&row, &headers, conditions).await {
                 Ok(seq) => return Ok(seq),
                 Err(Error::WrongLastSequence { last }) => {
                     // Somebody else was there first: it is decided anew when that is known here.
@@ -229,7 +247,7 @@ impl Topology {
         }
     }
 
-    async fn store(&self, row: &[u8], conditions: Conditions<'_>) -> Result<u64, Error> {
+    async fn store(&self, row: &[u8], headers: &[u8], conditions: Conditions<'_>) -> Result<u64, Error> {
         let stream = self.hub.streams.find(&self.account, STREAM)?;
         let subject = row::subject(row).ok_or(Error::BadRequest)?;
         let message = Publish {
@@ -237,7 +255,7 @@ impl Topology {
             record: Record::Native(Native {
                 origin: Origin::AMQP,
                 subject: subject.as_bytes(),
-                headers: b"",
+                headers,
                 properties: b"",
                 payload: row,
             }),
@@ -255,7 +273,7 @@ fn removal(catalog: &Catalog, places: Vec<Place>, is_alone: bool) -> Step {
     let row = Row::Removal(all).encode();
     match is_alone || more_follows {
         true => Step::WriteAlone(row),
-        false => Step::Write(row),
+        false => Step::Write(row, Owners::default()),
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) async fn run(topology: Weak<Topology>) {
         let began = begin(&strong).await;
         drop(strong);
         let ended = match began {
-            Ok((writer, answer)) => follow(&topology, writer, answer).await,
+            Ok(answer) => follow(&topology, answer).await,
             Err(error) => error,
         };
         tracing::debug!(%ended, "reloading exchanges and bindings");
@@ -41,16 +41,17 @@ pub(crate) async fn run(topology: Weak<Topology>) {
 }
 
 /// Forgets all that was known. Whoever routes waits until it is known again.
-async fn begin(topology: &Topology) -> Result<(Writer, Answer), Error> {
+async fn begin(topology: &Topology) -> Result<Answer, Error> {
     topology.hub.stream(&topology.account).await?;
     let answer = ask(topology).await?;
     topology.lease.end();
+    let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     *topology.catalog() = Catalog::new(&mut changes);
     topology.begin_anew();
-    let mut writer = Writer::new(&topology.view);
+    *writer = Writer::new(&topology.view);
     writer.apply(changes).await;
-    Ok((writer, answer))
+    Ok(answer)
 }
 
 async fn ask(topology: &Topology) -> Result<Answer, Error> {
@@ -66,7 +67,7 @@ async fn ask_after(topology: Weak<Topology>, pause: Duration) -> Result<Answer, 
 }
 
 /// Returns why all has to be read anew.
-async fn follow(weak: &Weak<Topology>, mut writer: Writer, first: Answer) -> Error {
+async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
     let (stream, mut whole_ns) = (first.height.stream, first.height.now_ns);
     let mut awaited = Some(first);
     let mut asking = Box::pin(ask_after(Weak::clone(weak), QUESTIONS));
@@ -95,7 +96,7 @@ async fn follow(weak: &Weak<Topology>, mut writer: Writer, first: Answer) -> Err
                         reading.spawn(rows.next());
                         let Some(topology) = weak.upgrade() else { return Error::NotAvailable };
                         next = piece.next;
-                        take(&topology, &mut writer, piece).await;
+                        take(&topology, piece).await;
                     }
                     Ok(Err(Error::StreamNotFound)) => return Error::StreamNotFound,
                     // The stream has left this replica, or nobody leads.
@@ -126,7 +127,8 @@ async fn follow(weak: &Weak<Topology>, mut writer: Writer, first: Answer) -> Err
 }
 
 /// Routes by these rows from now on.
-async fn take(topology: &Arc<Topology>, writer: &mut Writer, piece: Piece) {
+async fn take(topology: &Arc<Topology>, mut piece: Piece) {
+    let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     {
         let mut catalog = topology.catalog();
@@ -134,6 +136,8 @@ async fn take(topology: &Arc<Topology>, writer: &mut Writer, piece: Piece) {
         for (seq, timestamp_ns, row) in &piece.rows {
             let dead = catalog.apply(*seq, row, &mut changes);
             waste.add(*seq, *timestamp_ns, dead);
+            let link = catalog.set_owners(*seq, row, piece.owners.remove(seq));
+            changes.extend(link.and_then(|link| topology.authorize(&mut catalog, link)));
         }
         catalog.last_seq = piece.next - 1;
     }

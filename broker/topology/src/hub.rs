@@ -1,7 +1,7 @@
 //! What all topologies of a node share: the way to their streams, and to other nodes.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{Place, StreamRef, Streams};
 
 use crate::lease::Granted;
+use crate::owners::Authorizer;
 use crate::question::Question;
 use crate::row::PREFIX;
 
@@ -37,6 +38,7 @@ impl Default for Limits {
 pub(crate) struct Hub {
     pub(crate) streams: Arc<Streams>,
     pub(crate) granted: Granted,
+    pub(crate) authorizer: OnceLock<Arc<dyn Authorizer>>,
     max_exchanges: AtomicUsize,
     max_bindings: AtomicUsize,
 }
@@ -57,6 +59,7 @@ impl Hub {
         Self {
             streams,
             granted: Granted::default(),
+            authorizer: OnceLock::new(),
             max_exchanges: limits.exchanges.into(),
             max_bindings: limits.bindings.into(),
         }

@@ -3,6 +3,8 @@
 //! Owns where they are kept, how a node follows them, and by what it routes. It must never know about connections, permissions or
 //! frames, nor what a queue is: queues are names. Which binding fits which message is `mainstem-exchanges`' business.
 //!
+//! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route nothing.
+//!
 //! Each exchange and each binding is a message of the account's stream `$EXCHANGES` ([`row`]). A node reads it whole once, with the
 //! first client that needs it, and then [follows](follow) it; messages are routed in memory ([`view`]).
 //!
@@ -29,6 +31,7 @@ mod follow;
 mod hub;
 mod lease;
 mod others;
+mod owners;
 mod question;
 mod refusal;
 mod row;
@@ -50,6 +53,7 @@ use tokio::runtime::Handle;
 
 pub use crate::exchange::{Binding, Destination, Exchange};
 pub use crate::hub::Limits;
+pub use crate::owners::{Authorizer, Link, Owners};
 pub use crate::refusal::Refusal;
 pub use crate::row::Place;
 pub use crate::topology::Topology;
@@ -75,6 +79,31 @@ impl Topologies {
             runtime,
             known: Mutex::default(),
         })
+    }
+
+    /// Call it once, before any topology is loaded.
+    pub fn set_authorizer(&self, authorizer: Arc<dyn Authorizer>) {
+        self.hub.authorizer.get_or_init(|| authorizer);
+    }
+
+    /// Asks the authorizer again about all links that have owners. This node routes by the answers when it returns.
+    pub async fn reauthorize(&self) {
+        for topology in self.loaded() {
+            topology.reauthorize().await;
+        }
+    }
+
+    /// The number of suspended bindings and alternate exchanges.
+    pub fn suspended_count(&self) -> usize {
+        self.loaded()
+            .iter()
+            .map(|topology| topology.catalog().suspended_count())
+            .sum()
+    }
+
+    fn loaded(&self) -> Vec<Arc<Topology>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values().cloned().collect()
     }
 
     /// Accounts may have so much from now on. What they have stays.

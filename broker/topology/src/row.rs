@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `$EXCHANGES.exchange.NAME` | an exchange |
 //! | `$EXCHANGES.binding.NUMBER.DIGEST` | a binding of the exchange with that number |
+//! | `$EXCHANGES.binding.NUMBER.alternate` | new owners of that exchange's alternate (format 4) |
 //! | `$EXCHANGES.removed.SEQUENCE` | rows that count no more, the first of which has that sequence |
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -17,6 +18,7 @@ const VERSION: u8 = 1;
 const EXCHANGE: u8 = 0;
 const BINDING: u8 = 1;
 const REMOVAL: u8 = 2;
+const ALTERNATE_OWNERS: u8 = 3;
 
 const DURABLE: u8 = 1;
 const AUTO_DELETE: u8 = 1 << 1;
@@ -50,6 +52,8 @@ pub(crate) enum Row<'a> {
     Exchange(&'a str, Exchange),
     Binding(BindingRow<'a>),
     Removal(Vec<Place>),
+    /// Its header replaces the owners of this exchange, whose own row cannot be rewritten: its sequence is the number.
+    AlternateOwners(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +143,10 @@ impl<'a> Row<'a> {
                 out.put_bytes(binding.key);
                 out.put_bytes(binding.arguments);
             }
+            Self::AlternateOwners(number) => {
+                out.put_u8(ALTERNATE_OWNERS);
+                out.put_varint(*number);
+            }
             Self::Removal(places) => {
                 out.put_u8(REMOVAL);
                 out.put_varint(places.len() as u64);
@@ -185,6 +193,7 @@ impl<'a> Row<'a> {
                 key: reader.bytes()?,
                 arguments: reader.bytes()?,
             }),
+            ALTERNATE_OWNERS => Self::AlternateOwners(reader.varint()?),
             REMOVAL => {
                 let mut places = Vec::new();
                 for _ in 0..reader.varint()? {
@@ -203,6 +212,7 @@ pub(crate) fn subject(row: &[u8]) -> Option<String> {
     Some(match Row::decode(row)? {
         Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", token(name)),
         Row::Binding(binding) => format!("{}{:032x}", bindings_of(binding.source), binding_id(row)),
+        Row::AlternateOwners(number) => format!("{}alternate", bindings_of(number)),
         Row::Removal(places) => format!("{PREFIX}removed.{}", places.first()?.seq),
     })
 }
@@ -275,6 +285,7 @@ mod tests {
             comes_back(&Row::Binding(BindingRow { source, to, key: &key, arguments: &arguments }))?;
             let places = places.into_iter().map(|(source, seq)| Place { source, seq });
             comes_back(&Row::Removal(places.collect()))?;
+            comes_back(&Row::AlternateOwners(source))?;
         }
 
         #[test]

@@ -1,5 +1,6 @@
 //! Rows as they come: from this node's replica of the stream, or from the node that leads it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{StoredMessage, Tail};
 
 use crate::hub::{Hub, STREAM};
+use crate::owners::Owners;
 use crate::question::Question;
 
 /// Rows that are read together, at most.
@@ -23,6 +25,8 @@ const LONGEST_WAIT: Duration = Duration::from_secs(4);
 pub(crate) struct Piece {
     /// With their sequences and times.
     pub(crate) rows: Vec<(u64, u64, Bytes)>,
+    /// By sequence. They are encoded last, where older builds ignore them.
+    pub(crate) owners: BTreeMap<u64, Owners>,
     /// Where to go on.
     pub(crate) next: u64,
 }
@@ -83,12 +87,17 @@ impl Rows {
 }
 
 async fn read(tail: &mut Tail, wait: Duration) -> Result<Piece, Error> {
-    let rows = match tokio::time::timeout(wait, tail.next(MOST)).await {
-        Ok(messages) => messages?.into_iter().map(row).collect(),
+    let messages = match tokio::time::timeout(wait, tail.next(MOST)).await {
+        Ok(messages) => messages?,
         Err(_) => Vec::new(),
     };
     let next = tail.position();
-    Ok(Piece { rows, next })
+    let owners = messages
+        .iter()
+        .filter_map(|message| Some((message.seq, Owners::from_headers(&message.headers)?)))
+        .collect();
+    let rows = messages.into_iter().map(row).collect();
+    Ok(Piece { rows, owners, next })
 }
 
 fn row(message: StoredMessage) -> (u64, u64, Bytes) {
@@ -115,6 +124,10 @@ impl Piece {
             out.put_u64(*timestamp_ns);
             out.put_bytes(row);
         }
+        for (seq, owners) in &self.owners {
+            out.put_varint(*seq);
+            out.put_bytes(owners.as_str().as_bytes());
+        }
         out.into()
     }
 
@@ -125,7 +138,11 @@ impl Piece {
         for _ in 0..reader.varint()? {
             rows.push((reader.varint()?, reader.u64()?, answer.slice_ref(reader.bytes()?)));
         }
-        Ok(Self { rows, next })
+        let mut owners = BTreeMap::new();
+        while !reader.is_empty() {
+            owners.insert(reader.varint()?, Owners::decode(reader.bytes()?));
+        }
+        Ok(Self { rows, owners, next })
     }
 }
 
@@ -138,8 +155,9 @@ mod tests {
     proptest! {
         #[test]
         fn pieces_come_back(next: u64, rows in prop::collection::vec(any::<(u64, u64, Vec<u8>)>(), 0..5)) {
+            let owners = rows.iter().skip(1).map(|(seq, ..)| (*seq, Owners::of(Some("a b")))).collect();
             let rows = rows.into_iter().map(|(seq, at, row)| (seq, at, row.into())).collect();
-            let piece = Piece { rows, next };
+            let piece = Piece { rows, owners, next };
             let bytes = piece.encode();
             prop_assert_eq!(Piece::decode(&bytes), Ok(piece));
             prop_assert!(Piece::decode(&bytes.slice(..bytes.len() - 1)).is_err());

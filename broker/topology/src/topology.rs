@@ -1,5 +1,6 @@
 //! The exchanges and bindings of one account, as this node knows them.
 
+use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +15,7 @@ use crate::hub::Hub;
 use crate::lease::Lease;
 use crate::row::Place;
 use crate::sweep::Waste;
-use crate::view::View;
+use crate::view::{Change, View, Writer};
 use crate::{Refusal, others};
 
 /// Changes that are on their way at once, of one account on one node.
@@ -24,6 +25,8 @@ pub struct Topology {
     pub(crate) account: Arc<str>,
     pub(crate) hub: Arc<Hub>,
     pub(crate) view: Arc<ArcSwap<View>>,
+    /// Held from a change of the catalog until the view reflects it.
+    pub(crate) writer: tokio::sync::Mutex<Writer>,
     catalog: Mutex<Catalog>,
     waste: Mutex<Waste>,
     pub(crate) lease: Lease,
@@ -37,10 +40,12 @@ pub struct Topology {
 
 impl Topology {
     pub(crate) fn new(hub: &Arc<Hub>, account: &str) -> Self {
+        let view = Arc::default();
         Self {
             account: account.into(),
             hub: Arc::clone(hub),
-            view: Arc::default(),
+            writer: Writer::new(&view).into(),
+            view,
             catalog: Mutex::new(Catalog::new(&mut Vec::new())),
             waste: Mutex::default(),
             lease: Lease::default(),
@@ -56,6 +61,26 @@ impl Topology {
 
     pub(crate) fn waste(&self) -> MutexGuard<'_, Waste> {
         self.waste.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn authorize(&self, catalog: &mut Catalog, link: Place) -> Option<Change> {
+        catalog.authorize(link, &self.account, &**self.hub.authorizer.get()?)
+    }
+
+    pub(crate) async fn reauthorize(&self) {
+        let mut after = Bound::Unbounded;
+        loop {
+            tokio::task::yield_now().await;
+            let mut writer = self.writer.lock().await;
+            let links = self.catalog().owned(after);
+            let Some(&last) = links.last() else { return };
+            after = Bound::Excluded(last);
+            let changes = links
+                .into_iter()
+                .filter_map(|link| self.authorize(&mut self.catalog(), link))
+                .collect();
+            writer.apply(changes).await;
+        }
     }
 
     /// Nothing is known yet.

@@ -31,6 +31,10 @@ pub(crate) enum Change {
         exchange: Arc<Exchange>,
     },
     Delete(Arc<str>),
+    Alternate {
+        exchange: Arc<str>,
+        is_suspended: bool,
+    },
     Bind {
         exchange: Arc<str>,
         row: Arc<[u8]>,
@@ -84,6 +88,14 @@ impl View {
             Change::Delete(name) => {
                 self.declared.remove(name);
                 self.exchanges.delete(name);
+            }
+            Change::Alternate {
+                exchange,
+                is_suspended,
+            } => {
+                let declared = self.declared.get(exchange).filter(|_| !is_suspended);
+                self.exchanges
+                    .set_alternate(exchange, declared.and_then(|declared| declared.alternate()));
             }
             Change::Bind { exchange, row } => {
                 if let Some((target, key, arguments)) = parts(row) {

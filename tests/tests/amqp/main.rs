@@ -12,8 +12,10 @@ mod bench;
 #[path = "../common/mod.rs"]
 mod common;
 mod frames;
+mod imported_users;
 mod logins;
 mod operate;
+mod permissions;
 mod protocols;
 mod stomp_exchanges;
 

@@ -162,10 +162,24 @@ impl Principal {
         !self.permits(|rules| !rules.denies_any(filter, reach))
     }
 
+    /// As [`denies_any`](Self::denies_any), including the rules for one queue group.
+    pub fn denies_any_in_group(&self, filter: &[u8], group: &[u8], reach: Reach) -> bool {
+        self.denies_any(filter, reach) || !self.permits(|rules| !rules.denies_group(filter, group))
+    }
+
+    /// Whether a publish deny rule matches `subject`.
+    pub fn denies_publish(&self, subject: &[u8]) -> bool {
+        !self.permits(|rules| !rules.denies_publish(subject))
+    }
+
+    /// Whether the `configure` rules alone allow `subject`.
+    pub fn may_configure(&self, subject: &[u8]) -> bool {
+        self.permits(|rules| rules.may_configure(subject))
+    }
+
     /// Whether it may declare the queue or exchange with this subject.
     pub fn may_declare(&self, subject: &[u8]) -> bool {
-        (self.may_publish(subject) || self.may_receive(subject))
-            && self.permits(|rules| rules.may_configure(subject))
+        (self.may_publish(subject) || self.may_receive(subject)) && self.may_configure(subject)
     }
 
     /// Whether it may change or delete the queue or exchange with this subject, or all those of a filter.

@@ -3,13 +3,14 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
+use mainstem_queues::consumers;
 use mainstem_streams::AckKind;
 use wire_amqp::BasicRecoverOk;
 
 use crate::channel::Mode;
 use crate::connection::{Connection, WithClient, say as say_method};
 use crate::error::Refusal;
-use crate::{outcomes, reader};
+use crate::outcomes;
 
 pub(crate) fn kind(requeue: bool) -> AckKind {
     match requeue {
@@ -57,7 +58,7 @@ pub(crate) fn answer(
     for (_, what) in said.flatten().transpose()?.unwrap_or_default() {
         say(connection, conn, what, kind, None);
     }
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(())
 }
 
@@ -65,31 +66,18 @@ pub(crate) fn answer(
 pub(crate) fn say(
     connection: &Connection,
     conn: &Rc<Conn>,
-    (reader, message): (u32, u64),
+    message: (u32, u64),
     kind: &AckKind,
     awaited: Option<u64>,
 ) {
     let store = connection.local.front.store();
-    let is_said = connection.with_client(|client| {
-        let (store, reader) = (store.as_ref()?, client.readers.get_mut(&reader)?);
-        let held = reader.of_queue.remove(message)?;
-        if reader.of_queue.is_of_log() {
-            // That was all.
-            return None;
-        }
-        match awaited {
-            None => reader.of_queue.say(&store.streams, held, kind.clone(), None),
-            Some(awaited) => {
-                let said = (held, kind.clone());
-                client
-                    .unconfirmed
-                    .say(&store.streams, &reader.of_queue, said, awaited);
-            }
-        }
-        Some(())
+    let confirmations = connection.with_client(|client| {
+        client
+            .readers
+            .settle(&store?.streams, message, false, kind, awaited)
     });
-    if let (None, Some(awaited)) = (is_said.flatten(), awaited) {
-        // Its queue was deleted.
+    if let (None | Some(0), Some(awaited)) = (confirmations.flatten(), awaited) {
+        // Its queue was deleted, or is a stream.
         outcomes::answered(connection, conn, awaited, false);
     }
 }
@@ -114,6 +102,6 @@ pub(crate) fn recover(
     if is_answered {
         say_method(connection, conn, number, BasicRecoverOk {});
     }
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(())
 }

@@ -65,6 +65,15 @@ impl Channel {
         }
     }
 
+    /// The part of [`held_bytes`](Self::held_bytes) that has arrived.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.held_bytes()
+            - self
+                .content
+                .as_ref()
+                .map_or(0, |content| content.whole_bytes().saturating_sub(content.bytes()))
+    }
+
     /// Bytes of messages that wait here: for their frames, or for a commit.
     pub(crate) fn held_bytes(&self) -> usize {
         let coming = self.content.as_ref().map_or(0, Content::whole_bytes);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Identity;
-use mainstem_queues::Unconfirmed;
+use mainstem_core::auth::{Connected, Principal};
+use mainstem_queues::consumers::Readers;
 use mainstem_topology::Topology;
 
 use crate::awaited::Awaited;
@@ -14,7 +14,7 @@ use crate::get::Getting;
 use crate::reader::Reader;
 
 pub(crate) struct Client {
-    pub(crate) identity: Identity,
+    pub(crate) principal: Connected,
     /// As the client calls its account.
     pub(crate) vhost: Box<str>,
     pub(crate) max_frame_bytes: usize,
@@ -25,11 +25,9 @@ pub(crate) struct Client {
     pub(crate) hears_blocked: bool,
     pub(crate) channels: BTreeMap<u16, Channel>,
     /// Of all channels, by numbers of their own.
-    pub(crate) readers: BTreeMap<u32, Reader>,
-    pub(crate) last_reader: u32,
+    pub(crate) readers: Readers<Reader>,
     /// Publishes and transactions whose outcome is to come.
     pub(crate) awaited: Awaited,
-    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) getting: Option<Getting>,
     /// Its account's exchanges, once it has used one.
     pub(crate) topology: Option<Arc<Topology>>,
@@ -40,7 +38,7 @@ pub(crate) struct Client {
 /// What both sides agreed on before the client chose its virtual host.
 #[derive(Clone)]
 pub(crate) struct Tuned {
-    pub(crate) identity: Identity,
+    pub(crate) principal: Principal,
     pub(crate) hears_cancel: bool,
     pub(crate) hears_blocked: bool,
     pub(crate) max_channels: u16,
@@ -49,19 +47,17 @@ pub(crate) struct Tuned {
 }
 
 impl Client {
-    pub(crate) fn new(tuned: Tuned, vhost: &str) -> Self {
+    pub(crate) fn new(principal: Connected, tuned: &Tuned, vhost: &str) -> Self {
         Self {
-            identity: tuned.identity,
+            principal,
             vhost: vhost.into(),
             max_frame_bytes: tuned.max_frame_bytes,
             max_channels: tuned.max_channels,
             hears_cancel: tuned.hears_cancel,
             hears_blocked: tuned.hears_blocked,
             channels: BTreeMap::new(),
-            readers: BTreeMap::new(),
-            last_reader: 0,
+            readers: Readers::default(),
             awaited: Awaited::default(),
-            unconfirmed: Unconfirmed::default(),
             getting: None,
             topology: None,
             exclusive: Vec::new(),

@@ -1,7 +1,6 @@
 //! AMQP on the connections that all fronts share.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,17 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::{Conn, Encoder, Picked, Run};
 use mainstem_front::{Ended, Progress};
+use mainstem_queues::consumers::{self, Maintenance};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
 
+use crate::channel::Channel;
 use crate::client::Client;
 use crate::encoder::{self, Id};
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::memo::{Read, Written};
 use crate::session::{self, Session};
-use crate::tend::Due;
-use crate::{leave, reader, replies, tend, timers};
+use crate::{leave, replies, timers};
 
 pub(crate) type Connection = mainstem_front::Connection<Session>;
 /// The front on one worker.
@@ -30,23 +30,19 @@ pub type Local = mainstem_front::Local<Session>;
 pub struct Own {
     /// What this worker's connections publish to streams; it goes on at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
-    /// Connections that read queues.
-    pub(crate) readers: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
+    pub(crate) consumers: Maintenance,
     /// Headers of the last messages that came and went.
     pub(crate) written: RefCell<Written>,
     pub(crate) read: RefCell<Read>,
-    /// What is to be done when the deliveries that brought it are over.
-    pub(crate) due: RefCell<Vec<Due>>,
 }
 
 impl Default for Own {
     fn default() -> Self {
         Self {
             batch: RefCell::new(PublishBatch::of(FrontId::AMQP)),
-            readers: RefCell::default(),
+            consumers: Maintenance::default(),
             written: RefCell::default(),
             read: RefCell::default(),
-            due: RefCell::default(),
         }
     }
 }
@@ -89,7 +85,7 @@ impl mainstem_front::Session for Session {
 
     fn label(&self) -> String {
         let client = self.client.as_ref();
-        let user = client.and_then(|client| client.identity.user.as_deref());
+        let user = client.and_then(|client| client.principal.user());
         user.map_or_else(String::new, |user| format!(" - {user:?}"))
     }
 
@@ -121,6 +117,12 @@ impl mainstem_front::Session for Session {
         _shared: Option<&Bytes>,
     ) -> Result<Progress, CloseReason> {
         session::process(connection, conn, data)
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.client.as_ref().map_or(0, |client| {
+            client.channels.values().map(Channel::buffered_bytes).sum()
+        })
     }
 
     fn is_paused(&self) -> bool {
@@ -165,10 +167,10 @@ impl mainstem_front::Session for Session {
 
     fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], _own: bool, out: &mut Vec<u8>) -> Picked {
         match Id::read(id) {
-            Some(Id::Queue(number)) => reader::arrive(connection, run, number, out),
+            Some(Id::Queue(number)) => consumers::arrive(connection, run, number, out),
             Some(Id::Replies(channel)) => replies::arrive(connection, run, channel, out),
             Some(Id::Confirmations) => {
-                tend::confirmed(connection, run);
+                consumers::confirmed(connection, run);
                 Picked::Written(0)
             }
             Some(Id::Owner | Id::Sole(_) | Id::Keeps(_)) | None => Picked::Written(0),

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
-use mainstem_queues::{MAX_ASKED, OFFSET, Offset};
+use mainstem_queues::consumers::{self, Options};
+use mainstem_queues::{MAX_ASKED, OFFSET, Offset, permissions};
 use wire_amqp::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicQos, BasicQosOk, MethodId, ReplyCode,
     Value,
@@ -15,8 +16,7 @@ use crate::connection::{Connection, WithClient, say};
 use crate::encoder::Id;
 use crate::error::Refusal;
 use crate::queue::{self, Asker, task};
-use crate::reader::{self, Kind, Manner};
-use crate::rights::{self, Right};
+use crate::reader::{self, Kind};
 use crate::{presence, replies};
 
 pub(crate) fn qos(
@@ -39,7 +39,7 @@ pub(crate) fn qos(
         }
     });
     say(connection, conn, number, BasicQosOk {});
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(())
 }
 
@@ -76,8 +76,8 @@ pub(crate) fn consume(
             .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
     };
     let name = queue::name_of(connection, number, consume.queue)?;
-    rights::of_queue(connection, conn, Right::Read, &name)?;
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
+    asker.check(|who| permissions::read_queue(who, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let of_work = name.clone();
     let is_alone = consume.exclusive;
@@ -121,30 +121,26 @@ pub(crate) fn consume(
         move |connection, conn, (is_auto_delete, stream, is_log)| {
             let most = connection.local.front.config.load().max_prefetch;
             let prefetch = connection.with_client(|client| Some(client.channels.get(&number)?.prefetch));
-            let offset = match is_log {
-                true => {
-                    check_log(connection, &name, (no_ack, prefetch.flatten()))?;
-                    Some(offset.unwrap_or_default())
-                }
-                false if offset.is_some() => {
-                    let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is not a stream");
-                    return Err(Refusal::precondition(text));
-                }
-                false => None,
-            };
+            if is_log {
+                check_log(connection, &name, (no_ack, prefetch.flatten()))?;
+            } else if offset.is_some() {
+                let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is not a stream");
+                return Err(Refusal::precondition(text));
+            }
             let prefetch = match prefetch.flatten() {
                 _ if no_ack => MAX_ASKED,
                 None | Some(0) => most,
                 Some(prefetch) => prefetch.min(most),
             };
             let kind = Kind::Consumer(tag.clone());
-            let manner = Manner {
-                no_ack,
+            let options = Options {
+                auto_ack: no_ack,
                 prefetch,
                 priority,
-                offset,
+                offset: offset.unwrap_or_default(),
+                selector: "",
             };
-            let reader = reader::begin(connection, conn, (&name, stream.clone()), (number, kind), manner)?;
+            let reader = reader::begin(connection, conn, (&name, stream.clone()), (number, kind), options)?;
             if is_auto_delete {
                 presence::keep(connection, conn, &stream, reader)?;
             }
@@ -159,7 +155,7 @@ pub(crate) fn consume(
                     channel.consumers.insert(tag, reader);
                 }
             });
-            reader::pump(connection, conn);
+            consumers::pump(connection, conn);
             Ok(())
         },
     )
@@ -216,7 +212,7 @@ pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, canc
         Some(reader) => {
             reader::stop_listening(connection, conn, Id::Sole(reader));
             // One that has nothing ends here.
-            reader::pump(connection, conn);
+            consumers::pump(connection, conn);
         }
         None => replies::cancel(connection, conn, number, consumer_tag),
     }

@@ -10,12 +10,12 @@ use mainstem_core::account::Account;
 use mainstem_core::interest::{Trie, Value};
 use mainstem_core::{Collector, Run, Source, Tap, TapId};
 use mainstem_front::{address, publishing};
+use mainstem_queues::topics::{self, EXCHANGE as TOPIC};
 use mainstem_queues::{priority_of, stream_of, subject_by_priority};
 use mainstem_streams::{FrontId, StreamRef, Streams};
 use mainstem_topology::{Message, Topology};
 use wire_amqp::Properties;
 
-use crate::live::{self, TOPIC};
 use crate::store::Store;
 use crate::{properties, store};
 
@@ -103,7 +103,7 @@ fn filters(topology: &Topology) -> HashSet<Vec<u8>> {
         after = Some(*last);
         for (_, binding) in &page {
             match &*binding.source {
-                TOPIC => filters.extend(live::filters_of(&binding.key)),
+                TOPIC => filters.extend(topics::filters_of(&binding.key)),
                 source if BEFORE.contains(&source) => {}
                 _ => return filters,
             }

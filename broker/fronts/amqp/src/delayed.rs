@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{DELAY, QueueError};
+use mainstem_queues::DELAY;
 use wire_amqp::Properties;
 
 use crate::connection::Connection;
@@ -42,13 +42,10 @@ pub(crate) fn publish(
     if let Some(known) = store.queues.known_delay(&account, delay_ms) {
         return publish::routed(connection, conn, number, content, vec![known]);
     }
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
     let work = async move {
-        let made = store.queues.delay(&asker.account, delay_ms).await;
-        made.map_err(|error| match error {
-            QueueError::Streams(error) => Refusal::of_queue(&error, "amq.delay", &asker.vhost),
-            QueueError::Inequivalent(differs) => Refusal::precondition(differs.to_string()),
-        })
+        let made = store.queues.delay(asker.account(), delay_ms).await;
+        made.map_err(|error| asker.refusal(&error, "amq.delay"))
     };
     task(
         connection,

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use mainstem_core::auth::Principal;
 use mainstem_front::{Close, Ended};
+use mainstem_queues::permissions::Denied;
 use mainstem_streams::error::Error;
 use wire_amqp::{MethodId, ProtocolError, ReplyCode};
 
@@ -51,6 +53,18 @@ impl Refusal {
 
     pub(crate) fn precondition(why: impl Into<String>) -> Self {
         Self::new(ReplyCode::PRECONDITION_FAILED, why)
+    }
+
+    pub(crate) fn not_open() -> Self {
+        Self::new(ReplyCode::CHANNEL_ERROR, "the connection is not open")
+    }
+
+    pub(crate) fn denied(denied: &Denied, vhost: &str, who: &Principal) -> Self {
+        let user = who.user().unwrap_or("guest");
+        Self::new(
+            ReplyCode::ACCESS_REFUSED,
+            format!("{denied} in vhost '{vhost}' refused for user '{user}'"),
+        )
     }
 
     pub(crate) fn no_queue(queue: &str, vhost: &str) -> Self {

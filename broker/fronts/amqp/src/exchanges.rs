@@ -4,7 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_topology::{Destination, Exchange, Topology};
+use mainstem_queues::{QueueError, permissions};
+use mainstem_topology::{Destination, Exchange, Link, Topology};
 use wire_amqp::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
     ExchangeUnbind, ExchangeUnbindOk, Method, MethodId, QueueBind, QueueBindOk, QueueUnbind, QueueUnbindOk,
@@ -14,14 +15,15 @@ use wire_amqp::{
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::queue::{self, Asker, task};
-use crate::rights::{self, Right};
 use crate::store::Store;
 
 /// An account's exchanges, as this node knows them.
 pub(crate) async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
-    let known = store.topologies.of(account).await;
-    known.map_err(|error| {
-        let text = format!("exchanges are unavailable: {error}");
+    store.queues.topology(account).await.map_err(|error| {
+        let text = match error {
+            QueueError::Disabled => error.to_string(),
+            _ => format!("exchanges are unavailable: {error}"),
+        };
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
     })
 }
@@ -31,18 +33,15 @@ fn change<W>(
     connection: &Connection,
     conn: &Rc<Conn>,
     (number, method): (u16, MethodId),
-    work: impl FnOnce(Arc<Store>, Arc<Topology>, Asker) -> W + Send + 'static,
+    work: impl FnOnce(Arc<Store>, Asker) -> W,
     answer: Option<Method<'static>>,
 ) -> Result<(), Refusal>
 where
     W: Future<Output = Result<(), Refusal>> + Send + 'static,
 {
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let work = async move {
-        let topology = topology(&store, &asker.account).await?;
-        work(store, topology, asker).await
-    };
+    let work = work(store, asker);
     task(connection, (number, method), work, move |connection, conn, ()| {
         if let Some(answer) = answer {
             say(connection, conn, number, answer);
@@ -69,14 +68,6 @@ pub(crate) fn declare(
     method: MethodId,
 ) -> Result<(), Refusal> {
     check_not_default(declare.exchange)?;
-    if !declare.passive {
-        rights::of_exchange(connection, conn, Right::Configure, declare.exchange)?;
-        if let Some(alternate) = declare.arguments.get("alternate-exchange") {
-            let name = alternate.text().unwrap_or_default();
-            rights::of_exchange(connection, conn, Right::Read, declare.exchange)?;
-            rights::of_exchange(connection, conn, Right::Write, name)?;
-        }
-    }
     let name: Box<str> = declare.exchange.into();
     let is_passive = declare.passive;
     let exchange = Exchange {
@@ -85,19 +76,25 @@ pub(crate) fn declare(
         internal: declare.internal,
         ..Exchange::new(declare.kind, &declare.arguments)
     };
-    let work = async move |store: Arc<Store>, topology: Arc<Topology>, asker: Asker| {
+    let work = async move |store: Arc<Store>, asker: Asker| {
+        let topology = topology(&store, asker.account()).await?;
         if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
             // Its last binding may be going with a queue.
-            store.departures.wait(&asker.account, None).await;
+            store.departures.wait(asker.account(), None).await;
         }
         let done = match is_passive {
-            true => topology.exchange(&name).map(drop),
-            false => topology.declare(&name, &exchange).await,
+            true => topology.exchange(&name).map(drop).map_err(QueueError::from),
+            false => {
+                store
+                    .queues
+                    .declare_exchange(&asker.principal, &name, &exchange)
+                    .await
+            }
         };
-        done.map_err(|refusal| {
+        done.map_err(|error| {
             let current = topology.exchange(&name).ok();
-            differs(&refusal, &asker.vhost, (&exchange, current))
-                .unwrap_or_else(|| refused(&refusal, &asker.vhost))
+            differs(&error, &asker.vhost, (&exchange, current))
+                .unwrap_or_else(|| asker.refusal(&error, &name))
         })
     };
     let answer = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
@@ -112,11 +109,13 @@ pub(crate) fn delete(
     method: MethodId,
 ) -> Result<(), Refusal> {
     check_not_default(delete.exchange)?;
-    rights::of_exchange(connection, conn, Right::All, delete.exchange)?;
     let (name, if_unused): (Box<str>, _) = (delete.exchange.into(), delete.if_unused);
-    let work = async move |_: Arc<Store>, topology: Arc<Topology>, asker: Asker| {
-        let deleted = topology.delete(&name, if_unused).await;
-        deleted.map_err(|refusal| refused(&refusal, &asker.vhost))
+    let work = async move |store: Arc<Store>, asker: Asker| {
+        let deleted = store
+            .queues
+            .delete_exchange(&asker.principal, &name, if_unused)
+            .await;
+        deleted.map_err(|error| asker.refusal(&error, &name))
     };
     let answer = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
     change(connection, conn, (number, method), work, answer)
@@ -133,44 +132,32 @@ struct Wanted {
     is_made: bool,
 }
 
+/// Adds or removes a binding.
+async fn change_binding(
+    store: &Store,
+    asker: &Asker,
+    link: Link<'_>,
+    arguments: &Table<'_>,
+    is_made: bool,
+) -> Result<(), Refusal> {
+    if let Destination::Queue(queue) = link.destination {
+        let rule = if is_made {
+            permissions::bind
+        } else {
+            permissions::unbind
+        };
+        asker.check(|who| rule(who, link))?;
+        // It must exist, and not be exclusive to another connection.
+        asker.find(store, queue).await?;
+    }
+    let changed = match is_made {
+        true => store.queues.bind(&asker.principal, link, arguments).await,
+        false => store.queues.unbind(&asker.principal, link, arguments).await,
+    };
+    changed.map_err(|error| asker.refusal(&error, link.source))
+}
+
 impl Wanted {
-    fn check(&self, connection: &Connection, conn: &Rc<Conn>) -> Result<(), Refusal> {
-        check_not_default(&self.source)?;
-        rights::of_binding(connection, conn, &self.source, &self.key)?;
-        match self.leads_to_exchange {
-            true => {
-                check_not_default(&self.destination)?;
-                rights::of_exchange(connection, conn, Right::Write, &self.destination)
-            }
-            false => rights::of_queue(connection, conn, Right::Write, &self.destination),
-        }
-    }
-
-    async fn change(self, store: Arc<Store>, topology: Arc<Topology>, asker: Asker) -> Result<(), Refusal> {
-        let destination = match self.leads_to_exchange {
-            true => Destination::Exchange(&self.destination),
-            false => {
-                // It has to be there, and nobody else's.
-                asker.find(&store, &self.destination).await?;
-                Destination::Queue(&self.destination)
-            }
-        };
-        let arguments = Table::new(&self.arguments).unwrap_or_default();
-        let changed = match self.is_made {
-            true => {
-                topology
-                    .bind(&self.source, destination, &self.key, &arguments)
-                    .await
-            }
-            false => {
-                topology
-                    .unbind(&self.source, destination, &self.key, &arguments)
-                    .await
-            }
-        };
-        changed.map_err(|refusal| refused(&refusal, &asker.vhost))
-    }
-
     fn run(
         self,
         connection: &Connection,
@@ -178,9 +165,22 @@ impl Wanted {
         place: (u16, MethodId),
         answer: Option<Method<'static>>,
     ) -> Result<(), Refusal> {
-        self.check(connection, conn)?;
-        let work = move |store: Arc<Store>, topology: Arc<Topology>, asker: Asker| {
-            self.change(store, topology, asker)
+        check_not_default(&self.source)?;
+        if self.leads_to_exchange {
+            check_not_default(&self.destination)?;
+        }
+        let work = move |store: Arc<Store>, asker: Asker| async move {
+            let destination = match self.leads_to_exchange {
+                true => Destination::Exchange(&self.destination),
+                false => Destination::Queue(&self.destination),
+            };
+            let link = Link {
+                source: &self.source,
+                destination,
+                key: Some(&self.key),
+            };
+            let arguments = Table::new(&self.arguments).unwrap_or_default();
+            change_binding(&store, &asker, link, &arguments, self.is_made).await
         };
         change(connection, conn, place, work, answer)
     }
@@ -272,10 +272,13 @@ pub(crate) fn unbind_exchange(
 
 /// What is wrong with a declaration.
 fn differs(
-    refusal: &mainstem_topology::Refusal,
+    error: &QueueError,
     vhost: &str,
     (wanted, current): (&Exchange, Option<Exchange>),
 ) -> Option<Refusal> {
+    let QueueError::Topology(refusal) = error else {
+        return None;
+    };
     let (name, what) = match refusal {
         mainstem_topology::Refusal::Kind(error) => {
             return Some(Refusal::precondition(format!("{error}: '{}'", wanted.kind)));

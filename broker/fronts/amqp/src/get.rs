@@ -6,6 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_queues::consumers::Options;
+use mainstem_queues::permissions;
 use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
 use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
@@ -13,8 +15,7 @@ use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::queue::{self, Asker, task};
-use crate::reader::{self, Kind, Manner};
-use crate::rights::{self, Right};
+use crate::reader::{self, Kind};
 use crate::session::with_streams;
 use crate::store::Store;
 
@@ -81,8 +82,8 @@ pub(crate) fn get(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = queue::name_of(connection, number, get.queue)?;
-    rights::of_queue(connection, conn, Right::Read, &name)?;
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
+    asker.check(|who| permissions::read_queue(who, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (no_ack, of_work) = (get.no_ack, name.clone());
     let work = async move {
@@ -116,10 +117,10 @@ pub(crate) fn get(
                         conn,
                         (&name, stream),
                         (number, Kind::Getter),
-                        Manner {
-                            no_ack,
+                        Options {
+                            auto_ack: no_ack,
                             prefetch: most,
-                            ..Manner::default()
+                            ..Options::default()
                         },
                     )?
                 }

@@ -12,6 +12,7 @@ use wire_amqp::{
 use crate::client::{Client, Tuned};
 use crate::connection::{Connection, WithClient, say};
 use crate::error::{CloseReason, Refusal};
+use crate::front::count;
 use crate::login::{self, Login};
 use crate::session::Phase;
 use crate::timers;
@@ -82,8 +83,8 @@ pub(crate) fn start_ok(
     let hears_cancel = can("consumer_cancel_notify");
     let hears_blocked = can("connection.blocked");
     let mechanism: Box<str> = start.mechanism.into();
-    let refused = move |connection: &Connection, conn: &Rc<Conn>| {
-        login::refused(connection, conn);
+    let refused = move |connection: &Connection| {
+        count(&connection.local.front.counts.refused);
         if !hears_refusal {
             return CloseReason::Refused;
         }
@@ -98,11 +99,11 @@ pub(crate) fn start_ok(
             method: 11,
         })
     })?;
-    login::check(connection, conn, &shown, move |connection, conn, identity| {
-        let identity = identity.ok_or_else(|| refused(connection, conn))?;
+    login::check(connection, conn, &shown, move |connection, conn, principal| {
+        let principal = principal.ok_or_else(|| refused(connection))?;
         let config = connection.local.front.config.load();
         let tuned = Tuned {
-            identity,
+            principal,
             hears_cancel,
             hears_blocked,
             max_channels: config.max_channels,
@@ -156,7 +157,7 @@ pub(crate) fn tune_ok(
     Ok(())
 }
 
-/// The client chooses its virtual host, which is its user's account.
+/// The client chooses its virtual host, which is an account; `/` is its user's default one.
 pub(crate) fn open(
     connection: &Connection,
     conn: &Rc<Conn>,
@@ -164,26 +165,35 @@ pub(crate) fn open(
     open: &ConnectionOpen<'_>,
 ) -> Result<(), CloseReason> {
     let vhost = open.virtual_host;
-    let account = &tuned.identity.account;
-    let refuse = |text: String| Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).of(OPEN));
-    if vhost != "/" && vhost != account.name {
-        let accounts = connection.local.front.node.accounts.all();
-        return refuse(match accounts.iter().any(|account| account.name == vhost) {
-            true => {
-                let user = tuned.identity.user.as_deref().unwrap_or("guest");
-                format!("access to vhost '{vhost}' refused for user '{user}'")
-            }
-            false => format!("vhost {vhost} not found"),
-        });
-    }
-    if !account.try_connect() {
-        return refuse(format!(
+    let front = &connection.local.front;
+    let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).of(OPEN);
+    let account = if vhost == "/" {
+        &tuned.principal.account().name
+    } else {
+        vhost
+    };
+    let principal = front.access.in_account(&tuned.principal, account).map_err(|_| {
+        let user = tuned.principal.user().unwrap_or("guest");
+        refuse(
+            match front
+                .node
+                .accounts
+                .all()
+                .iter()
+                .any(|known| known.name == account)
+            {
+                true => format!("access to vhost '{vhost}' refused for user '{user}'"),
+                false => format!("vhost {vhost} not found"),
+            },
+        )
+    })?;
+    let principal = principal.connect().map_err(|_| {
+        refuse(format!(
             "access to vhost '{vhost}' refused: connection limit is reached"
-        ));
-    }
-    conn.set_account(account.id);
-    conn.set_permissions(tuned.identity.permissions.clone());
-    connection.session.borrow_mut().client = Some(Box::new(Client::new(tuned, vhost)));
+        ))
+    })?;
+    connection.local.worker.set_principal(conn, &principal);
+    connection.session.borrow_mut().client = Some(Box::new(Client::new(principal, &tuned, vhost)));
     say(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
     tracing::debug!("{} - connected", connection.label(conn));
     Ok(())
@@ -195,11 +205,11 @@ pub(crate) fn update_secret(
     conn: &Rc<Conn>,
     update: &ConnectionUpdateSecret<'_>,
 ) -> Result<(), CloseReason> {
-    let user = connection.with_client(|client| client.identity.user.clone());
+    let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
     let user = user.flatten();
     let shown = Login::renewed(user.as_deref().unwrap_or_default(), update.new_secret);
-    login::check(connection, conn, &shown, move |connection, conn, identity| {
-        let is_same = identity.is_some_and(|identity| identity.user == user);
+    login::check(connection, conn, &shown, move |connection, conn, principal| {
+        let is_same = principal.is_some_and(|principal| principal.user() == user.as_deref());
         if !is_same {
             let method = MethodId {
                 class: 10,

@@ -9,9 +9,9 @@ use mainstem_streams::StreamRef;
 
 use crate::client::Client;
 use crate::connection::Connection;
+use crate::presence;
 use crate::reader::{Kind, Reader};
 use crate::store::Store;
-use crate::{presence, queue};
 
 /// How often it is looked whether a queue still has readers: another node hears a moment later that one is gone.
 const LOOKS: usize = 10;
@@ -21,8 +21,6 @@ const SURE: usize = 7;
 
 /// The client is gone: all that it has is others' at once.
 pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
-    client.identity.account.disconnect();
-    connection.local.own.readers.borrow_mut().remove(&conn.id());
     let Some(store) = connection.local.front.store() else {
         return;
     };
@@ -31,7 +29,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
         connection.local.front.returning.note(reader.of_queue.stream());
         may_be_last(&store, reader);
     }
-    let account = client.identity.account.name.clone();
+    let account = client.principal.account().name.clone();
     for name in client.exclusive.clone() {
         let (store, account, owner) = (store.clone(), account.clone(), presence::owner(connection, conn));
         let departure = store.departures.begin(&account, &name);
@@ -40,7 +38,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
             // Its own may have been deleted, and the name be another one's.
             if let Ok(stream) = store.streams.look_up(&account, &stream).await
                 && store.queues.life_of(&stream).owner == Some(owner)
-                && let Err(error) = queue::remove(&store, &name, &stream).await
+                && let Err(error) = store.queues.expire(&stream).await
             {
                 tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
             }
@@ -53,13 +51,13 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
 pub(crate) fn may_be_last(store: &Arc<Store>, reader: &Reader) {
     let stream = reader.of_queue.stream();
     if reader.kind != Kind::Getter && store.queues.life_of(stream).is_auto_delete {
-        delete_unread(Arc::clone(store), reader.queue.clone(), stream.clone());
+        delete_unread(Arc::clone(store), &reader.queue, stream.clone());
     }
 }
 
-fn delete_unread(store: Arc<Store>, name: Box<str>, stream: StreamRef) {
+fn delete_unread(store: Arc<Store>, name: &str, stream: StreamRef) {
     let sure = if store.streams.is_clustered() { SURE } else { 1 };
-    let mut departure = Some(store.departures.begin(stream.account(), &name));
+    let mut departure = Some(store.departures.begin(stream.account(), name));
     store.runtime.clone().spawn(async move {
         let (account, mut unread) = (store.node.accounts.get_or_create(stream.account()), 0);
         for _ in 0..LOOKS + sure {
@@ -72,7 +70,7 @@ fn delete_unread(store: Arc<Store>, name: Box<str>, stream: StreamRef) {
                     if unread < sure {
                         continue;
                     }
-                    if let Err(error) = queue::remove(&store, &name, &stream).await {
+                    if let Err(error) = store.queues.expire(&stream).await {
                         tracing::warn!("failed to auto-delete {stream:?}: {error}");
                     }
                     return;

@@ -46,7 +46,6 @@ mod route;
 mod serve;
 mod session;
 mod store;
-mod tend;
 mod timers;
 mod transactions;
 

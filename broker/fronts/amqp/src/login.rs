@@ -3,12 +3,12 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_core::auth::{Authenticator, Certificate, Credentials, Identity, Verdict};
+use mainstem_core::auth::{self, AuthError, Certificate, Credentials, Principal};
 use wire_amqp::{ReplyCode, Table};
 
 use crate::connection::Connection;
 use crate::error::{CloseReason, Refusal};
-use crate::front::count;
+use crate::serve::{CONNECTION_TYPES, ports};
 use crate::session::{Step, Then};
 
 /// What a client shows.
@@ -73,68 +73,33 @@ pub(crate) fn check(
     connection: &Connection,
     conn: &Rc<Conn>,
     login: &Login,
-    then: impl FnOnce(&Connection, &Rc<Conn>, Option<Identity>) -> Result<(), CloseReason> + 'static,
+    then: impl FnOnce(&Connection, &Rc<Conn>, Option<Principal>) -> Result<(), CloseReason> + 'static,
 ) -> Result<(), CloseReason> {
-    let auth = connection.local.front.auth.load_full();
-    match verdict(connection, &auth, login) {
-        Verdict::Accepted(identity) => then(connection, conn, Some(identity)),
-        Verdict::Refused => then(connection, conn, None),
-        Verdict::NeedsHash { check, identity } => {
-            let checked = connection.local.front.hash_pool.verify(check);
+    let (front, config) = (&connection.local.front, connection.local.front.config.load());
+    let mut shown = Credentials::password(&login.user, &login.password);
+    if login.is_external {
+        shown.certificate = Certificate::Nobody;
+    }
+    let conclude = move |connection: &Connection, conn: &Rc<Conn>, outcome: Result<Principal, AuthError>| {
+        match outcome {
+            Err(error @ AuthError::Busy) => {
+                Err(CloseReason::told(ReplyCode::RESOURCE_ERROR, error.to_string()))
+            }
+            outcome => then(connection, conn, outcome.ok()),
+        }
+    };
+    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    match endpoint.authenticate(&front.access, &connection.label(conn), shown) {
+        auth::Login::Done(outcome) => conclude(connection, conn, outcome),
+        auth::Login::Pending(pending) => {
             connection.session.borrow_mut().step = Some(Step::new(async move {
-                let is_right = checked.await;
-                let then: Then = Box::new(move |connection, conn| match is_right {
-                    Ok(true) => {
-                        // Users may have been loaded anew meanwhile.
-                        let now = connection.local.front.auth.load().renewed(&identity, &auth);
-                        then(connection, conn, now)
-                    }
-                    Ok(false) => then(connection, conn, None),
-                    Err(_) => {
-                        let why = "too many concurrent authentication attempts: try again";
-                        Err(CloseReason::told(ReplyCode::RESOURCE_ERROR, why))
-                    }
-                });
+                let outcome = pending.await;
+                let then: Then = Box::new(move |connection, conn| conclude(connection, conn, outcome));
                 then
             }));
             Ok(())
         }
     }
-}
-
-fn verdict(connection: &Connection, auth: &Authenticator, login: &Login) -> Verdict {
-    let certificate = match takes_certificates(connection) {
-        true => {
-            let peer = connection.facts.tls.as_ref().and_then(|tls| tls.peer.as_ref());
-            peer.and_then(|peer| peer.user(|name| auth.find(name), auth.distinguished_names()))
-                .map_or(Certificate::Nobody, Certificate::User)
-        }
-        false if login.is_external => Certificate::Nobody,
-        false => Certificate::Irrelevant,
-    };
-    let credentials = Credentials {
-        user: &login.user,
-        password: &login.password,
-        certificate,
-        connection_type: "AMQP",
-        ..Credentials::default()
-    };
-    match auth.check(&credentials) {
-        // A token stands in the password, whatever the user is called.
-        Verdict::Refused if !login.password.is_empty() => auth.check(&Credentials {
-            user: "",
-            password: "",
-            token: &login.password,
-            ..credentials
-        }),
-        verdict => verdict,
-    }
-}
-
-/// Notes that somebody was not let in.
-pub(crate) fn refused(connection: &Connection, conn: &Rc<Conn>) {
-    count(&connection.local.front.counts.refused);
-    tracing::error!("{} - authentication error", connection.label(conn));
 }
 
 #[cfg(test)]

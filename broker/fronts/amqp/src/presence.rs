@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_core::account::Account;
-use mainstem_queues::{name_of, owner_subject, stream_of, subject_of};
+use mainstem_queues::{owner_subject, stream_of, subject_of};
 use mainstem_streams::{Place, StreamRef};
 use wire_amqp::ReplyCode;
 
@@ -16,7 +16,6 @@ use crate::connection::Connection;
 use crate::copies::EXCHANGES;
 use crate::encoder::Id;
 use crate::error::Refusal;
-use crate::queue;
 use crate::store::Store;
 
 /// Time between two looks for queues whose owners are gone.
@@ -82,7 +81,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>, subject: &str, id: Id) -> Re
         return Ok(());
     }
     let worker = &connection.local.worker;
-    let subscribed = worker.subscribe(conn, subject.as_bytes(), None, &id.write());
+    let subscribed = worker.subscribe_internal(conn, subject.as_bytes(), None, &id.write());
     subscribed.map_err(|error| {
         let text = format!("failed to create a subscription for the connection: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
@@ -148,9 +147,7 @@ pub(crate) async fn sweep(store: Weak<Store>) {
                         // Another node may be cut off for a moment.
                         if is_lost && store.streams.is_clustered() && !lost.contains(&stream.id()) {
                             found.insert(stream.id());
-                        } else if is_lost
-                            && let Err(error) = queue::remove(&store, &name_of(&stream), &stream).await
-                        {
+                        } else if is_lost && let Err(error) = store.queues.expire(&stream).await {
                             tracing::warn!(
                                 "failed to delete {stream:?} after its connection closed: {error}"
                             );

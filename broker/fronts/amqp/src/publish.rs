@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, is_queue, subject_by_priority};
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, is_queue, subject_by_priority, topics};
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -16,7 +16,7 @@ use crate::error::Refusal;
 use crate::front::count;
 use crate::reader::write_message;
 use crate::session::{Step, Then};
-use crate::{blocked, live, outcomes, properties, store};
+use crate::{blocked, outcomes, properties, rights, store};
 
 pub(crate) const METHOD: MethodId = MethodId {
     class: 60,
@@ -110,6 +110,7 @@ pub(crate) fn header(
         return Err(Refusal::precondition(text));
     }
     let len = header.body_bytes as usize;
+    rights::of_payload(connection, len)?;
     check_held(connection, number, len)?;
     take_in(connection, conn, number, |content| {
         encode::properties(&mut content.properties, &header.properties);
@@ -117,7 +118,7 @@ pub(crate) fn header(
         content.has_headers = header.properties.headers.is_some();
         content.priority = header.properties.priority.unwrap_or_default();
         content.body_bytes = len;
-        content.body.reserve_exact(len);
+        content.body.reserve_exact(len.min(LITTLE_BYTES));
     })
 }
 
@@ -179,7 +180,7 @@ fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal>
     let Some(named) = &content.user else {
         return Ok(());
     };
-    let user = connection.with_client(|client| client.identity.user.clone());
+    let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
     let user = user.flatten();
     let user = user.as_deref().unwrap_or("guest");
     match **named == *user.as_bytes() {
@@ -315,7 +316,7 @@ pub(crate) fn send(
             }
             // It captures the live subject, and gets what its subscribers get.
             false => {
-                subject = live::subject_of(&content.key);
+                subject = topics::subject_of(&content.key);
                 of_stream = properties::to_block(None, &content.properties);
                 &of_stream[..]
             }

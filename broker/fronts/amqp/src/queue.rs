@@ -7,7 +7,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
-use mainstem_queues::{Arguments, Counts, Inequivalent, Life, Order, QueueError, Value, Wish, stream_of};
+use mainstem_core::auth::Principal;
+use mainstem_queues::permissions::{self, Denied};
+use mainstem_queues::{Arguments, Counts, Inequivalent, Life, QueueError, Value, Wish, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{
@@ -19,8 +21,8 @@ use crate::channel;
 use crate::client::Client;
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
+use crate::exchanges;
 use crate::presence;
-use crate::rights::{self, Right};
 use crate::session;
 use crate::store::Store;
 
@@ -33,36 +35,52 @@ const PAUSE: Duration = Duration::from_millis(25);
 
 /// The account of the client.
 pub(crate) fn account(connection: &Connection) -> Box<str> {
-    let account = connection.with_client(|client| client.identity.account.name.as_str().into());
+    let account = connection.with_client(|client| client.principal.account().name.as_str().into());
     account.unwrap_or_default()
 }
 
 /// Who asks for a queue.
 #[derive(Clone)]
 pub(crate) struct Asker {
-    pub(crate) account: Box<str>,
+    pub(crate) principal: Principal,
     pub(crate) vhost: Box<str>,
     /// What the client's exclusive queues are marked with.
     pub(crate) owner: Box<str>,
 }
 
 impl Asker {
-    pub(crate) fn of(connection: &Connection, conn: &Rc<Conn>) -> Self {
-        let vhost = connection.with_client(|client| client.vhost.clone());
-        Self {
-            account: account(connection),
-            vhost: vhost.unwrap_or_default(),
+    pub(crate) fn of(connection: &Connection, conn: &Rc<Conn>) -> Result<Self, Refusal> {
+        let asker = connection.with_client(|client| Self {
+            principal: client.principal.clone(),
+            vhost: client.vhost.clone(),
             owner: presence::owner(connection, conn),
+        });
+        asker.ok_or_else(Refusal::not_open)
+    }
+
+    pub(crate) fn account(&self) -> &str {
+        &self.principal.account().name
+    }
+
+    /// Applies a rule early: as in RabbitMQ, a missing permission is reported before a missing queue.
+    pub(crate) fn check(&self, rule: impl FnOnce(&Principal) -> Result<(), Denied>) -> Result<(), Refusal> {
+        rule(&self.principal).map_err(|denied| Refusal::denied(&denied, &self.vhost, &self.principal))
+    }
+
+    /// The reply to a failed operation on `name`.
+    pub(crate) fn refusal(&self, error: &QueueError, name: &str) -> Refusal {
+        match error {
+            QueueError::Streams(error) => Refusal::of_queue(error, name, &self.vhost),
+            QueueError::Inequivalent(differs) => inequivalent(differs, &self.vhost),
+            QueueError::Denied(denied) => Refusal::denied(denied, &self.vhost, &self.principal),
+            QueueError::Topology(refusal) => exchanges::refused(refusal, &self.vhost),
+            QueueError::Disabled => Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
         }
     }
 
     /// The stream of a queue that is there, and that is nobody else's. It has a consumer.
     pub(crate) async fn find(&self, store: &Store, queue: &str) -> Result<StreamRef, Refusal> {
-        let wish = Wish {
-            name: queue.into(),
-            ..Wish::default()
-        };
-        self.get(store, &wish).await
+        self.get(store, &Wish::named(queue)).await
     }
 
     /// Nobody takes anything out of such a queue.
@@ -76,15 +94,11 @@ impl Asker {
 
     async fn get(&self, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
         for _ in 0..LOOKS {
-            let found = store.queues.queue(&self.account, wish).await;
-            let found = found.map_err(|error| match error {
-                QueueError::Streams(error) => Refusal::of_queue(&error, &wish.name, &self.vhost),
-                QueueError::Inequivalent(differs) => inequivalent(&differs, &self.vhost),
-            })?;
-            let account = store.node.accounts.get_or_create(&self.account);
+            let found = store.queues.queue(&self.principal, wish).await;
+            let found = found.map_err(|error| self.refusal(&error, &wish.name))?;
             match store.queues.life_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
-                Some(owner) if presence::is_owner_there(&account, &owner) => break,
+                Some(owner) if presence::is_owner_there(self.principal.account(), &owner) => break,
                 // It is being removed.
                 Some(_) => tokio::time::sleep(PAUSE).await,
                 None => return Ok(found),
@@ -148,7 +162,7 @@ pub(crate) fn declare(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let arguments = arguments(&declare.arguments)?;
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
     let owner = asker.owner.clone();
     let name: Box<str> = match declare.queue {
         "" if declare.passive => name_of(connection, number, "")?,
@@ -160,8 +174,6 @@ pub(crate) fn declare(
             let text = format!("queue name '{name}' contains reserved prefix 'amq.*'");
             return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
         }
-        rights::of_queue(connection, conn, Right::Configure, &name)?;
-        rights::of_dead_letters(connection, conn, &name, &arguments)?;
         let never = [
             ("non-durable", !declare.durable),
             ("exclusive-owner", declare.exclusive),
@@ -230,7 +242,7 @@ pub(crate) fn declare(
 fn forget_gone(connection: &Connection, client: &mut Client) {
     let is_due = client.exclusive.len() == client.exclusive.capacity();
     if let Some(store) = connection.local.front.store().filter(|_| is_due) {
-        let account = &client.identity.account.name;
+        let account = &client.principal.account().name;
         client
             .exclusive
             .retain(|name| store.streams.find(account, &stream_of(name)).is_ok());
@@ -239,7 +251,7 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
 
 /// The queue that is wished for: made just now, or there already and the same.
 pub(crate) async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
-    store.departures.wait(&asker.account, Some(&wish.name)).await;
+    store.departures.wait(asker.account(), Some(&wish.name)).await;
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
         let has = store.queues.life_of(&stream);
@@ -301,8 +313,7 @@ pub(crate) fn delete(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = name_of(connection, number, delete.queue)?;
-    rights::of_queue(connection, conn, Right::All, &name)?;
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (only, no_wait) = ((delete.if_unused, delete.if_empty), delete.no_wait);
     let of_work = name.clone();
@@ -331,6 +342,8 @@ pub(crate) async fn delete_now(
     name: &str,
     (if_unused, if_empty): (bool, bool),
 ) -> Result<u64, Refusal> {
+    let wish = Wish::named(name);
+    asker.check(|who| permissions::delete_queue(who, &wish))?;
     let stream = match asker.find(store, name).await {
         // That is what the client wants.
         Err(refusal) if refusal.code == ReplyCode::NOT_FOUND => return Ok(0),
@@ -345,28 +358,9 @@ pub(crate) async fn delete_now(
     if if_empty && counts.ready > 0 {
         return Err(Refusal::precondition(format!("{queue} is not empty")));
     }
-    remove(store, name, &stream).await.map_err(refused)?;
+    let deleted = store.queues.delete(&asker.principal, &wish, &stream).await;
+    deleted.map_err(|error| asker.refusal(&error, name))?;
     Ok(counts.ready)
-}
-
-/// Removes a queue with all that it holds, and its bindings.
-pub(crate) async fn remove(store: &Arc<Store>, name: &str, stream: &StreamRef) -> Result<(), Error> {
-    match store.queues.order(stream, Order::Delete).await {
-        Ok(()) | Err(Error::StreamNotFound) => {}
-        Err(error) => return Err(error),
-    }
-    let forgotten = match store.topologies.of(stream.account()).await {
-        Ok(topology) => topology
-            .forget_queue(name)
-            .await
-            .map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    if let Err(error) = forgotten {
-        // They lead nowhere, until there is such a queue again.
-        tracing::warn!("failed to remove the bindings of {stream:?}: {error}");
-    }
-    Ok(())
 }
 
 pub(crate) fn purge(
@@ -377,9 +371,9 @@ pub(crate) fn purge(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = name_of(connection, number, purge.queue)?;
-    rights::of_queue(connection, conn, Right::Read, &name)?;
-    let asker = Asker::of(connection, conn);
+    let asker = Asker::of(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    asker.check(|who| permissions::read_queue(who, &name))?;
     let no_wait = purge.no_wait;
     let front = Arc::clone(&connection.local.front);
     let work = async move {
@@ -410,6 +404,6 @@ pub(crate) async fn purge_now(asker: &Asker, store: &Store, name: &str) -> Resul
         return Err(asker.not_of_logs("queue.purge", name));
     }
     store.streams.settle(stream.account(), stream.name()).await;
-    let purged = store.queues.purge(&stream).await;
-    purged.map_err(|error| Refusal::of_queue(&error, name, &asker.vhost))
+    let purged = store.queues.purge(&asker.principal, &stream).await;
+    purged.map_err(|error| asker.refusal(&error, name))
 }

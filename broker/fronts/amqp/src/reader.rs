@@ -1,29 +1,28 @@
 //! Who reads queues: what comes to consumers and to `basic.get` is written to their clients.
 
-use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use mainstem_core::{Conn, Picked, Run};
-use mainstem_queues::{Held, Offset, Side, Word, inbox_of};
+use mainstem_core::Conn;
+use mainstem_core::auth::Principal;
+use mainstem_queues::consumers::{
+    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
+};
+use mainstem_queues::{Side, Wish};
 use mainstem_streams::{StreamRef, Streams};
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, ReplyCode, ShortBytes, encode};
 
 use crate::channel::Channel;
 use crate::client::Client;
-use crate::connection::{Connection, WithClient};
+use crate::connection::{Connection, Own, WithClient};
 use crate::encoder::Id;
 use crate::error::{CloseReason, Refusal};
-use crate::leave;
-use crate::memo::Read;
-use crate::tend::{self, Due};
+use crate::front::Front;
+use crate::session::Session;
+use crate::store::Store;
+use crate::{consume, get, leave, outcomes, rights};
 
-/// With so much on its way to a client nothing more is asked for.
-const AHEAD_BYTES: usize = 1 << 20;
-/// When it is looked again whether the socket has taken what was on its way.
-const LATER: Duration = Duration::from_millis(20);
-
-pub(crate) struct Reader {
+pub struct Reader {
     pub(crate) channel: u16,
     pub(crate) kind: Kind,
     /// What it sends counts as acknowledged when the client's socket has taken it.
@@ -45,123 +44,121 @@ pub(crate) enum Kind {
     Getter,
 }
 
-/// How a queue is read.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Manner {
-    pub(crate) no_ack: bool,
-    /// Messages that the client may have without acknowledging them.
-    pub(crate) prefetch: u32,
-    /// Consumers of a lower one get what this one has no room for.
-    pub(crate) priority: i64,
-    /// Where it begins, if the queue keeps what is read.
-    pub(crate) offset: Option<Offset>,
-}
-
-/// Begins to read a queue. Gives the reader's number.
+/// Starts a reader, and returns its number.
 pub(crate) fn begin(
     connection: &Connection,
     conn: &Rc<Conn>,
     (queue, stream): (&str, StreamRef),
     (channel, kind): (u16, Kind),
-    manner: Manner,
+    options: Options<'_>,
 ) -> Result<u32, Refusal> {
-    let local = &connection.local;
-    let store = local.front.store().ok_or_else(Refusal::no_queues)?;
-    let most = local.front.config.load().max_consumers;
-    let number = connection.with_client(|client| {
-        client.last_reader += 1;
-        (client.readers.len() < most).then_some(client.last_reader)
-    });
-    let too_many = || Refusal::new(ReplyCode::NOT_ALLOWED, "too many consumers (amqp.max_consumers)");
-    let number = number.flatten().ok_or_else(too_many)?;
-    let side = match kind {
-        Kind::Getter => Side::AmqpGet,
-        Kind::Consumer(_) | Kind::Cancelled => Side::Amqp,
+    let front = &connection.local.front;
+    let store = front.store().ok_or_else(Refusal::no_queues)?;
+    if connection.with_client(|client| client.readers.len()) >= Some(front.config.load().max_consumers) {
+        return Err(Refusal::new(
+            ReplyCode::NOT_ALLOWED,
+            "too many consumers (amqp.max_consumers)",
+        ));
+    }
+    let side = if kind == Kind::Getter {
+        Side::AmqpGet
+    } else {
+        Side::Amqp
     };
-    let inbox = inbox_of(side, local.front.start, conn.id(), (number, manner.priority, ""));
-    let id = Id::Queue(number).write();
-    let subscribed = local.worker.subscribe(conn, inbox.as_bytes(), None, &id);
-    subscribed.map_err(|error| {
-        let text = format!("cannot consume from queue '{queue}': {error:?}");
-        Refusal::new(ReplyCode::RESOURCE_ERROR, text)
-    })?;
-    local.own.readers.borrow_mut().insert(conn.id());
-    let (inbox, prefetch) = (inbox.into(), manner.prefetch);
     let counts_deliveries = store.queues.is_quorum(&stream);
-    let of_queue = match manner.offset {
-        None => mainstem_queues::Reader::new(&store.streams, stream, inbox, prefetch),
-        Some(offset) => {
-            let parts = (&store.streams, &store.node);
-            mainstem_queues::Reader::of_log(&store.runtime, parts, (stream, inbox, prefetch), offset)
-        }
-    };
-    let reader = Reader {
+    let wrap = |of_queue| Reader {
         channel,
         kind,
-        no_ack: manner.no_ack,
+        no_ack: options.auto_ack,
         counts_deliveries,
         queue: queue.into(),
         of_queue,
     };
-    connection.with_client(|client| client.readers.insert(number, reader));
-    Ok(number)
+    let begun = consumers::begin(
+        connection,
+        conn,
+        (Wish::named(queue), stream),
+        side,
+        &options,
+        wrap,
+    );
+    begun.map_err(|error| match error {
+        ConsumeError::Denied(denied) => rights::refused(connection, &denied),
+        error => Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()),
+    })
 }
 
-/// Something came to an inbox.
-pub(crate) fn arrive(connection: &Connection, run: &Run<'_>, number: u32, out: &mut Vec<u8>) -> Picked {
-    let Ok(mut session) = connection.session.try_borrow_mut() else {
-        // It would be lost: so all that the client has comes back.
-        connection.close(CloseReason::told(
-            ReplyCode::INTERNAL_ERROR,
-            "delivery failed: session is busy",
-        ));
-        return Picked::Written(0);
-    };
-    let (Some(client), Some(conn)) = (session.client.as_deref_mut(), connection.conn()) else {
-        return Picked::Written(0);
-    };
-    let was_busy = client.is_busy();
-    let mut written = 0;
-    for entry in run.entries {
-        match Word::read(run.reply(entry)) {
-            Some(Word::Message { held, left, .. }) => {
-                let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-                let message = (&connection.local.own.read, block, payload);
-                let is_written = client.take(out, number, (held, left), message);
-                written += usize::from(is_written);
-            }
-            Some(Word::Again) => {
-                tend::due(&connection.local, Due::Nothing(conn.id(), number));
-                if let Some(reader) = client.readers.get_mut(&number) {
-                    reader.of_queue.request_ended();
+impl AsMut<mainstem_queues::Reader> for Reader {
+    fn as_mut(&mut self) -> &mut mainstem_queues::Reader {
+        &mut self.of_queue
+    }
+}
+
+impl Host for Session {
+    type Reader = Reader;
+    type Store = Store;
+
+    fn store(front: &Front) -> Option<Arc<Store>> {
+        front.store()
+    }
+
+    fn process_id(front: &Front) -> u64 {
+        front.start
+    }
+
+    fn maintenance(own: &Own) -> &Maintenance {
+        &own.consumers
+    }
+
+    fn inbox_id(reader: u32) -> Vec<u8> {
+        Id::Queue(reader).write()
+    }
+
+    fn readers(&mut self) -> Option<(&mut Readers<Reader>, &Principal)> {
+        let client = self.client.as_deref_mut()?;
+        Some((&mut client.readers, &client.principal))
+    }
+
+    fn demands(&mut self, mut visit: impl FnMut(u32, &mut mainstem_queues::Reader, Demand)) {
+        let Some(client) = self.client.as_deref_mut() else {
+            return;
+        };
+        for (&number, reader) in client.readers.iter_mut() {
+            let demand = match reader.kind {
+                Kind::Consumer(_) if reader.no_ack => Demand::UpTo(usize::MAX),
+                Kind::Consumer(_) => {
+                    Demand::UpTo(client.channels.get(&reader.channel).map_or(0, Channel::room))
                 }
-            }
-            Some(Word::Gone) => {
-                tend::due(&connection.local, Due::Nothing(conn.id(), number));
-                if let Some(reader) = client.readers.get_mut(&number) {
-                    reader.of_queue.has_no_consumer();
-                    tend::due(&connection.local, Due::Gone(conn.id(), number));
-                }
-            }
-            None => {}
+                Kind::Getter => Demand::Manual,
+                Kind::Cancelled => Demand::Cancelled,
+            };
+            visit(number, &mut reader.of_queue, demand);
         }
     }
-    if was_busy && !client.is_busy() {
-        connection.wake();
+
+    fn deliver(&mut self, own: &Own, reader: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
+        self.client
+            .as_mut()
+            .is_some_and(|client| client.take(own, reader, delivery, out))
     }
-    tend::due(&connection.local, Due::Pump(conn.id()));
-    Picked::Written(written)
+
+    fn notify(connection: &Connection, conn: &Rc<Conn>, event: Event) {
+        let fail = |why| connection.close(CloseReason::told(ReplyCode::INTERNAL_ERROR, why));
+        match event {
+            Event::Empty(reader) => get::nothing(connection, conn, reader),
+            Event::Drained(reader) => end(connection, conn, reader),
+            Event::Deleted(reader) => consume::queue_gone(connection, conn, reader),
+            Event::Confirmed(frame) => outcomes::answered(connection, conn, frame, false),
+            Event::Unconfirmed(_) => fail("transaction outcome is unknown: its messages may be redelivered"),
+            Event::Undeliverable => fail("delivery failed: session is busy"),
+            Event::Tick => get::ask_again(connection),
+        }
+    }
 }
 
 impl Client {
     /// A message came for a reader. False: the client does not get it.
-    fn take(
-        &mut self,
-        out: &mut Vec<u8>,
-        number: u32,
-        (held, left): (Held, u64),
-        message: (&RefCell<Read>, &[u8], &[u8]),
-    ) -> bool {
+    fn take(&mut self, own: &Own, number: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
         let Some(reader) = self.readers.get_mut(&number) else {
             return false;
         };
@@ -177,19 +174,18 @@ impl Client {
             // Nobody would bring again what is read of a log.
             Kind::Consumer(_) => reader.no_ack || reader.of_queue.is_of_log() || channel.has_room(),
         };
-        let is_done = self.unconfirmed.has(reader.of_queue.stream(), held.seq);
-        let Some(of_reader) = reader.of_queue.arrived(held, is_done, is_wanted) else {
+        let Some(of_reader) = reader
+            .of_queue
+            .arrived(delivery.held, delivery.is_acknowledged, is_wanted)
+        else {
             return false;
         };
         channel.last_tag += 1;
         if !reader.no_ack {
             channel.unacked.insert(channel.last_tag, (number, of_reader));
         }
-        let tag = channel.last_tag;
-        let before = held.delivered.saturating_sub(1);
-        let is_get = reader.kind == Kind::Getter;
-        reader.write(out, (tag, before, left), message, self.max_frame_bytes);
-        if is_get {
+        reader.write(out, own, (channel.last_tag, delivery), self.max_frame_bytes);
+        if reader.kind == Kind::Getter {
             self.getting = None;
         }
         true
@@ -197,15 +193,15 @@ impl Client {
 }
 
 impl Reader {
-    /// `before`: how often somebody may have got the message.
     fn write(
         &self,
         out: &mut Vec<u8>,
-        (delivery_tag, before, left): (u64, u64, u64),
-        (read, block, payload): (&RefCell<Read>, &[u8], &[u8]),
+        own: &Own,
+        (delivery_tag, delivery): (u64, &Delivery<'_>),
         max_frame_bytes: usize,
     ) {
-        let stored = read.borrow_mut().stored(block, &self.queue);
+        let stored = own.read.borrow_mut().stored(delivery.headers, &self.queue);
+        let before = delivery.held.delivered.saturating_sub(1);
         let redelivered = before > 0;
         let counted = (redelivered && self.counts_deliveries).then(|| stored.counted(before));
         let exchange = ShortBytes(&stored.exchange);
@@ -224,14 +220,14 @@ impl Reader {
                 redelivered,
                 exchange,
                 routing_key,
-                message_count: u32::try_from(left).unwrap_or(u32::MAX),
+                message_count: u32::try_from(delivery.left).unwrap_or(u32::MAX),
             }
             .into(),
         };
         write_message(
             out,
             (self.channel, carrier),
-            (counted.as_ref().unwrap_or(&stored.properties), payload),
+            (counted.as_ref().unwrap_or(&stored.properties), delivery.payload),
             max_frame_bytes,
         );
     }
@@ -252,53 +248,12 @@ pub(crate) fn write_message(
     }
 }
 
-/// Says what was left to say, and asks for what the client has room for. Call it where nothing waits to be flushed.
-pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
-    let front = &connection.local.front;
-    let Some(store) = front.store().filter(|_| !conn.is_closed()) else {
-        return;
-    };
-    let on_its_way = conn.pending_bytes();
-    let mut is_late = on_its_way > AHEAD_BYTES;
-    let over = connection.with_client(|client| {
-        let mut over = Vec::new();
-        for (&number, reader) in &mut client.readers {
-            let of_queue = &mut reader.of_queue;
-            of_queue.say_passed(&store.streams);
-            if reader.no_ack && on_its_way == 0 {
-                of_queue.acknowledge_all(&store.streams);
-            }
-            let room = match reader.no_ack {
-                true => usize::MAX,
-                false => client.channels.get(&reader.channel).map_or(0, Channel::room),
-            };
-            match &reader.kind {
-                Kind::Consumer(_) if on_its_way <= AHEAD_BYTES => of_queue.ask_up_to(&store.streams, room),
-                Kind::Cancelled if of_queue.open_count() == 0 => over.push(number),
-                _ => {}
-            }
-            is_late |= reader.no_ack && of_queue.open_count() > 0;
-        }
-        over
-    });
-    for number in over.unwrap_or_default() {
-        end(connection, conn, number);
-    }
-    if is_late {
-        connection
-            .local
-            .timers
-            .schedule(Instant::now() + LATER, conn.id());
-    }
-}
-
 /// Ends a reader. What the client has and did not acknowledge is another one's.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
-    stop_listening(connection, conn, Id::Queue(number));
     stop_listening(connection, conn, Id::Sole(number));
     stop_listening(connection, conn, Id::Keeps(number));
-    let reader = connection.with_client(|client| client.readers.remove(&number));
-    if let (Some(mut reader), Some(store)) = (reader.flatten(), connection.local.front.store()) {
+    let reader = consumers::end(connection, conn, number);
+    if let (Some(mut reader), Some(store)) = (reader, connection.local.front.store()) {
         reader.let_go(conn, &store.streams);
         connection.local.front.returning.note(reader.of_queue.stream());
         leave::may_be_last(&store, &reader);

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::{Conn, Injection, Picked, Run};
+use mainstem_queues::permissions;
 use wire_amqp::{BasicConsumeOk, BasicDeliver, Properties, ReplyCode, ShortBytes, encode};
 
 use crate::channel::Mode;
@@ -13,17 +14,15 @@ use crate::error::Refusal;
 use crate::properties::{self, Stored};
 use crate::publish::{self, Content};
 use crate::reader::write_message;
+use crate::rights;
 
 /// Whoever consumes from this gets answers, and asks for them by the same name in `reply-to`.
 pub(crate) const NAME: &str = "amq.rabbitmq.reply-to";
 
-/// Where answers to a channel go. Nobody guesses it: the start of the process is a large random number.
-fn place(connection: &Connection, conn: &Rc<Conn>, number: u16) -> String {
-    format!("{:x}.{}.{number}", connection.local.front.start, conn.id())
-}
+const INBOX: &str = "_INBOX.amqp.";
 
 fn subject_of(place: &str) -> String {
-    format!("_INBOX.amqp.{place}")
+    format!("{INBOX}{place}")
 }
 
 pub(crate) fn consume(
@@ -44,10 +43,11 @@ pub(crate) fn consume(
     if has_one.flatten().unwrap_or_default() {
         return Err(Refusal::precondition("reply consumer already set"));
     }
-    let subject = subject_of(&place(connection, conn, number));
+    // Knowing the address permits answering, so it must not follow from that of another channel.
+    let subject = subject_of(&format!("{:x}.{}.{number}", rand::random::<u64>(), conn.id()));
     let id = Id::Replies(number).write();
     let worker = &connection.local.worker;
-    let subscribed = worker.subscribe(conn, subject.as_bytes(), None, &id);
+    let subscribed = worker.subscribe_internal(conn, subject.as_bytes(), None, &id);
     subscribed.map_err(|error| {
         let text = format!("cannot subscribe to replies: {error:?}");
         Refusal::new(ReplyCode::RESOURCE_ERROR, text)
@@ -77,21 +77,19 @@ pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u16) {
 }
 
 /// Whoever gets a question that wants a direct answer is told where that goes.
-pub(crate) fn name_sender(
-    connection: &Connection,
-    conn: &Rc<Conn>,
-    number: u16,
-    content: &mut Content,
-) -> Result<(), Refusal> {
+pub(crate) fn name_sender(conn: &Rc<Conn>, number: u16, content: &mut Content) -> Result<(), Refusal> {
     let mut properties = Properties::parse(&content.properties).unwrap_or_default();
     if properties.reply_to != Some(ShortBytes(NAME.as_bytes())) {
         return Ok(());
     }
-    let has_one = connection.with_client(|client| Some(client.channels.get(&number)?.replies.is_some()));
-    if !has_one.flatten().unwrap_or_default() {
+    let inbox = conn.subscription(&Id::Replies(number).write());
+    let Some(place) = inbox
+        .as_ref()
+        .and_then(|inbox| inbox.filter().strip_prefix(INBOX.as_bytes()))
+    else {
         return Err(Refusal::precondition("fast reply consumer does not exist"));
-    }
-    let key = format!("{NAME}.{}", place(connection, conn, number));
+    };
+    let key = format!("{NAME}.{}", String::from_utf8_lossy(place));
     properties.reply_to = Some(ShortBytes(key.as_bytes()));
     let mut raw = Vec::new();
     encode::properties(&mut raw, &properties);
@@ -122,11 +120,12 @@ pub(crate) fn answer(
     number: u16,
     content: &Content,
 ) -> Result<(), Refusal> {
-    let account = connection.with_client(|client| Arc::clone(&client.identity.account));
+    let account = connection.with_client(|client| Arc::clone(client.principal.account()));
     let (Some(account), Some(place)) = (account, place_of(&content.key)) else {
         return Ok(());
     };
     let subject = subject_of(place);
+    rights::check(connection, |who| permissions::reply(who, subject.as_bytes()))?;
     match account.has_named_interest(subject.as_bytes()) {
         true => {
             let headers = properties::to_block(Some(("", &content.key)), &content.properties);

@@ -24,6 +24,8 @@ use crate::store::Store;
 /// Headers with more routing keys; the second one is for nobody's eyes.
 const CC: &str = "CC";
 const BCC: &str = "BCC";
+/// Their total size, with one extra byte for each: every key is routed separately.
+const MAX_MORE_KEYS_BYTES: usize = 16 << 10;
 
 /// Finds the queues of a message, and goes on with [`publish::routed`].
 pub(crate) fn publish(
@@ -32,14 +34,14 @@ pub(crate) fn publish(
     number: u16,
     mut content: Content,
 ) -> Result<(), Refusal> {
-    replies::name_sender(connection, conn, number, &mut content)?;
+    replies::name_sender(conn, number, &mut content)?;
     if content.exchange.is_empty() && replies::is_reply(&content.key) {
         return replies::answer(connection, conn, number, &content);
     }
     if content.has_headers {
         content.more_keys = more_keys(&mut content)?;
     }
-    rights::of_publish(connection, conn, &content)?;
+    rights::of_publish(connection, &content)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     if content.exchange.is_empty() {
         let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
@@ -66,7 +68,7 @@ fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
     let Some(table) = properties.headers else {
         return Ok(Vec::new());
     };
-    let mut more = Vec::new();
+    let (mut more, mut bytes) = (Vec::new(), 0);
     for name in [CC, BCC] {
         let bad = || Refusal::precondition(format!("header '{name}' is not a list of routing keys"));
         match table.get(name) {
@@ -74,6 +76,11 @@ fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
             Some(Value::Array(keys)) => {
                 for key in keys.iter() {
                     let Value::Text(key) = key else { return Err(bad()) };
+                    bytes += key.len() + 1;
+                    if bytes > MAX_MORE_KEYS_BYTES {
+                        let text = format!("CC and BCC exceed the limit of {MAX_MORE_KEYS_BYTES} bytes");
+                        return Err(Refusal::precondition(text));
+                    }
                     more.push(key.into());
                 }
             }

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Authenticator;
+use mainstem_core::auth::AuthError;
+use mainstem_front::Pair;
 use mainstem_front::accept::{close_all, gone, open_pairs};
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
+use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 
 use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};
@@ -16,32 +18,38 @@ use crate::front::Front;
 use crate::rights;
 use crate::session::Session;
 
+/// Without and with WebSocket.
+pub(crate) const CONNECTION_TYPES: [&str; 2] = ["AMQP"; 2];
+
+pub(crate) fn ports(config: &AmqpConfig) -> Ports<'_> {
+    Ports {
+        protocol: "AMQP",
+        host: config.host.as_deref(),
+        port: config.port,
+        default_port: match config.tls {
+            Some(_) => DEFAULT_TLS_PORT,
+            None => DEFAULT_PORT,
+        },
+        tls: config.tls.as_ref(),
+        websocket: None,
+        subprotocols: &[],
+    }
+}
+
 impl Served for Front {
     type Config = AmqpConfig;
 
     fn ports(config: &AmqpConfig) -> Option<Ports<'_>> {
-        config.enabled.then_some(Ports {
-            protocol: "AMQP",
-            host: config.host.as_deref(),
-            port: config.port,
-            default_port: match config.tls {
-                Some(_) => DEFAULT_TLS_PORT,
-                None => DEFAULT_PORT,
-            },
-            tls: config.tls.as_ref(),
-            websocket: None,
-            subprotocols: &[],
-        })
+        config.enabled.then(|| ports(config))
     }
 
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
         bound.open::<Session>(self)
     }
 
-    async fn reload(&self, config: AmqpConfig, old: &Arc<Authenticator>) {
+    async fn reload(&self, config: AmqpConfig) {
         self.configure(config);
-        let old = Arc::clone(old);
-        self.node.ask_all(move |_| reload_worker(&old)).await;
+        self.node.ask_all(|_| reload_worker()).await;
     }
 
     async fn end_clients(self: &Arc<Self>, timeout: Duration) {
@@ -51,23 +59,35 @@ impl Served for Front {
     }
 }
 
-fn reload_worker(old: &Authenticator) {
+fn reload_worker() {
     let Some(local) = Local::current() else { return };
-    let auth = local.front.auth.load();
     for pair in open_pairs::<Session>() {
-        let Some(identity) = pair.connection.with_client(|client| client.identity.clone()) else {
-            continue;
-        };
-        if !auth.still_holds(&identity, old) {
-            pair.connection.close(CloseReason::told(
-                ReplyCode::CONNECTION_FORCED,
-                "user was deleted or its credentials changed",
-            ));
-        } else if let Some(now) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
-            pair.conn.set_permissions(now.permissions);
-            rights::recheck(&pair.connection, &pair.conn);
+        if let Err(why) = recheck(&pair) {
+            // Nothing may be delivered while the connection closes.
+            local.worker.unsubscribe_all(&pair.conn);
+            pair.connection
+                .close(CloseReason::told(ReplyCode::CONNECTION_FORCED, why));
         }
     }
     local.worker.invalidate_routes();
     local.worker.finish_batch();
+}
+
+fn recheck(Pair { connection, conn }: &Pair<Session>) -> Result<(), String> {
+    let (local, config) = (&connection.local, connection.local.front.config.load());
+    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    let renewed = connection.with_client(|client| {
+        endpoint
+            .recheck(&local.front.access, &mut client.principal)
+            .map(|()| client.principal.clone())
+    });
+    match renewed {
+        None => return Ok(()),
+        Some(Ok(principal)) => local.worker.set_principal(conn, &principal),
+        Some(Err(AuthError::Credentials)) => {
+            return Err("user was deleted or its credentials changed".to_owned());
+        }
+        Some(Err(error)) => return Err(error.to_string()),
+    }
+    consumers::recheck(connection).map_err(|denied| rights::refused(connection, &denied).text)
 }

@@ -1,9 +1,10 @@
 //! The front's way to streams.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use mainstem_core::Node;
-use mainstem_queues::Queues;
+use mainstem_queues::{Backend, Queues};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::Streams;
 use mainstem_streams::command::{Conditions, Publish};
@@ -13,16 +14,20 @@ use tokio::runtime::Handle;
 use crate::captures::Captures;
 use crate::departures::Departures;
 use crate::letters::Exchanges;
-use crate::{copies, presence, tend};
+use crate::{copies, presence};
 
 pub struct Store {
-    pub(crate) node: Arc<Node>,
-    pub(crate) streams: Arc<Streams>,
-    pub(crate) queues: Arc<Queues>,
-    pub(crate) topologies: Arc<Topologies>,
+    backend: Backend,
     pub(crate) captures: Arc<Captures>,
     pub(crate) departures: Arc<Departures>,
-    pub(crate) runtime: Handle,
+}
+
+impl Deref for Store {
+    type Target = Backend;
+
+    fn deref(&self) -> &Backend {
+        &self.backend
+    }
 }
 
 impl Store {
@@ -34,15 +39,16 @@ impl Store {
         runtime: Handle,
     ) -> Arc<Self> {
         let store = Arc::new(Self {
-            node: Arc::clone(node),
-            streams,
-            queues,
-            topologies,
+            backend: Backend {
+                node: Arc::clone(node),
+                streams,
+                queues,
+                topologies,
+                runtime,
+            },
             captures: Arc::clone(&exchanges.captures),
             departures: Arc::default(),
-            runtime,
         });
-        store.runtime.spawn(tend::run(Arc::downgrade(&store)));
         store.runtime.spawn(copies::follow(Arc::downgrade(&store)));
         store.runtime.spawn(presence::sweep(Arc::downgrade(&store)));
         store

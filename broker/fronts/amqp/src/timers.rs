@@ -4,12 +4,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 use wire_amqp::encode::HEART_BEAT;
 
 use crate::connection::Connection;
 use crate::error::CloseReason;
-use crate::{get, reader};
+use crate::get;
 
 /// Time between two looks at a client that wants no heartbeats.
 const SELDOM: Duration = Duration::from_secs(300);
@@ -30,10 +31,8 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     if now >= next_look {
         look(connection, conn, now);
     }
-    if connection.local.own.readers.borrow().contains(&conn.id()) {
-        reader::pump(connection, conn);
-        get::ask_again(connection);
-    }
+    consumers::pump(connection, conn);
+    get::ask_again(connection);
 }
 
 /// Looks whether the client is still there, shows that the broker is, and says when that is done next.

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{Side, confirmations_of};
+use mainstem_queues::{Side, consumers};
 use mainstem_streams::{AckKind, StreamRef};
 use wire_amqp::{MethodId, ReplyCode, TxCommitOk, TxRollbackOk, TxSelectOk};
 
@@ -14,7 +14,7 @@ use crate::connection::{Connection, WithClient, say};
 use crate::encoder::Id;
 use crate::error::Refusal;
 use crate::publish::{self, Content};
-use crate::reader;
+use crate::rights;
 
 pub(crate) const COMMIT: MethodId = MethodId {
     class: 90,
@@ -127,6 +127,13 @@ pub(crate) fn rollback(connection: &Connection, conn: &Rc<Conn>, number: u16) ->
 /// Does all of it. The answer comes when queues have all that is for them, and know what was acknowledged.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), Refusal> {
     let acts = take(connection, number)?;
+    // The configuration may have been reloaded since the publishes.
+    for act in &acts {
+        if let Act::Publish(content, _) = act {
+            rights::of_publish(connection, content)?;
+            rights::of_payload(connection, content.body.len())?;
+        }
+    }
     let parts = |act: &Act| match act {
         Act::Publish(_, queues) => queues.len(),
         Act::Answer(..) => 1,
@@ -137,7 +144,8 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     });
     let awaited = awaited.flatten();
     if acts.iter().any(|act| matches!(act, Act::Answer(..))) {
-        listen(connection, conn)?;
+        consumers::expect_confirmations(connection, conn, Side::Amqp, &Id::Confirmations.write())
+            .map_err(|error| Refusal::new(ReplyCode::RESOURCE_ERROR, error.to_string()))?;
     }
     for act in acts {
         match act {
@@ -150,24 +158,6 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
     if awaited.is_none() {
         say(connection, conn, number, TxCommitOk {});
     }
-    reader::pump(connection, conn);
-    Ok(())
-}
-
-/// Confirmations of acknowledgements come from now on.
-fn listen(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Refusal> {
-    let id = Id::Confirmations.write();
-    if conn.subscription(&id).is_some() {
-        return Ok(());
-    }
-    let filter = confirmations_of(Side::Amqp, connection.local.front.start, conn.id());
-    let subscribed = connection
-        .local
-        .worker
-        .subscribe(conn, filter.as_bytes(), None, &id);
-    subscribed.map_err(|error| {
-        let text = format!("cannot confirm the transaction: {error:?}");
-        Refusal::new(ReplyCode::RESOURCE_ERROR, text)
-    })?;
+    consumers::pump(connection, conn);
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{Held, Side, confirmations_of};
+use mainstem_queues::{Side, consumers};
 use mainstem_streams::AckKind;
 use wire_stomp::{AckMode, Command, Frame};
 
@@ -11,7 +11,7 @@ use crate::connection::{Connection, WithClient};
 use crate::encoder::{Id, LIVE};
 use crate::error::Refusal;
 use crate::session::{self, Turn, done};
-use crate::{reader, transactions};
+use crate::transactions;
 
 /// What a client says of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
         .receipt()
         .and_then(|receipt| connection.with_client(|client| client.receipts.expect(Some(&*receipt), 1, 0)));
     apply(connection, conn, answer, number)?;
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(Turn::Done)
 }
 
@@ -64,44 +64,27 @@ pub(crate) fn apply(
     frame: Option<u64>,
 ) -> Result<(), Refusal> {
     if frame.is_some() {
-        listen(connection, conn)?;
+        consumers::expect_confirmations(connection, conn, Side::Stomp, &Id::Confirmations.write())
+            .map_err(|error| Refusal::session(error.to_string()))?;
     }
     let Some(store) = connection.local.front.store() else {
         return Err(Refusal::no_queues());
     };
     let is_done = connection.with_client(|client| {
-        let reader = client.readers.get_mut(&answer.reader)?;
-        let held: Vec<Held> = match reader.mode() {
+        let is_cumulative = match client.readers.get(&answer.reader)?.mode() {
             // It is acknowledged by being sent.
             AckMode::Auto => return Some(true),
-            AckMode::Client => reader.of_queue.remove_up_to(answer.number),
-            AckMode::ClientIndividual => reader.of_queue.remove(answer.number).into_iter().collect(),
+            mode => mode == AckMode::Client,
         };
-        if held.is_empty() {
-            return None;
-        }
-        if reader.of_queue.is_of_log() {
-            // There is room for more: that was all.
-            return Some(true);
-        }
+        let message = (answer.reader, answer.number);
+        let confirmations =
+            client
+                .readers
+                .settle(&store.streams, message, is_cumulative, &answer.kind, frame)?;
         if let Some(frame) = frame {
-            client.receipts.also(frame, held.len() - 1);
+            client.receipts.also(frame, confirmations.saturating_sub(1));
         }
-        for held in held {
-            let Some(frame) = frame else {
-                reader
-                    .of_queue
-                    .say(&store.streams, held, answer.kind.clone(), None);
-                continue;
-            };
-            client.unconfirmed.say(
-                &store.streams,
-                &reader.of_queue,
-                (held, answer.kind.clone()),
-                frame,
-            );
-        }
-        Some(false)
+        Some(confirmations == 0)
     });
     match (is_done.flatten(), frame) {
         (None, _) => Err(Refusal::session("message is not pending acknowledgement")),
@@ -111,18 +94,4 @@ pub(crate) fn apply(
         }
         _ => Ok(()),
     }
-}
-
-/// Confirmations come from now on.
-fn listen(connection: &Connection, conn: &Rc<Conn>) -> Result<(), Refusal> {
-    let id = Id::Confirmations.write();
-    if conn.subscription(&id).is_some() {
-        return Ok(());
-    }
-    let filter = confirmations_of(Side::Stomp, connection.local.front.start, conn.id());
-    let subscribed = connection
-        .local
-        .worker
-        .subscribe(conn, filter.as_bytes(), None, &id);
-    subscribed.map_err(|error| Refusal::session(format!("cannot subscribe to receipts: {error:?}")))
 }

@@ -8,7 +8,7 @@ use mainstem_core::account::Account;
 use mainstem_core::{Collector, Run, Source, Tap, TapId};
 use mainstem_front::capturing::Capturing;
 use mainstem_front::publishing;
-use mainstem_queues::{is_queue, topics_of};
+use mainstem_queues::{Queues, is_queue, topics_of};
 use mainstem_streams::{FrontId, StreamRef};
 
 use crate::store;
@@ -35,13 +35,14 @@ impl Captures {
     pub(crate) fn changed(
         &self,
         account: &Arc<Account>,
+        queues: &Arc<Queues>,
         stream: &StreamRef,
         old: &[Box<str>],
         new: &[Box<str>],
     ) {
         let captured = self.of(&account.name);
         match is_queue(stream) {
-            true => captured.copy(account, stream, old, new),
+            true => captured.copy(account, queues, stream, old, new),
             false => captured.set(stream, old, new),
         }
     }
@@ -67,7 +68,14 @@ impl Captured {
     }
 
     /// A queue gets what is published to its topics.
-    fn copy(&self, account: &Arc<Account>, stream: &StreamRef, old: &[Box<str>], new: &[Box<str>]) {
+    fn copy(
+        &self,
+        account: &Arc<Account>,
+        queues: &Arc<Queues>,
+        stream: &StreamRef,
+        old: &[Box<str>],
+        new: &[Box<str>],
+    ) {
         let prefix = topics_of(stream);
         let mut taps = self.taps.lock().unwrap_or_else(PoisonError::into_inner);
         for filter in old.iter().filter(|filter| !new.contains(filter)) {
@@ -83,6 +91,7 @@ impl Captured {
                 continue;
             };
             let copies = Copies {
+                queues: Arc::clone(queues),
                 stream: stream.clone(),
                 prefix: prefix.clone(),
             };
@@ -94,13 +103,14 @@ impl Captured {
 
 /// Puts what is published to a topic into a queue.
 struct Copies {
+    queues: Arc<Queues>,
     stream: StreamRef,
     prefix: String,
 }
 
 impl Tap for Copies {
     fn take(&self, _source: Source, run: &Run<'_>) {
-        if run.subject.first() == Some(&b'$') {
+        if run.subject.first() == Some(&b'$') || self.queues.is_suspended(&self.stream) {
             return;
         }
         let subject = [self.prefix.as_bytes(), run.subject].concat();

@@ -1,10 +1,11 @@
 //! A client that was let in, and what it has.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::Duration;
 
-use mainstem_core::auth::Identity;
-use mainstem_queues::{QueueError, Unconfirmed, Wish};
+use mainstem_core::auth::Connected;
+use mainstem_queues::consumers::Readers;
+use mainstem_queues::{QueueError, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::Version;
 use wire_stomp::selector::Selector;
@@ -15,7 +16,7 @@ use crate::receipts::Receipts;
 use crate::transactions::Transactions;
 
 pub(crate) struct Client {
-    pub(crate) identity: Identity,
+    pub(crate) principal: Connected,
     pub(crate) version: Version,
     /// Without a sign of life for so long it is taken for gone.
     pub(crate) patience: Option<Duration>,
@@ -24,13 +25,11 @@ pub(crate) struct Client {
     /// By their ids; those of 1.0 may have none, and go by their destinations.
     pub(crate) subscriptions: HashMap<Box<str>, Subscribed, foldhash::fast::RandomState>,
     /// Subscriptions to queues, by numbers of their own.
-    pub(crate) readers: BTreeMap<u32, Reader>,
-    pub(crate) last_reader: u32,
+    pub(crate) readers: Readers<Reader>,
     /// Streams of queues that it has used.
     pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
     pub(crate) exchanges: exchanges::Known,
     pub(crate) receipts: Receipts,
-    pub(crate) unconfirmed: Unconfirmed,
     pub(crate) transactions: Transactions,
     /// It said goodbye, and waits for this receipt.
     pub(crate) leaves: Option<Option<Box<str>>>,
@@ -51,19 +50,17 @@ pub(crate) enum Subscribed {
 }
 
 impl Client {
-    pub(crate) fn new(identity: Identity, version: Version) -> Self {
+    pub(crate) fn new(principal: Connected, version: Version) -> Self {
         Self {
-            identity,
+            principal,
             version,
             patience: None,
             beat: None,
             subscriptions: HashMap::default(),
-            readers: BTreeMap::new(),
-            last_reader: 0,
+            readers: Readers::default(),
             queues: HashMap::default(),
             exchanges: exchanges::Known::default(),
             receipts: Receipts::default(),
-            unconfirmed: Unconfirmed::default(),
             transactions: Transactions::default(),
             leaves: None,
         }

@@ -1,7 +1,6 @@
 //! STOMP on the connections that all fronts share.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::{Conn, Encoder, Picked, Run};
 use mainstem_front::{Ended, Progress};
+use mainstem_queues::consumers::Maintenance;
 use mainstem_streams::{FrontId, PublishBatch};
 
 use crate::client::Client;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::{self, Session};
-use crate::tend::Due;
 use crate::{encoder, exchanges, reader, timers};
 
 pub(crate) type Connection = mainstem_front::Connection<Session>;
@@ -27,18 +26,14 @@ pub type Local = mainstem_front::Local<Session>;
 pub struct Own {
     /// What this worker's connections publish to streams; it goes on at the end of each read.
     pub(crate) batch: RefCell<PublishBatch>,
-    /// Connections that subscribe to queues.
-    pub(crate) readers: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
-    /// What is to be done when the deliveries that brought it are over.
-    pub(crate) due: RefCell<Vec<Due>>,
+    pub(crate) consumers: Maintenance,
 }
 
 impl Default for Own {
     fn default() -> Self {
         Self {
             batch: RefCell::new(PublishBatch::of(FrontId::STOMP)),
-            readers: RefCell::default(),
-            due: RefCell::default(),
+            consumers: Maintenance::default(),
         }
     }
 }
@@ -74,10 +69,7 @@ impl mainstem_front::Session for Session {
     }
 
     fn label(&self) -> String {
-        let user = self
-            .client
-            .as_ref()
-            .and_then(|client| client.identity.user.as_deref());
+        let user = self.client.as_ref().and_then(|client| client.principal.user());
         user.map_or_else(String::new, |user| format!(" - {user:?}"))
     }
 
@@ -110,6 +102,10 @@ impl mainstem_front::Session for Session {
         shared: Option<&Bytes>,
     ) -> Result<Progress, CloseReason> {
         session::process(connection, conn, data, shared)
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.client.as_ref().map_or(0, |client| client.transactions.bytes)
     }
 
     fn is_paused(&self) -> bool {
@@ -148,9 +144,8 @@ impl mainstem_front::Session for Session {
         );
         let client = connection.session.borrow_mut().client.take();
         if let Some(client) = client {
-            reader::give_all_back(connection, conn, &client);
+            reader::give_all_back(connection, &client);
             exchanges::leave(connection, &client);
-            client.identity.account.disconnect();
         }
     }
 

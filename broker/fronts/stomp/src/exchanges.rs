@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_queues::headers::Header;
-use mainstem_queues::{DELAY, Life, Order, Wish, name_of, owner_subject, stream_of};
+use mainstem_queues::{DELAY, Life, QueueError, Wish, owner_subject, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
-use mainstem_topology::{Destination, Message, Refusal as Refused, Topology};
+use mainstem_topology::{Message, Refusal as Refused, Topology};
 use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
 use wire_stomp::Frame;
 
@@ -94,15 +94,16 @@ pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish
         let subscribed = connection
             .local
             .worker
-            .subscribe(conn, subject.as_bytes(), None, &id);
+            .subscribe_internal(conn, subject.as_bytes(), None, &id);
         subscribed.map_err(|error| {
             Refusal::session(format!("cannot create the subscription's queue: {error:?}"))
         })?;
     }
-    let number = connection.with_client(|client| client.last_reader);
+    let number = connection.with_client(|client| client.readers.last_number());
     Ok(Wish {
         name: format!("stomp-subscription-{owner}.{}", number.unwrap_or_default()).into(),
         is_made: true,
+        is_implicit: true,
         life: Life {
             is_transient: true,
             is_auto_delete: false,
@@ -124,32 +125,23 @@ pub(crate) fn bind(
     frame: &Frame<'_>,
     (wish, route): (&Wish, &Route),
 ) -> Result<bool, Refusal> {
-    let Some(topology) = topology(connection, frame, &route.exchange)? else {
+    queue::check_subscription(connection, frame, wish)?;
+    if topology(connection, frame, &route.exchange)?.is_none() {
         return Ok(false);
-    };
+    }
     if queue::readable(connection, conn, frame, wish.clone())?.is_none() {
         return Ok(false);
     }
     if take_prepared(connection) {
         return Ok(true);
     }
-    let (queue, Route { exchange, key }) = (wish.name.clone(), route.clone());
-    let work = async move {
-        let (queue, arguments) = (Destination::Queue(&queue), Table::default());
-        topology.bind(&exchange, queue, key.as_bytes(), &arguments).await
-    };
+    let ((store, _), wish) = (parts(connection)?, wish.clone());
+    let principal = connection
+        .with_client(|client| client.principal.clone())
+        .ok_or_else(Refusal::no_queues)?;
+    let work = async move { store.queues.bind_subscription(&principal, &wish).await };
     step(connection, frame, work, |known, ()| known.is_prepared = true)?;
     Ok(false)
-}
-
-/// Removes the queue of a subscription with all that it holds, and its bindings.
-pub(crate) async fn remove(store: &Store, stream: &StreamRef) -> Result<(), Refused> {
-    match store.queues.order(stream, Order::Delete).await {
-        Ok(()) | Err(Error::StreamNotFound) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let topology = store.topologies.of(stream.account()).await?;
-    topology.forget_queue(&name_of(stream)).await
 }
 
 /// The client is gone, and so go its temporary queues. Those that are missed here go with other queues whose owners are lost.
@@ -160,7 +152,7 @@ pub(crate) fn leave(connection: &Connection, client: &Client) {
     for stream in client.temporary_queues() {
         let store = Arc::clone(&store);
         store.runtime.clone().spawn(async move {
-            if let Err(error) = remove(&store, &stream).await {
+            if let Err(error) = store.queues.expire(&stream).await {
                 tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
             }
         });
@@ -182,7 +174,7 @@ fn topology(
         }
     }
     let (store, account) = parts(connection)?;
-    let work = async move { Ok(store.topologies.of(&account).await?) };
+    let work = async move { store.queues.topology(&account).await };
     step(connection, frame, work, |known, topology| {
         known.topology = Some(topology)
     })?;
@@ -191,7 +183,7 @@ fn topology(
 
 fn parts(connection: &Connection) -> Result<(Arc<Store>, Box<str>), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    let account = connection.with_client(|client| client.identity.account.name.as_str().into());
+    let account = connection.with_client(|client| client.principal.account().name.as_str().into());
     Ok((store, account.unwrap_or_default()))
 }
 
@@ -204,7 +196,7 @@ fn take_prepared(connection: &Connection) -> bool {
 fn step<T: Send + 'static>(
     connection: &Connection,
     frame: &Frame<'_>,
-    work: impl Future<Output = Result<T, Refused>> + Send + 'static,
+    work: impl Future<Output = Result<T, QueueError>> + Send + 'static,
     note: impl FnOnce(&mut Known, T) + 'static,
 ) -> Result<(), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;

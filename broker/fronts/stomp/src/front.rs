@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
-use mainstem_core::auth::{Authenticator, HashPool};
+use mainstem_core::auth::Access;
 use mainstem_front::Open;
 use wire_stomp::Limits;
 
@@ -23,9 +23,7 @@ pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open: Open,
     pub config: ArcSwap<StompConfig>,
-    /// Users, as all fronts know them.
-    pub auth: Arc<ArcSwap<Authenticator>>,
-    pub hash_pool: HashPool,
+    pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
 }
@@ -46,19 +44,13 @@ pub(crate) fn count(counter: &AtomicU64) {
 }
 
 impl Front {
-    pub fn new(
-        node: Arc<Node>,
-        config: StompConfig,
-        auth: Arc<ArcSwap<Authenticator>>,
-        hash_pool: HashPool,
-    ) -> Self {
+    pub fn new(node: Arc<Node>, config: StompConfig, access: Arc<Access>) -> Self {
         Self {
             start: rand::random(),
             node,
             open: Open::default(),
             config: ArcSwap::from_pointee(config),
-            auth,
-            hash_pool,
+            access,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
         }

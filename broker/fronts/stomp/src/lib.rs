@@ -27,7 +27,6 @@ mod serve;
 mod session;
 mod store;
 mod subscribe;
-mod tend;
 mod tickets;
 mod timers;
 mod transactions;

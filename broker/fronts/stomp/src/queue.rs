@@ -1,9 +1,7 @@
 //! Queues by their names: what stands behind each is looked up once for a connection, or made.
 
-use std::sync::Arc;
-
 use mainstem_core::Conn;
-use mainstem_queues::{Arguments, QueueError, Wish, subject_of};
+use mainstem_queues::{Arguments, QueueError, Wish};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_stomp::Frame;
@@ -16,19 +14,30 @@ use crate::session::{Step, Then};
 /// Queues that a connection remembers; those beyond are looked up again.
 const MAX_KNOWN: usize = 1_024;
 
-/// What the headers of a frame tell the queue that it makes; `None`: nothing. Who has it send messages elsewhere has to have the right
-/// to read the one, and to send there.
-pub(crate) fn arguments(conn: &Conn, frame: &Frame<'_>, queue: &str) -> Result<Option<Arguments>, Refusal> {
-    let arguments = Arguments::of_headers(frame.headers.iter())?;
-    if let Some(letters_to) = arguments.as_ref().and_then(Arguments::letters_to) {
-        let subject = subject_of(queue);
-        let rights = conn.permissions();
-        let may_read = rights.is_none_or(|rights| rights.may_subscribe(subject.as_bytes(), None));
-        if !may_read || !conn.may_publish(letters_to.as_bytes()) {
-            return Err(Refusal::Forbidden(letters_to));
+fn refusal(error: QueueError, frame: &Frame<'_>, wish: &Wish) -> Refusal {
+    match error {
+        QueueError::Streams(Error::StreamNotFound) => Refusal::NoQueue(wish.name.to_string()),
+        QueueError::Streams(Error::StreamNameInUse) => Refusal::OtherQueue(wish.name.to_string()),
+        QueueError::Streams(error) => Refusal::Streams(error),
+        QueueError::Inequivalent(differs) => Refusal::Inequivalent(differs),
+        QueueError::Denied(_) => {
+            Refusal::Forbidden(frame.headers.get("destination").unwrap_or_default().into())
         }
+        QueueError::Topology(_) | QueueError::Disabled => Refusal::session(error.to_string()),
     }
-    Ok(arguments)
+}
+
+/// Refuses a forbidden SUBSCRIBE before it creates anything.
+pub(crate) fn check_subscription(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    wish: &Wish,
+) -> Result<(), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let checked = connection.with_client(|client| store.queues.check_subscription(&client.principal, wish));
+    checked
+        .unwrap_or(Ok(()))
+        .map_err(|error| refusal(error, frame, wish))
 }
 
 /// The stream of a queue that a SUBSCRIBE reads. `None`: as with [`find`].
@@ -36,10 +45,10 @@ pub(crate) fn readable(
     connection: &Connection,
     conn: &Conn,
     frame: &Frame<'_>,
-    mut wish: Wish,
+    wish: Wish,
 ) -> Result<Option<StreamRef>, Refusal> {
-    wish.arguments = arguments(conn, frame, &wish.name)?;
-    let Some(stream) = find(connection, wish)? else {
+    check_subscription(connection, frame, &wish)?;
+    let Some(stream) = find(connection, frame, wish)? else {
         return Ok(None);
     };
     let store = connection.local.front.store();
@@ -52,33 +61,30 @@ pub(crate) fn readable(
 }
 
 /// The stream of a queue. `None`: it is being looked up, and the frame has to wait.
-pub(crate) fn find(connection: &Connection, wish: Wish) -> Result<Option<StreamRef>, Refusal> {
+pub(crate) fn find(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    mut wish: Wish,
+) -> Result<Option<StreamRef>, Refusal> {
+    wish.arguments = Arguments::of_headers(frame.headers.iter())?;
     let known = connection.with_client(|client| match client.queues.get(&wish) {
         Some(Ok(stream)) => Some(Ok(stream.clone())),
         // The next frame may have better luck.
         Some(Err(_)) => client.queues.remove(&wish),
         None => None,
     });
-    match known.flatten() {
-        Some(Ok(stream)) => return Ok(Some(stream)),
-        Some(Err(QueueError::Streams(error))) => {
-            return Err(match error {
-                Error::StreamNotFound => Refusal::NoQueue(wish.name.into()),
-                Error::StreamNameInUse => Refusal::OtherQueue(wish.name.into()),
-                error => Refusal::Streams(error),
-            });
-        }
-        Some(Err(QueueError::Inequivalent(differs))) => return Err(Refusal::Inequivalent(differs)),
-        None => {}
+    if let Some(known) = known.flatten() {
+        return known.map(Some).map_err(|error| refusal(error, frame, &wish));
     }
     let Some(store) = connection.local.front.store() else {
         return Err(Refusal::no_queues());
     };
-    let account = connection.with_client(|client| Arc::clone(&client.identity.account));
-    let Some(account) = account else { return Ok(None) };
+    let Some(principal) = connection.with_client(|client| client.principal.clone()) else {
+        return Ok(None);
+    };
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let (runtime, known) = (store.runtime.clone(), wish.clone());
-        let opening = runtime.spawn(async move { store.queues.queue(&account.name, &wish).await });
+        let opening = runtime.spawn(async move { store.queues.queue(&principal, &wish).await });
         let opened = opening.await.unwrap_or(Err(Error::NotAvailable.into()));
         let then: Then = Box::new(move |connection, _| {
             connection.with_client(|client| {

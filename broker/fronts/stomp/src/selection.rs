@@ -29,9 +29,13 @@ impl Selection {
 
 /// Whether a message with this header block is selected.
 pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
-    let headers = headers::read(block);
+    let mut headers = headers::read(block);
+    // Both the headers and the lookups can number thousands. The sort is stable, so the first of equal names counts.
+    headers.sort_by(|(one, _), (other, _)| one.cmp(other));
     selector.matches(|name| {
-        let found = headers.iter().find(|(of, _)| *of == name);
+        let found = headers
+            .get(headers.partition_point(|(of, _)| &**of < name))
+            .filter(|(of, _)| *of == name);
         found.map(|(_, value)| &**value)
     })
 }

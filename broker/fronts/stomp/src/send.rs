@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use mainstem_core::{Conn, Publisher};
 use mainstem_front::address;
-use mainstem_queues::{
-    MAX_COPIED_BYTES, Ticket, headers, priority_of, subject_by_priority, subject_of_exchange,
-};
+use mainstem_queues::topics::is_reserved;
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, headers, permissions, priority_of, subject_by_priority};
 use mainstem_streams::{Level2, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
@@ -84,7 +83,13 @@ pub(crate) fn send(
         return Ok(Turn::Again);
     };
     if let Some(transaction) = frame.headers.get("transaction") {
-        transactions::send(connection, &transaction, message, frame.body)?;
+        transactions::send(
+            connection,
+            &transaction,
+            &frame.require("destination")?,
+            message,
+            frame.body,
+        )?;
         return Ok(done(connection, conn, frame));
     }
     let receipt = frame.receipt();
@@ -135,39 +140,51 @@ pub(crate) fn send(
 
 /// The streams of users that capture a topic.
 fn captured(connection: &Connection, subject: &[u8]) -> Vec<StreamRef> {
-    let account = connection.with_client(|client| Arc::clone(&client.identity.account));
+    let account = connection.with_client(|client| Arc::clone(client.principal.account()));
     match (connection.local.front.store(), account) {
         (Some(store), Some(account)) => store.tickets.captures.of(&account.name).streams(subject),
         _ => Vec::new(),
     }
 }
 
+/// Parses a destination, if the client may send a payload of this size there.
+pub(crate) fn authorize(
+    connection: &Connection,
+    conn: &Conn,
+    text: &str,
+    bytes: usize,
+) -> Result<Destination, Refusal> {
+    let destination = Destination::parse(text)?;
+    let session = connection.session.borrow();
+    let forbidden = || Refusal::Forbidden(text.into());
+    let who = &session.client.as_ref().ok_or_else(forbidden)?.principal;
+    who.check_payload(bytes)
+        .map_err(|error| Refusal::session(error.to_string()))?;
+    let is_allowed = match &destination {
+        // The connection also knows the responses that it may send.
+        Destination::Topic(name) | Destination::Reply(name) => {
+            !is_reserved(name.as_bytes())
+                && (!conn.restricts_publish() || conn.may_publish(&destination::subject_of(name)))
+        }
+        Destination::Queue(wish) => permissions::publish(who, "", wish.name.as_bytes()).is_ok(),
+        Destination::Exchange(route) => {
+            permissions::publish(who, &route.exchange, route.key.as_bytes()).is_ok()
+        }
+    };
+    is_allowed.then_some(destination).ok_or_else(forbidden)
+}
+
 /// What a frame says besides the payload. `None`: its queue is being looked up.
 fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
     let mut place = Vec::new();
-    let to = match Destination::parse(&text)? {
-        Destination::Topic(name) | Destination::Reply(name) => {
-            let subject = destination::subject_of(&name);
-            if is_reserved(&subject) || !conn.may_publish(&subject) {
-                return Err(Refusal::Forbidden(text.into()));
-            }
-            To::Live(subject)
-        }
-        Destination::Queue(mut wish) => {
-            wish.arguments = queue::arguments(conn, frame, &wish.name)?;
-            if !conn.may_publish(mainstem_queues::subject_of(&wish.name).as_bytes()) {
-                return Err(Refusal::Forbidden(text.into()));
-            }
-            match queue::find(connection, wish)? {
-                Some(stream) => To::Queues(vec![stream]),
-                None => return Ok(None),
-            }
-        }
+    let to = match authorize(connection, conn, &text, frame.body.len())? {
+        Destination::Topic(name) | Destination::Reply(name) => To::Live(destination::subject_of(&name)),
+        Destination::Queue(wish) => match queue::find(connection, frame, wish)? {
+            Some(stream) => To::Queues(vec![stream]),
+            None => return Ok(None),
+        },
         Destination::Exchange(route) => {
-            if !conn.may_publish(subject_of_exchange(&route.exchange).as_bytes()) {
-                return Err(Refusal::Forbidden(text.into()));
-            }
             let own: Vec<_> = frame.message_headers().collect();
             let Some(streams) = exchanges::route(connection, frame, &route, &own)? else {
                 return Ok(None);
@@ -219,13 +236,6 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
     }))
 }
 
-/// Subjects that only servers publish to.
-fn is_reserved(subject: &[u8]) -> bool {
-    [&b"$"[..], b"_GR_.", b"_R_."]
-        .iter()
-        .any(|prefix| subject.starts_with(prefix))
-}
-
 /// Where other protocols answer; empty: nowhere.
 fn reply_subject(connection: &Connection, conn: &Rc<Conn>, text: &str) -> Result<Vec<u8>, Refusal> {
     if let Some(name) = text.strip_prefix(TEMPORARY) {
@@ -260,7 +270,7 @@ fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) ->
     let subscribed = connection
         .local
         .worker
-        .subscribe(conn, &subject, None, &id.write());
+        .subscribe_internal(conn, &subject, None, &id.write());
     subscribed.map_err(|error| Refusal::session(format!("cannot subscribe to {key:?}: {error:?}")))?;
     Ok(subject)
 }

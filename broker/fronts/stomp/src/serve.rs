@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::auth::Authenticator;
+use mainstem_core::auth::AuthError;
+use mainstem_front::Pair;
 use mainstem_front::accept::{close_all, gone, open_pairs};
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
@@ -15,29 +16,35 @@ use crate::front::Front;
 use crate::session::Session;
 use crate::subscribe;
 
+/// Without and with WebSocket.
+pub(crate) const CONNECTION_TYPES: [&str; 2] = ["STOMP", "STOMP_WS"];
+
+pub(crate) fn ports(config: &StompConfig) -> Ports<'_> {
+    Ports {
+        protocol: "STOMP",
+        host: config.host.as_deref(),
+        port: config.port,
+        default_port: DEFAULT_PORT,
+        tls: config.tls.as_ref(),
+        websocket: config.websocket.as_ref(),
+        subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
+    }
+}
+
 impl Served for Front {
     type Config = StompConfig;
 
     fn ports(config: &StompConfig) -> Option<Ports<'_>> {
-        config.enabled.then_some(Ports {
-            protocol: "STOMP",
-            host: config.host.as_deref(),
-            port: config.port,
-            default_port: DEFAULT_PORT,
-            tls: config.tls.as_ref(),
-            websocket: config.websocket.as_ref(),
-            subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
-        })
+        config.enabled.then(|| ports(config))
     }
 
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
         bound.open::<Session>(self)
     }
 
-    async fn reload(&self, config: StompConfig, old: &Arc<Authenticator>) {
+    async fn reload(&self, config: StompConfig) {
         self.config.store(Arc::new(config));
-        let old = Arc::clone(old);
-        self.node.ask_all(move |_| reload_worker(&old)).await;
+        self.node.ask_all(|_| reload_worker()).await;
     }
 
     async fn end_clients(self: &Arc<Self>, timeout: Duration) {
@@ -47,22 +54,37 @@ impl Served for Front {
     }
 }
 
-fn reload_worker(old: &Authenticator) {
+fn reload_worker() {
     let Some(local) = Local::current() else { return };
-    let auth = local.front.auth.load();
     for pair in open_pairs::<Session>() {
-        let Some(identity) = pair.connection.with_client(|client| client.identity.clone()) else {
-            continue;
-        };
-        if !auth.still_holds(&identity, old) {
-            pair.connection.close(CloseReason::refused(
-                "user was deleted or its credentials changed",
-            ));
-        } else if let Some(now) = identity.user.as_deref().and_then(|user| auth.identity(user)) {
-            pair.conn.set_permissions(now.permissions);
-            subscribe::recheck(&pair.connection, &pair.conn);
+        if let Err(why) = recheck(&pair) {
+            // Nothing may be delivered while the connection closes.
+            local.worker.unsubscribe_all(&pair.conn);
+            pair.connection.close(CloseReason::refused(why));
         }
     }
     local.worker.invalidate_routes();
     local.worker.finish_batch();
+}
+
+fn recheck(Pair { connection, conn }: &Pair<Session>) -> Result<(), String> {
+    let (local, config) = (&connection.local, connection.local.front.config.load());
+    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    let renewed = connection.with_client(|client| {
+        endpoint
+            .recheck(&local.front.access, &mut client.principal)
+            .map(|()| client.principal.clone())
+    });
+    match renewed {
+        None => return Ok(()),
+        Some(Ok(principal)) => local.worker.set_principal(conn, &principal),
+        Some(Err(AuthError::Credentials)) => {
+            return Err("user was deleted or its credentials changed".to_owned());
+        }
+        Some(Err(error)) => return Err(error.to_string()),
+    }
+    match subscribe::recheck(connection, conn) {
+        true => Ok(()),
+        false => Err("a subscription is no longer authorized".to_owned()),
+    }
 }

@@ -8,13 +8,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use mainstem_core::{Conn, Picked, Run};
 use mainstem_front::Progress;
+use mainstem_queues::consumers;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
 use crate::client::{Client, Subscribed};
 use crate::connection::{Connection, WithClient};
 use crate::encoder::{self, Id};
 use crate::error::{CloseReason, Refusal};
-use crate::{acks, connect, reader, selection, send, subscribe, tend, transactions};
+use crate::{acks, connect, selection, send, subscribe, transactions};
 
 /// State of one connection's conversation.
 pub struct Session {
@@ -210,10 +211,10 @@ pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Con
 pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut Vec<u8>) -> Picked {
     let id = match Id::read(id) {
         Id::Live(live) => live,
-        Id::Queue(number) => return reader::arrive(connection, run, number, out),
+        Id::Queue(number) => return consumers::arrive(connection, run, number, out),
         Id::Owner => return Picked::Written(0),
         Id::Confirmations => {
-            tend::confirmed(connection, run);
+            consumers::confirmed(connection, run);
             return Picked::Written(0);
         }
     };

@@ -1,25 +1,29 @@
 //! The front's way to streams.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use mainstem_core::Node;
-use mainstem_queues::Queues;
+use mainstem_queues::{Backend, Queues};
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::Streams;
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
-use crate::tend;
 use crate::tickets::Tickets;
 
 pub struct Store {
-    pub(crate) node: Arc<Node>,
-    pub(crate) streams: Arc<Streams>,
-    pub(crate) queues: Arc<Queues>,
-    pub(crate) topologies: Arc<Topologies>,
-    pub(crate) runtime: Handle,
+    backend: Backend,
     pub(crate) tickets: Arc<Tickets>,
+}
+
+impl Deref for Store {
+    type Target = Backend;
+
+    fn deref(&self) -> &Backend {
+        &self.backend
+    }
 }
 
 impl Store {
@@ -30,16 +34,16 @@ impl Store {
         tickets: Arc<Tickets>,
         runtime: Handle,
     ) -> Arc<Self> {
-        let store = Arc::new(Self {
-            node: Arc::clone(node),
-            streams,
-            queues,
-            topologies,
-            runtime,
+        Arc::new(Self {
+            backend: Backend {
+                node: Arc::clone(node),
+                streams,
+                queues,
+                topologies,
+                runtime,
+            },
             tickets,
-        });
-        store.runtime.spawn(tend::run(Arc::downgrade(&store)));
-        store
+        })
     }
 }
 

@@ -3,22 +3,20 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{MAX_SELECTOR_BYTES, OFFSET, Offset, Order, Wish, subject_of, subject_of_exchange};
+use mainstem_queues::{MAX_SELECTOR_BYTES, OFFSET, Offset, Reader, Wish, consumers};
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
 
 use crate::client::Subscribed;
 use crate::connection::{Connection, WithClient};
-use crate::destination::{self, Destination, MAX_QUEUE_BYTES, TEMPORARY};
+use crate::destination::{self, Destination, MAX_QUEUE_BYTES};
 use crate::encoder::{Id, Live};
 use crate::error::{CloseReason, Kind, Refusal};
 use crate::selection::Selection;
 use crate::session::{self, Step, Then, Turn, done};
-use crate::store::Store;
 use crate::{exchanges, queue, reader};
 
 pub(crate) fn subscribe(
@@ -52,17 +50,13 @@ pub(crate) fn subscribe(
             .map(|selector| Selection { selector, for_leader })
     };
     let mode = frame.ack_mode()?;
-    let may = |filter: &[u8]| {
-        conn.permissions()
-            .is_none_or(|rights| rights.may_subscribe(filter, None))
-    };
     let subscribed = match Destination::parse(&text)? {
         Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
         Destination::Topic(name) => {
             let filters = destination::filters_of(&name)?;
             if filters
                 .iter()
-                .any(|filter| filter.starts_with(b"$") || !may(filter))
+                .any(|filter| filter.starts_with(b"$") || !conn.may_subscribe(filter, None))
             {
                 return Err(Refusal::Forbidden(text.into()));
             }
@@ -86,7 +80,7 @@ pub(crate) fn subscribe(
         }
         Destination::Exchange(route) => {
             let is_durable = is_durable(frame);
-            let wish = match is_durable {
+            let mut wish = match is_durable {
                 true => durable(
                     frame,
                     &key,
@@ -95,12 +89,7 @@ pub(crate) fn subscribe(
                 )?,
                 false => exchanges::temporary(connection, conn)?,
             };
-            // It may name any queue, and have more go there.
-            let of_queue = subject_of(&wish.name).into_bytes();
-            let may_queue = !is_durable || (may(&of_queue) && conn.may_publish(&of_queue));
-            if !may(subject_of_exchange(&route.exchange).as_bytes()) || !may_queue {
-                return Err(Refusal::Forbidden(text.into()));
-            }
+            wish.binding = Some((route.exchange.clone(), route.key.clone()));
             if !exchanges::bind(connection, conn, frame, (&wish, &route))? {
                 return Ok(Turn::Again);
             }
@@ -110,9 +99,6 @@ pub(crate) fn subscribe(
             }
         }
         Destination::Queue(wish) => {
-            if !may(subject_of(&wish.name).as_bytes()) {
-                return Err(Refusal::Forbidden(text.into()));
-            }
             if written
                 .as_ref()
                 .is_some_and(|text| text.len() > MAX_SELECTOR_BYTES)
@@ -129,7 +115,7 @@ pub(crate) fn subscribe(
     };
     connection.with_client(|client| client.subscriptions.insert(key, subscribed));
     let turn = done(connection, conn, frame);
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(turn)
 }
 
@@ -152,10 +138,10 @@ fn read(
         offset: offset(frame)?,
         selection,
     };
-    let Some(stream) = queue::readable(connection, conn, frame, wish)? else {
+    let Some(stream) = queue::readable(connection, conn, frame, wish.clone())? else {
         return Ok(None);
     };
-    reader::begin(connection, conn, stream, wanted).map(Some)
+    reader::begin(connection, conn, (wish, stream), wanted).map(Some)
 }
 
 /// The queue of a durable subscription, which keeps what comes while nobody is there.
@@ -171,6 +157,7 @@ fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> R
     Ok(Wish {
         name: name.into(),
         is_made: true,
+        is_implicit: !topics.is_empty() && frame.headers.get("x-queue-name").is_none(),
         topics,
         ..Wish::default()
     })
@@ -232,22 +219,23 @@ fn listen(
     Ok(ids)
 }
 
-/// Ends a connection that has subscriptions which its user may not have any more.
-pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) {
-    let Some(rights) = conn.permissions() else { return };
-    let of_queues = connection.with_client(|client| {
-        let readers = client.readers.values();
-        readers.flat_map(|reader| reader.filters()).collect::<Vec<_>>()
+/// Whether all subscriptions are still permitted after a reload. The core leaves denied subjects out of live wildcards.
+pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let ids = connection.with_client(|client| {
+        // They were declared under the old permissions.
+        client.queues.clear();
+        let ids = client
+            .subscriptions
+            .values()
+            .filter_map(|subscribed| match subscribed {
+                Subscribed::Live { ids, .. } => Some(ids),
+                _ => None,
+            });
+        ids.flatten().cloned().collect::<Vec<_>>()
     });
-    let is_live = |id: &[u8]| matches!(Id::read(id), Id::Live(live) if !live.key.starts_with(TEMPORARY));
-    let mut subscriptions = conn.all_subscriptions();
-    subscriptions.retain(|subscription| is_live(subscription.id()));
-    let live = subscriptions.iter().map(|subscription| subscription.filter());
-    let mut filters = live.chain(of_queues.iter().flatten().map(|filter| &**filter));
-    if !filters.all(|filter| rights.may_subscribe(filter, None)) {
-        let why = "a subscription is no longer authorized";
-        connection.close(CloseReason::refused(why));
-    }
+    let mut live = ids.iter().flatten().filter_map(|id| conn.subscription(id));
+    live.all(|subscription| conn.may_subscribe(subscription.filter(), None))
+        && consumers::recheck(connection).is_ok()
 }
 
 pub(crate) fn unsubscribe(
@@ -267,26 +255,11 @@ pub(crate) fn unsubscribe(
             }
         }
         Some(Subscribed::Queue(number)) => drop(reader::end(connection, conn, number)),
-        Some(Subscribed::Durable(number)) => {
-            let stream = reader::end(connection, conn, number);
-            // As with RabbitMQ, its queue goes with it if the client says so again.
-            if let Some(stream) = stream.filter(|_| is_durable(frame)) {
-                let work =
-                    async move |store: Arc<Store>| match store.queues.order(&stream, Order::Delete).await {
-                        Ok(()) | Err(Error::StreamNotFound) => Ok(()),
-                        Err(error) => Err(error.into()),
-                    };
-                return Ok(delete(connection, frame, work));
-            }
-        }
-        Some(Subscribed::Bound {
-            reader,
-            is_durable: stays,
-        }) => {
-            let stream = reader::end(connection, conn, reader);
-            if let Some(stream) = stream.filter(|_| !stays || is_durable(frame)) {
-                let work = async move |store: Arc<Store>| exchanges::remove(&store, &stream).await;
-                return Ok(delete(connection, frame, work));
+        Some(Subscribed::Durable(number) | Subscribed::Bound { reader: number, .. }) => {
+            // As with RabbitMQ, a durable queue is deleted only if the client repeats the header.
+            let is_deleted = |reader: &Reader| reader.wish().life.owner.is_some() || is_durable(frame);
+            if let Some(reader) = reader::end(connection, conn, number).filter(is_deleted) {
+                return Ok(delete(connection, frame, &reader));
             }
         }
     }
@@ -294,15 +267,19 @@ pub(crate) fn unsubscribe(
 }
 
 /// Has the queue of a subscription removed with all that it holds, and answers then.
-fn delete<W>(connection: &Connection, frame: &Frame<'_>, work: impl FnOnce(Arc<Store>) -> W) -> Turn
-where
-    W: Future<Output = Result<(), mainstem_topology::Refusal>> + Send + 'static,
-{
+fn delete(connection: &Connection, frame: &Frame<'_>, reader: &Reader) -> Turn {
     let receipt = frame.receipt().map(Cow::into_owned);
-    let Some(store) = connection.local.front.store() else {
+    let principal = connection.with_client(|client| client.principal.clone());
+    let (Some(store), Some(principal)) = (connection.local.front.store(), principal) else {
         return Turn::Done;
     };
-    let deleting = store.runtime.spawn(work(Arc::clone(&store)));
+    let (wish, queue) = (reader.wish().clone(), reader.stream().clone());
+    let deleting = store.runtime.clone().spawn(async move {
+        match wish.life.owner {
+            Some(_) => Ok(store.queues.expire(&queue).await?),
+            None => store.queues.delete(&principal, &wish, &queue).await,
+        }
+    });
     connection.session.borrow_mut().step = Some(Step::new(async move {
         let deleted = deleting.await.unwrap_or(Err(Error::NotAvailable.into()));
         let then: Then = Box::new(move |connection, conn| match deleted {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::Node;
-use mainstem_queues::{Outcome, tell_workers};
+use mainstem_queues::{Outcome, Queues, tell_workers};
 use mainstem_streams::error::Error;
 use mainstem_streams::{Published, StreamRef};
 
@@ -27,9 +27,15 @@ impl Tickets {
     }
 
     /// As [`Outlet::captures_changed`](mainstem_streams::Outlet::captures_changed).
-    pub fn captures_changed(&self, stream: &StreamRef, old: &[Box<str>], new: &[Box<str>]) {
+    pub fn captures_changed(
+        &self,
+        queues: &Arc<Queues>,
+        stream: &StreamRef,
+        old: &[Box<str>],
+        new: &[Box<str>],
+    ) {
         let account = self.node.accounts.get_or_create(stream.account());
-        self.captures.changed(&account, stream, old, new);
+        self.captures.changed(&account, queues, stream, old, new);
     }
 
     /// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.

@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_queues::consumers;
 use wire_stomp::encode::HEART_BEAT;
 
 use crate::connection::Connection;
 use crate::error::CloseReason;
-use crate::reader;
 
 /// Time between two looks at a client that promised no signs of life, and wants none.
 const SELDOM: Duration = Duration::from_secs(300);
@@ -29,9 +29,7 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     if now >= next_look {
         look(connection, conn, now);
     }
-    if connection.local.own.readers.borrow().contains(&conn.id()) {
-        reader::pump(connection, conn);
-    }
+    consumers::pump(connection, conn);
 }
 
 /// Looks whether the client is still there, shows that the broker is, and says when that is done next.

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use mainstem_core::Conn;
+use mainstem_queues::consumers;
 use wire_stomp::Frame;
 
 use crate::acks::{self, Answer};
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
-use crate::reader;
 use crate::send::{self, Message, To};
 use crate::session::{Buffer, Turn, done};
 
@@ -21,18 +21,21 @@ const ACT_BYTES: usize = 128;
 #[derive(Default)]
 pub(crate) struct Transactions {
     open: HashMap<Box<str>, Vec<Act>, foldhash::fast::RandomState>,
-    bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 enum Act {
-    Send(Message, Vec<u8>),
+    /// With its payload and its `destination` header.
+    Send(Message, Vec<u8>, Box<str>),
     Answer(Answer),
 }
 
 impl Act {
     fn bytes(&self) -> usize {
         match self {
-            Self::Send(message, payload) => ACT_BYTES + message.bytes(self.parts().max(1), payload),
+            Self::Send(message, payload, destination) => {
+                ACT_BYTES + destination.len() + message.bytes(self.parts().max(1), payload)
+            }
             Self::Answer(_) => ACT_BYTES,
         }
     }
@@ -40,13 +43,13 @@ impl Act {
     /// Answers of streams that it is done with.
     fn parts(&self) -> usize {
         match self {
-            Self::Send(Message { to: To::Live(_), .. }, _) => 0,
+            Self::Send(Message { to: To::Live(_), .. }, ..) => 0,
             Self::Send(
                 Message {
                     to: To::Queues(streams),
                     ..
                 },
-                _,
+                ..,
             ) => streams.len(),
             Self::Answer(_) => 1,
         }
@@ -74,10 +77,15 @@ pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>)
 pub(crate) fn send(
     connection: &Connection,
     name: &str,
+    destination: &str,
     message: Message,
     payload: &[u8],
 ) -> Result<(), Refusal> {
-    add(connection, name, Act::Send(message, payload.to_vec()))
+    add(
+        connection,
+        name,
+        Act::Send(message, payload.to_vec(), destination.into()),
+    )
 }
 
 /// An acknowledgement for later.
@@ -114,6 +122,12 @@ fn take(connection: &Connection, name: &str) -> Result<Vec<Act>, Refusal> {
 /// Does all of it. The receipt comes when streams have all that is for them.
 pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
     let acts = take(connection, &frame.require("transaction")?)?;
+    // The configuration may have been reloaded since the sends.
+    for act in &acts {
+        if let Act::Send(_, payload, destination) = act {
+            send::authorize(connection, conn, destination, payload.len())?;
+        }
+    }
     let parts = acts.iter().map(Act::parts).sum();
     if parts == 0 {
         acts.into_iter()
@@ -126,14 +140,14 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
     let number = number.unwrap_or_default();
     acts.into_iter()
         .try_for_each(|act| run(connection, conn, act, number))?;
-    reader::pump(connection, conn);
+    consumers::pump(connection, conn);
     Ok(Turn::Done)
 }
 
 fn run(connection: &Connection, conn: &Rc<Conn>, act: Act, number: u64) -> Result<(), Refusal> {
     match act {
         Act::Answer(answer) => acks::apply(connection, conn, answer, Some(number)),
-        Act::Send(message, payload) => match &message.to {
+        Act::Send(message, payload, _) => match &message.to {
             To::Queues(streams) => {
                 let ways = message.ways(connection, streams);
                 send::store(connection, conn, &ways, (&message, &payload), number)

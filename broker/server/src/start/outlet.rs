@@ -9,16 +9,18 @@ use front_nats::jetstream::JetStream;
 use mainstem_core::Node;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
+use mainstem_routing::{BoxFuture, Router};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{
-    Advisory, Cause, ConsumerRef, DeadLetters, Delivery, FrontId, Outlet, Published, QueuePolicy, Room, Said,
-    Selector, Status, StreamRef, Target,
+    Advisory, Cause, ConsumerRef, DeadLetters, Delivery, Error, FrontId, Outlet, Published, QueuePolicy,
+    Room, Said, Selector, Status, StreamRef, Target,
 };
 
 /// Consumers are JetStream's, but for those of MQTT's shared subscriptions and of queues; publishes are answered by the front
 /// that they came by.
 pub(super) struct Fronts {
     pub(super) node: Arc<Node>,
+    pub(super) router: Arc<Router>,
     pub(super) jetstream: Arc<JetStream>,
     pub(super) mqtt: Arc<front_mqtt::Tickets>,
     pub(super) stomp: Arc<front_stomp::Tickets>,
@@ -64,6 +66,7 @@ impl Outlet for Fronts {
 
     fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         match front {
+            FrontId::ROUTER => self.router.published(account, outcomes),
             FrontId::MQTT => self.mqtt.published(outcomes),
             FrontId::AMQP => front_amqp::published(&self.node, outcomes),
             FrontId::STOMP => self.stomp.published(outcomes),
@@ -81,10 +84,16 @@ impl Outlet for Fronts {
         self.jetstream.pass_on(consumer, said);
     }
 
-    fn captures_changed(&self, stream: &StreamRef, old: &[Box<str>], new: &[Box<str>]) {
-        self.jetstream.captures_changed(stream, old, new);
+    fn catch_up(&self, stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
+        self.router.catch_up(stream)
+    }
+
+    fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        let (old, new) = (&[], config.map_or(&[][..], |config| &config.subjects));
+        self.queues.stream_changed(stream, config.is_some());
+        self.router.stream_changed(stream, config);
         self.mqtt.captures_changed(stream, old, new);
-        self.stomp.captures_changed(stream, old, new);
+        self.stomp.captures_changed(&self.queues, stream, old, new);
         self.exchanges.captures_changed(stream, old, new);
     }
 
@@ -127,6 +136,15 @@ impl Outlet for Fronts {
 
     fn unpack(&self, batch: &Batch<'_>, from: u32, show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>) {
         self.kafka.unpack(batch, from, show);
+    }
+
+    fn try_unpack(
+        &self,
+        batch: &Batch<'_>,
+        from: u32,
+        show: &mut dyn FnMut(u32, Native<'_>) -> ControlFlow<()>,
+    ) -> bool {
+        self.kafka.try_unpack(batch, from, show)
     }
 
     fn thin(&self, batch: &Batch<'_>, gone: &[u64]) -> Option<Vec<u8>> {

@@ -35,11 +35,17 @@ impl Broker {
         front.access.reload(&new.auth, &front.node.accounts);
         self.serving.reload(nats).await;
         self.others.reload(others).await;
+        if let Some(running) = &self.streams {
+            running.queues.reauthorize().await;
+        }
         let is_open = front.access.users().admits_anonymous();
         self.others.rebind(&new, is_open).await;
         if is_open && !was_open {
             tracing::warn!("clients can now connect without credentials");
             announce::exposure(self);
+        }
+        for warning in &new.warnings {
+            tracing::warn!("{warning}");
         }
         for setting in &kept {
             tracing::warn!("{setting} changed in the configuration: the change takes effect after a restart");

@@ -12,6 +12,7 @@ use front_nats::Front;
 use front_nats::jetstream::{GuestFront, JetStream};
 use mainstem_admin::{HealthCheck, Unhealthy};
 use mainstem_queues::{Inboxes, Queues};
+use mainstem_routing::Router;
 use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
 use mainstem_topology::Topologies;
@@ -50,6 +51,7 @@ const NATS_FOLDER: &str = "jetstream";
 pub(super) struct Live {
     pub(super) store: Arc<Storage>,
     pub(super) streams: Arc<Streams>,
+    pub(super) router: Arc<Router>,
 }
 
 /// Those that run now: a reload may end them, and start others.
@@ -61,6 +63,7 @@ impl Shown {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = running.map(|running| Live {
             store: Arc::clone(&running.store),
             streams: Arc::clone(&running.streams),
+            router: Arc::clone(&running.router),
         });
     }
 
@@ -92,7 +95,9 @@ const MAX_UNNAMED: usize = 64;
 pub(super) struct Running {
     pub(super) store: Arc<Storage>,
     pub(super) streams: Arc<Streams>,
+    pub(super) router: Arc<Router>,
     pub(super) front: Arc<JetStream>,
+    pub(super) queues: Arc<Queues>,
     mqtt: Arc<front_mqtt::Front>,
     stomp: Arc<front_stomp::Front>,
     amqp: Arc<front_amqp::Front>,
@@ -166,12 +171,23 @@ pub(super) async fn start(
     };
     let (mqtt, stomp) = (&others.mqtt.front, &others.stomp.front);
     let (amqp, kafka) = (&others.amqp.front, &others.kafka.front);
+    let router = Router::new(
+        &front.node,
+        Arc::<JetStream>::clone(&jetstream),
+        cluster.is_some(),
+        Handle::current(),
+    );
     let tickets = front_mqtt::Tickets::new(&front.node);
     let of_stomp = front_stomp::Tickets::new(&front.node);
     let exchanges = Arc::new(Exchanges::default());
-    let queues = Arc::new(Queues::new(Arc::<Exchanges>::clone(&exchanges)));
+    let queues = Arc::new(Queues::new(
+        Arc::<Exchanges>::clone(&exchanges),
+        &front.node,
+        Arc::clone(&front.access),
+    ));
     let outlet = Arc::new(Fronts {
         node: Arc::clone(&front.node),
+        router: Arc::clone(&router),
         jetstream: Arc::clone(&jetstream),
         mqtt: Arc::clone(&tickets),
         stomp: Arc::clone(&of_stomp),
@@ -205,15 +221,16 @@ pub(super) async fn start(
             source,
         })?;
     }
+    router.open(&streams);
     jetstream.open(Arc::clone(&streams), &Handle::current());
     streams.serve(Service::Mqtt, &tickets, |mqtt, request| mqtt.asked(request));
     streams.serve(Service::Kafka, kafka, |kafka, request| kafka.asked(request));
     streams.serve(Service::Queues, &queues, |queues, request| queues.asked(request));
     let of_mqtt = front_mqtt::Store::new(&mqtt, Arc::clone(&streams), tickets, Handle::current());
     mqtt.set_store(Some(of_mqtt));
-    queues.open(&streams);
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     streams.serve(Service::Topology, &topologies, Topologies::answer);
+    queues.open(&streams, &topologies);
     exchanges.open(&topologies, &streams);
     let of_amqp = front_amqp::Store::new(
         &front.node,
@@ -222,7 +239,7 @@ pub(super) async fn start(
         Handle::current(),
     );
     amqp.set_store(Some(of_amqp));
-    let ways = (Arc::clone(&streams), queues, topologies);
+    let ways = (Arc::clone(&streams), Arc::clone(&queues), topologies);
     let of_stomp = front_stomp::Store::new(&front.node, ways, of_stomp, Handle::current());
     stomp.set_store(Some(of_stomp));
     kafka.set_streams(Some(Arc::clone(&streams)));
@@ -230,7 +247,9 @@ pub(super) async fn start(
     Ok(Some(Running {
         store: Arc::new(store),
         streams,
+        router,
         front: jetstream,
+        queues,
         mqtt: Arc::clone(mqtt),
         stomp: Arc::clone(stomp),
         amqp: Arc::clone(amqp),
@@ -382,6 +401,7 @@ impl Running {
     /// Ends while the broker goes on: what was stored is closed, and can be opened again.
     pub(super) async fn end(mut self) {
         self.stop().await;
+        self.router.close();
         self.front.retire().await;
         if let Some(runtime) = self.runtime.take() {
             // Its tasks hold the store.

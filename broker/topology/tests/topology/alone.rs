@@ -72,28 +72,31 @@ async fn who_declares_again_has_to_mean_the_same() {
         })
     };
     let fanout = Exchange::new("fanout", &Table::default());
-    assert_eq!(topology.declare("e", &fanout).await, differs("type"));
+    assert_eq!(topology.declare("e", &fanout, None).await, differs("type"));
     assert_eq!(
-        topology.declare("e", &auto_delete("direct")).await,
+        topology.declare("e", &auto_delete("direct"), None).await,
         differs("auto_delete")
     );
     let mut buffer = Vec::new();
     let alternate = Table::build(&mut buffer, [("alternate-exchange", Value::Text(b"x"))]);
     let other = Exchange::new("direct", &alternate);
-    assert_eq!(topology.declare("e", &other).await, differs("alternate-exchange"));
+    assert_eq!(
+        topology.declare("e", &other, None).await,
+        differs("alternate-exchange")
+    );
     assert_eq!(topology.exchange("e").unwrap().kind, "direct".into());
     assert_eq!(topology.exchange("f"), Err(Refusal::NoExchange("f".into())));
     for name in ["amq.mine", ""] {
         let reserved = Err(Refusal::Reserved(name.into()));
-        assert_eq!(topology.declare(name, &fanout).await, reserved);
+        assert_eq!(topology.declare(name, &fanout, None).await, reserved);
         assert_eq!(topology.delete(name, false).await, reserved);
     }
     let unknown = Exchange::new("x-odd", &Table::default());
     assert!(matches!(
-        topology.declare("x", &unknown).await,
+        topology.declare("x", &unknown, None).await,
         Err(Refusal::Kind(_))
     ));
-    let too_long = topology.declare(&"x".repeat(256), &fanout).await;
+    let too_long = topology.declare(&"x".repeat(256), &fanout, None).await;
     assert!(matches!(too_long, Err(Refusal::TooLong { .. })));
     node.stop().await;
 }
@@ -105,16 +108,19 @@ async fn what_does_not_fit_an_exchange_is_refused_and_not_stored() {
     let topology = node.topology().await;
     declare(&topology, "hash", "x-consistent-hash").await;
     let (queue, none) = (Destination::Queue("q"), Table::default());
-    let refused = topology.bind("hash", queue, b"heavy", &none).await;
+    let refused = topology.bind("hash", queue, b"heavy", &none, None).await;
     assert!(matches!(refused, Err(Refusal::Binding(_))));
     let mut buffer = Vec::new();
     let odd = Table::build(&mut buffer, [("x-match", Value::Text(b"most"))]);
-    let refused = topology.bind("amq.headers", queue, b"", &odd).await;
+    let refused = topology.bind("amq.headers", queue, b"", &odd, None).await;
     assert!(matches!(refused, Err(Refusal::Binding(_))));
     let no_exchange = Err(Refusal::NoExchange("none".into()));
-    assert_eq!(topology.bind("none", queue, b"", &none).await, no_exchange);
+    assert_eq!(topology.bind("none", queue, b"", &none, None).await, no_exchange);
     let nowhere = Destination::Exchange("none");
-    assert_eq!(topology.bind("hash", nowhere, b"1", &none).await, no_exchange);
+    assert_eq!(
+        topology.bind("hash", nowhere, b"1", &none, None).await,
+        no_exchange
+    );
     assert_eq!(topology.bindings(None, 9), []);
     // There is nothing to remove, and that is no mistake.
     assert_eq!(topology.unbind("none", queue, b"", &none).await, Ok(()));
@@ -125,10 +131,10 @@ async fn what_does_not_fit_an_exchange_is_refused_and_not_stored() {
     });
     bind(&topology, "amq.direct", "q", "a").await;
     bind(&topology, "amq.direct", "q", "a").await;
-    let refused = topology.bind("amq.direct", queue, b"b", &none).await;
+    let refused = topology.bind("amq.direct", queue, b"b", &none, None).await;
     assert!(matches!(refused, Err(Refusal::TooMany { max: 1, .. })));
     let one_more = Exchange::new("direct", &none);
-    let refused = topology.declare("e", &one_more).await;
+    let refused = topology.declare("e", &one_more, None).await;
     assert!(matches!(refused, Err(Refusal::TooMany { max: 6, .. })));
     node.stop().await;
 }
@@ -144,10 +150,13 @@ async fn the_order_of_arguments_does_not_matter() {
     let turned = Table::build(&mut turned, [other, one]);
     let queue = Destination::Queue("q");
     topology
-        .bind("amq.headers", queue, b"", &arguments)
+        .bind("amq.headers", queue, b"", &arguments, None)
         .await
         .unwrap();
-    topology.bind("amq.headers", queue, b"", &turned).await.unwrap();
+    topology
+        .bind("amq.headers", queue, b"", &turned, None)
+        .await
+        .unwrap();
     assert_eq!(topology.bindings(None, 9).len(), 1);
     let routed = || route_with(&topology, "amq.headers", "", &[one, other]).unwrap();
     assert_eq!(routed(), ["q"]);
@@ -162,7 +171,10 @@ async fn exchanges_go_with_their_last_binding_if_they_are_to() {
     let node = Node::on(&disk, None).await;
     let topology = node.topology().await;
     for name in ["first", "second"] {
-        topology.declare(name, &auto_delete("fanout")).await.unwrap();
+        topology
+            .declare(name, &auto_delete("fanout"), None)
+            .await
+            .unwrap();
     }
     bind_exchange(&topology, "first", "second", "").await;
     bind(&topology, "second", "q", "").await;
@@ -172,7 +184,7 @@ async fn exchanges_go_with_their_last_binding_if_they_are_to() {
         internal: true,
         ..auto_delete("direct")
     };
-    topology.declare("inside", &internal).await.unwrap();
+    topology.declare("inside", &internal, None).await.unwrap();
     assert!(topology.is_internal("inside") && !topology.is_internal("first"));
     bind(&topology, "inside", "q", "").await;
     let in_use = Err(Refusal::InUse("second".into()));

@@ -73,7 +73,7 @@ async fn keep_binding(topology: Arc<Topology>, queue: String) -> Vec<String> {
         let destination = Destination::Queue(&queue);
         let none = Table::default();
         match topology
-            .bind("amq.direct", destination, key.as_bytes(), &none)
+            .bind("amq.direct", destination, key.as_bytes(), &none, None)
             .await
         {
             Ok(()) => bound.push(key),

@@ -9,7 +9,7 @@ use mainstem_storage::sim::{Disk, SimStorage};
 use mainstem_storage::{LogStore, StateStore};
 use mainstem_streams::{
     Advisory, Clock, Cluster, ConsumerRef, Delivery, FrontId, Options, Outlet, Parts, Published, Room, Said,
-    Service, Sleep, Status, StreamRef, Streams, SystemClock, Target,
+    Service, Sleep, Status, Streams, SystemClock, Target,
 };
 use mainstem_topology::{Destination, Exchange, Message, Refusal, Topologies, Topology};
 use tokio::runtime::Handle;
@@ -40,8 +40,6 @@ impl Outlet for Front {
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
     fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
-
-    fn captures_changed(&self, _stream: &StreamRef, _old: &[Box<str>], _new: &[Box<str>]) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }
@@ -131,7 +129,7 @@ impl Node {
 /// As clients declare them mostly.
 pub async fn declare(topology: &Topology, name: &str, kind: &str) {
     let exchange = Exchange::new(kind, &Table::default());
-    topology.declare(name, &exchange).await.unwrap();
+    topology.declare(name, &exchange, None).await.unwrap();
 }
 
 pub fn auto_delete(kind: &str) -> Exchange {
@@ -143,7 +141,7 @@ pub fn auto_delete(kind: &str) -> Exchange {
 
 pub async fn bind(topology: &Topology, source: &str, queue: &str, key: &str) {
     let (queue, none) = (Destination::Queue(queue), Table::default());
-    let bound = topology.bind(source, queue, key.as_bytes(), &none);
+    let bound = topology.bind(source, queue, key.as_bytes(), &none, None);
     bound.await.unwrap();
 }
 
@@ -156,7 +154,7 @@ pub async fn unbind(topology: &Topology, source: &str, queue: &str, key: &str) {
 /// Binds an exchange.
 pub async fn bind_exchange(topology: &Topology, source: &str, exchange: &str, key: &str) {
     let (exchange, none) = (Destination::Exchange(exchange), Table::default());
-    let bound = topology.bind(source, exchange, key.as_bytes(), &none);
+    let bound = topology.bind(source, exchange, key.as_bytes(), &none, None);
     bound.await.unwrap();
 }
 

@@ -45,6 +45,8 @@ pub const MAX_BYTES: usize = 64 << 10;
 
 /// So many parentheses, `NOT`s and signs may stand within each other.
 pub const MAX_DEPTH: usize = 64;
+/// How often a selector may scan a whole header value, in `LIKE` or to compare two headers.
+pub const MAX_SCANS: usize = 64;
 
 /// A text that is no selector.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -121,7 +121,7 @@ fn connected(wanted: &Wanted) -> Vec<Shown> {
 fn describe(pair: &Pair<Session>, wanted: &Wanted) -> Option<Shown> {
     let facts = &pair.connection.facts;
     let shown = pair.connection.with_client(|client| {
-        let account = &client.identity.account.name;
+        let account = &client.principal.account().name;
         if wanted.account.as_deref().is_some_and(|only| only != account) {
             return None;
         }
@@ -140,7 +140,7 @@ fn describe(pair: &Pair<Session>, wanted: &Wanted) -> Option<Shown> {
         Some(Shown {
             connection: pair.conn.id(),
             account: account.clone(),
-            user: client.identity.user.as_deref().map(str::to_owned),
+            user: client.principal.user().map(str::to_owned),
             address: facts.peer.to_string(),
             tls: facts.tls.is_some(),
             since: jiff::Timestamp::try_from(facts.started_at)

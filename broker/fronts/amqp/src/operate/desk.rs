@@ -3,13 +3,16 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mainstem_core::auth::Principal;
 use mainstem_front::desk::{self, Asked, Operator};
+use mainstem_queues::permissions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{exchanges, policies, queues};
 use crate::error::Refusal;
 use crate::front::Front;
+use crate::queue::Asker;
 
 pub(crate) type Desk = desk::Desk<Clerk>;
 
@@ -30,7 +33,7 @@ struct Scope {
 }
 
 /// As a client sees its account.
-pub(super) const VHOST: &str = "/";
+const VHOST: &str = "/";
 
 impl desk::Clerk for Clerk {
     const PREFIX: &'static str = "$JS.API.AMQP.";
@@ -53,6 +56,16 @@ impl desk::Clerk for Clerk {
     /// Nodes that can not be reached hold up changes of exchanges for a while.
     const PATIENCE: Duration = Duration::from_secs(30);
 
+    /// Lists show no messages. A malformed request passes, to be answered with its error.
+    fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
+        match verb.split_once('.') {
+            Some((_, "LIST")) => true,
+            Some(("QUEUE", _)) => queues::permits(principal, verb, body).unwrap_or(true),
+            Some(("EXCHANGE" | "BINDING", _)) => exchanges::permits(principal, verb, body).unwrap_or(true),
+            _ => permissions::change_policies(principal).is_ok(),
+        }
+    }
+
     async fn answer(&self, desk: &Desk, asked: &Asked) -> Option<Result<Value, String>> {
         let front = self.0.upgrade()?;
         let Some(store) = front.store() else {
@@ -61,30 +74,41 @@ impl desk::Clerk for Clerk {
         let account = desk::read(&asked.body)
             .and_then(|scope: Scope| desk.scope(asked.account, scope.account.as_deref()));
         let account = match account {
-            Ok(account) => account.map(|account| account.name.as_str().into()),
+            Ok(account) => account,
             Err(problem) => return Some(Err(problem)),
         };
         if asked.verb == "QUEUE.LIST" {
+            let account = account.map(|account| account.name.as_str().into());
             return Some(queues::list(&store, account, &asked.body).await);
         }
         let Some(account) = account else {
             return Some(Err("account is ambiguous: specify one with --account".to_owned()));
         };
-        let body = &asked.body;
+        // What an unrestricted user or the system account declares here has no owner.
+        let principal = asked
+            .principal
+            .clone()
+            .filter(|principal| principal.account().id == account.id);
+        let asker = Asker {
+            principal: principal.unwrap_or_else(|| Principal::service("operator", account, None)),
+            vhost: VHOST.into(),
+            owner: "".into(),
+        };
+        let (account, body) = (asker.account(), &asked.body);
         let done = match asked.verb {
-            "QUEUE.DECLARE" => queues::declare(&store, account, body).await,
-            "QUEUE.DELETE" => queues::delete(&store, account, body).await,
-            "QUEUE.PURGE" => queues::purge(&store, account, body).await,
-            "EXCHANGE.LIST" => exchanges::list(&store, &account).await,
-            "EXCHANGE.DECLARE" => exchanges::declare(&store, &account, body).await,
-            "EXCHANGE.DELETE" => exchanges::delete(&store, &account, body).await,
-            "BINDING.LIST" => exchanges::bindings(&store, &account, body).await,
-            "POLICY.LIST" => Ok(json!({ "policies": store.queues.policies(&account) })),
-            "POLICY.SET" => policies::set(&store, account, body).await,
-            "POLICY.REMOVE" => policies::remove(&store, account, body).await,
-            "BINDING.ADD" => exchanges::bind(&store, account, body, true).await,
+            "QUEUE.DECLARE" => queues::declare(&store, &asker, body).await,
+            "QUEUE.DELETE" => queues::delete(&store, &asker, body).await,
+            "QUEUE.PURGE" => queues::purge(&store, &asker, body).await,
+            "EXCHANGE.LIST" => exchanges::list(&store, account).await,
+            "EXCHANGE.DECLARE" => exchanges::declare(&store, &asker, body).await,
+            "EXCHANGE.DELETE" => exchanges::delete(&store, &asker, body).await,
+            "BINDING.LIST" => exchanges::bindings(&store, account, body).await,
+            "POLICY.LIST" => Ok(json!({ "policies": store.queues.policies(account) })),
+            "POLICY.SET" => policies::set(&store, &asker, body).await,
+            "POLICY.REMOVE" => policies::remove(&store, &asker, body).await,
+            "BINDING.ADD" => exchanges::bind(&store, &asker, body, true).await,
             // There is no other verb.
-            _ => exchanges::bind(&store, account, body, false).await,
+            _ => exchanges::bind(&store, &asker, body, false).await,
         };
         Some(done)
     }

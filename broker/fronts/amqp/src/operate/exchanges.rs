@@ -1,17 +1,19 @@
 //! Exchanges and bindings, as operators ask for them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use mainstem_core::auth::Principal;
 use mainstem_front::desk;
-use mainstem_topology::{Binding, Destination, Exchange, Place, Refusal};
+use mainstem_queues::{QueueError, permissions};
+use mainstem_topology::{Binding, Destination, Exchange, Link, Place};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use wire_amqp::Table;
 
-use super::queues::{asker, named, told};
+use super::queues::{named, told};
 use super::table;
 use crate::exchanges::topology;
+use crate::queue::Asker;
 use crate::store::Store;
 
 /// Bindings of a page.
@@ -45,7 +47,7 @@ pub(super) async fn list(store: &Store, account: &str) -> Result<Value, String> 
     Ok(json!({ "exchanges": exchanges.collect::<Vec<_>>() }))
 }
 
-pub(super) async fn declare(store: &Store, account: &str, body: &[u8]) -> Result<Value, String> {
+pub(super) async fn declare(store: &Store, asker: &Asker, body: &[u8]) -> Result<Value, String> {
     let wanted: Described = desk::read(body)?;
     let name = named(wanted.name)?;
     let arguments = table::write(&wanted.arguments)?;
@@ -57,8 +59,12 @@ pub(super) async fn declare(store: &Store, account: &str, body: &[u8]) -> Result
         internal: wanted.internal,
         ..Exchange::new(&kind, &arguments)
     };
-    let topology = topology(store, account).await.map_err(told)?;
-    done(topology.declare(&name, &exchange).await)
+    done(
+        store
+            .queues
+            .declare_exchange(&asker.principal, &name, &exchange)
+            .await,
+    )
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -68,13 +74,18 @@ struct Delete {
     if_unused: bool,
 }
 
-pub(super) async fn delete(store: &Store, account: &str, body: &[u8]) -> Result<Value, String> {
+pub(super) async fn delete(store: &Store, asker: &Asker, body: &[u8]) -> Result<Value, String> {
     let wanted: Delete = desk::read(body)?;
     let name = named(wanted.name)?;
-    let topology = topology(store, account).await.map_err(told)?;
+    let topology = topology(store, asker.account()).await.map_err(told)?;
     // To a client that would be what it wants; who types a name wants to know that it is wrong.
     topology.exchange(&name).map_err(|refusal| refusal.to_string())?;
-    done(topology.delete(&name, wanted.if_unused).await)
+    done(
+        store
+            .queues
+            .delete_exchange(&asker.principal, &name, wanted.if_unused)
+            .await,
+    )
 }
 
 /// A binding, in the words of RabbitMQ's definitions.
@@ -87,6 +98,28 @@ struct Bound {
     destination_type: Option<Box<str>>,
     routing_key: String,
     arguments: BTreeMap<String, Value>,
+}
+
+impl Bound {
+    fn link(&self) -> Result<Link<'_>, String> {
+        if self.source.is_empty() || self.destination.is_empty() {
+            return Err("name is missing".to_owned());
+        }
+        let destination = match self.destination_type.as_deref() {
+            None | Some("queue") => Destination::Queue(&self.destination),
+            Some("exchange") => Destination::Exchange(&self.destination),
+            Some(other) => {
+                return Err(format!(
+                    "invalid binding destination type {other:?}; allowed: queue, exchange"
+                ));
+            }
+        };
+        Ok(Link {
+            source: &self.source,
+            destination,
+            key: Some(self.routing_key.as_bytes()),
+        })
+    }
 }
 
 impl From<Binding> for Bound {
@@ -131,37 +164,35 @@ pub(super) async fn bindings(store: &Store, account: &str, body: &[u8]) -> Resul
 }
 
 /// Adds a binding, or removes it.
-pub(super) async fn bind(
-    store: &Arc<Store>,
-    account: Box<str>,
-    body: &[u8],
-    is_made: bool,
-) -> Result<Value, String> {
+pub(super) async fn bind(store: &Store, asker: &Asker, body: &[u8], is_made: bool) -> Result<Value, String> {
     let wanted: Bound = desk::read(body)?;
-    let topology = topology(store, &account).await.map_err(told)?;
-    let (source, destination) = (named(wanted.source)?, named(wanted.destination)?);
-    let leads_to = match wanted.destination_type.as_deref() {
-        None | Some("queue") => {
-            // It has to be there, and nobody's own.
-            asker(account).find(store, &destination).await.map_err(told)?;
-            Destination::Queue(&destination)
-        }
-        Some("exchange") => Destination::Exchange(&destination),
-        Some(other) => {
-            return Err(format!(
-                "invalid binding destination type {other:?}; allowed: queue, exchange"
-            ));
-        }
-    };
+    let link = wanted.link()?;
+    if let Destination::Queue(queue) = link.destination {
+        // It must exist, and not be exclusive.
+        asker.find(store, queue).await.map_err(told)?;
+    }
     let arguments = table::write(&wanted.arguments)?;
     let arguments = Table::new(&arguments).map_err(|error| error.to_string())?;
-    let key = wanted.routing_key.as_bytes();
     done(match is_made {
-        true => topology.bind(&source, leads_to, key, &arguments).await,
-        false => topology.unbind(&source, leads_to, key, &arguments).await,
+        true => store.queues.bind(&asker.principal, link, &arguments).await,
+        false => store.queues.unbind(&asker.principal, link, &arguments).await,
     })
 }
 
-fn done(done: Result<(), Refusal>) -> Result<Value, String> {
+pub(super) fn permits(who: &Principal, verb: &str, body: &[u8]) -> Result<bool, String> {
+    let decision = match verb {
+        "EXCHANGE.DECLARE" => {
+            let wanted: Described = desk::read(body)?;
+            let alternate = wanted.arguments.get("alternate-exchange").and_then(Value::as_str);
+            permissions::declare_exchange(who, &wanted.name, alternate)
+        }
+        "EXCHANGE.DELETE" => permissions::delete_exchange(who, &desk::read::<Delete>(body)?.name),
+        "BINDING.ADD" => permissions::bind(who, desk::read::<Bound>(body)?.link()?),
+        _ => permissions::unbind(who, desk::read::<Bound>(body)?.link()?),
+    };
+    Ok(decision.is_ok())
+}
+
+fn done(done: Result<(), QueueError>) -> Result<Value, String> {
     done.map(|()| json!({})).map_err(|refusal| refusal.to_string())
 }

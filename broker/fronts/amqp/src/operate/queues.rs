@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use mainstem_core::auth::Principal;
 use mainstem_front::desk;
-use mainstem_queues::{Arguments, Counts, Life, Value as Argument, Wish, name_of};
+use mainstem_queues::{Arguments, Counts, Life, Value as Argument, Wish, name_of, permissions};
 use mainstem_streams::StreamRef;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::desk::VHOST;
 use crate::error::Refusal;
 use crate::queue::{self, Asker};
 use crate::store::Store;
@@ -168,13 +168,13 @@ struct Declare {
     arguments: BTreeMap<String, Value>,
 }
 
-pub(super) async fn declare(store: &Arc<Store>, account: Box<str>, body: &[u8]) -> Result<Value, String> {
+fn wish(body: &[u8]) -> Result<Wish, String> {
     let wanted: Declare = desk::read(body)?;
     let name = named(wanted.name)?;
     let given = wanted.arguments.iter();
     let given = given.map(|(name, value)| (name, Argument::from(value)));
     let arguments = Arguments::new(given).map_err(|error| error.to_string())?;
-    let wish = Wish {
+    Ok(Wish {
         name,
         is_made: true,
         life: Life {
@@ -184,8 +184,11 @@ pub(super) async fn declare(store: &Arc<Store>, account: Box<str>, body: &[u8]) 
         },
         arguments: Some(arguments),
         ..Wish::default()
-    };
-    let stream = queue::make(&asker(account), store, &wish).await.map_err(told)?;
+    })
+}
+
+pub(super) async fn declare(store: &Arc<Store>, asker: &Asker, body: &[u8]) -> Result<Value, String> {
+    let stream = queue::make(asker, store, &wish(body)?).await.map_err(told)?;
     Ok(json!({ "queues": describe(store, vec![stream]).await }))
 }
 
@@ -197,24 +200,20 @@ struct Name {
     if_empty: bool,
 }
 
-pub(super) async fn delete(store: &Arc<Store>, account: Box<str>, body: &[u8]) -> Result<Value, String> {
+pub(super) async fn delete(store: &Arc<Store>, asker: &Asker, body: &[u8]) -> Result<Value, String> {
     let wanted: Name = desk::read(body)?;
-    let (name, asker) = (named(wanted.name)?, asker(account));
+    let name = named(wanted.name)?;
     // To a client that would be what it wants; who types a name wants to know that it is wrong.
     asker.find(store, &name).await.map_err(told)?;
     let only = (wanted.if_unused, wanted.if_empty);
-    let messages = queue::delete_now(&asker, store, &name, only)
-        .await
-        .map_err(told)?;
+    let messages = queue::delete_now(asker, store, &name, only).await.map_err(told)?;
     Ok(json!({ "messages": messages }))
 }
 
-pub(super) async fn purge(store: &Arc<Store>, account: Box<str>, body: &[u8]) -> Result<Value, String> {
+pub(super) async fn purge(store: &Arc<Store>, asker: &Asker, body: &[u8]) -> Result<Value, String> {
     let wanted: Name = desk::read(body)?;
     let name = named(wanted.name)?;
-    let messages = queue::purge_now(&asker(account), store, &name)
-        .await
-        .map_err(told)?;
+    let messages = queue::purge_now(asker, store, &name).await.map_err(told)?;
     Ok(json!({ "messages": messages }))
 }
 
@@ -225,13 +224,13 @@ pub(super) fn named(name: Box<str>) -> Result<Box<str>, String> {
     }
 }
 
-/// Who has no exclusive queues.
-pub(super) fn asker(account: Box<str>) -> Asker {
-    Asker {
-        account,
-        vhost: VHOST.into(),
-        owner: "".into(),
-    }
+pub(super) fn permits(who: &Principal, verb: &str, body: &[u8]) -> Result<bool, String> {
+    let decision = match verb {
+        "QUEUE.DECLARE" => permissions::declare_queue(who, &wish(body)?),
+        "QUEUE.PURGE" => permissions::read_queue(who, &desk::read::<Name>(body)?.name),
+        _ => permissions::delete_queue(who, &Wish::named(&desk::read::<Name>(body)?.name)),
+    };
+    Ok(decision.is_ok())
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]

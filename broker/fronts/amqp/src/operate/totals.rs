@@ -22,7 +22,15 @@ pub(crate) async fn families(store: &Store) -> Vec<Family> {
     let totals = totals(store).await;
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
+    let suspended = Family::gauge(
+        "mainstem_suspended_routes",
+        "Routes suspended on this node because their owners lost permission, by kind.",
+    );
+    let counts = store.queues.suspended_counts().into_iter();
     vec![
+        counts.fold(suspended, |family, (kind, count)| {
+            family.with(&[("kind", kind)], count as u64)
+        }),
         gauge("mainstem_queues", "Queues that this node leads.", totals.queues),
         gauge(
             "mainstem_queue_left_out",

@@ -4,7 +4,7 @@ use super::expression::{Expression, Kind, Operator};
 use super::pattern::Pattern;
 use super::token::{Lexer, Token};
 use super::value::{Arithmetic, Value, number};
-use super::{MAX_BYTES, MAX_DEPTH, SelectorError};
+use super::{MAX_BYTES, MAX_DEPTH, MAX_SCANS, SelectorError};
 
 type Result<T> = std::result::Result<T, SelectorError>;
 
@@ -24,6 +24,7 @@ pub(super) fn parse(text: &str) -> Result<Expression> {
         token,
         start,
         depth: 0,
+        scans: 0,
     };
     let condition = parser.condition(Parser::any)?;
     match parser.token {
@@ -38,6 +39,7 @@ struct Parser<'a> {
     token: Token<'a>,
     start: usize,
     depth: usize,
+    scans: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -235,7 +237,18 @@ impl<'a> Parser<'a> {
                 return Err(self.lexer.error(start, "ESCAPE takes one character"));
             }
         }
-        Pattern::new(&pattern, escape).map_err(|what| self.lexer.error(start, what))
+        let pattern = Pattern::new(&pattern, escape).map_err(|what| self.lexer.error(start, what))?;
+        self.count_scans(pattern.scans(), start)?;
+        Ok(pattern)
+    }
+
+    fn count_scans(&mut self, scans: usize, start: usize) -> Result<()> {
+        self.scans += scans;
+        if self.scans > MAX_SCANS {
+            let what = format!("too complex: needs more than {MAX_SCANS} scans of header values");
+            return Err(self.lexer.error(start, what));
+        }
+        Ok(())
     }
 
     fn text(&mut self, what: &str) -> Result<String> {
@@ -263,6 +276,7 @@ impl<'a> Parser<'a> {
         let right = self.sum()?;
         let is_equality = matches!(operator, Operator::Equal | Operator::NotEqual);
         match (left.kind(), right.kind()) {
+            (Kind::Header, Kind::Header) => self.count_scans(1, start)?,
             (Kind::Header | Kind::Number, Kind::Header | Kind::Number) => {}
             (left, right) if left != right && left != Kind::Header && right != Kind::Header => {
                 return Err(self.lexer.error(start, "operands have incompatible types"));

@@ -1,15 +1,15 @@
 //! The patterns of `LIKE`.
 
+/// The segments between the `%` signs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Pattern(Vec<Part>);
+pub(super) struct Pattern(Vec<Segment>);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
-    Letter(char),
-    /// `_`
-    AnyLetter,
-    /// `%`
-    Any,
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Segment {
+    /// `None` is `_`.
+    letters: Vec<Option<char>>,
+    /// The same as a string if there is no `_`, which can be searched for in linear time.
+    literal: Option<String>,
 }
 
 impl Pattern {
@@ -17,56 +17,75 @@ impl Pattern {
     /// The escape character stands before something else than `_`, `%` or itself.
     pub(super) fn new(text: &str, escape: Option<char>) -> Result<Self, &'static str> {
         let mut letters = text.chars();
-        let mut parts = Vec::new();
+        let (mut segments, mut current) = (Vec::new(), Vec::new());
         while let Some(letter) = letters.next() {
-            parts.push(match letter {
+            match letter {
                 _ if Some(letter) == escape => match letters.next() {
-                    Some(next) if matches!(next, '_' | '%') || Some(next) == escape => Part::Letter(next),
+                    Some(next) if matches!(next, '_' | '%') || Some(next) == escape => {
+                        current.push(Some(next))
+                    }
                     _ => return Err("the escape character must be followed by _, % or itself"),
                 },
-                '_' => Part::AnyLetter,
-                '%' => Part::Any,
-                _ => Part::Letter(letter),
-            });
-        }
-        Ok(Self(parts))
-    }
-
-    /// Where a letter does not fit, the last `%` takes one more, so the time is at most the product of both lengths.
-    pub(super) fn matches(&self, text: &str) -> bool {
-        let mut parts = &self.0[..];
-        let mut rest = text.chars();
-        // What follows the last `%`, and the text that it was tried on.
-        let mut last = None;
-        loop {
-            let mut next = rest.clone();
-            match (parts.split_first(), next.next()) {
-                (Some((Part::Any, after)), _) => {
-                    last = Some((after, rest.clone()));
-                    parts = after;
-                }
-                (Some((Part::AnyLetter, after)), Some(_)) => {
-                    parts = after;
-                    rest = next;
-                }
-                (Some((Part::Letter(letter), after)), Some(found)) if *letter == found => {
-                    parts = after;
-                    rest = next;
-                }
-                (None, None) => return true,
-                _ => {
-                    let Some((after, tried)) = &mut last else {
-                        return false;
-                    };
-                    if tried.next().is_none() {
-                        return false;
-                    }
-                    parts = after;
-                    rest = tried.clone();
-                }
+                '_' => current.push(None),
+                '%' => segments.push(Segment::new(std::mem::take(&mut current))),
+                _ => current.push(Some(letter)),
             }
         }
+        segments.push(Segment::new(current));
+        Ok(Self(segments))
     }
+
+    /// How often matching can scan the whole text. The first and last segments are anchored, and need no search.
+    pub(super) fn scans(&self) -> usize {
+        let [_, middle @ .., _] = &self.0[..] else {
+            return 0;
+        };
+        let scans = |segment: &Segment| segment.literal.as_ref().map_or(segment.letters.len(), |_| 1);
+        middle.iter().map(scans).max().unwrap_or(0)
+    }
+
+    pub(super) fn matches(&self, text: &str) -> bool {
+        let [first, middle @ .., last] = &self.0[..] else {
+            return self.0.iter().all(|only| only.strip(text) == Some(""));
+        };
+        let rest = first
+            .strip(text)
+            .and_then(|rest| middle.iter().try_fold(rest, |rest, segment| segment.find(rest)));
+        rest.is_some_and(|rest| fits(last.letters.iter().rev(), rest.chars().rev()))
+    }
+}
+
+impl Segment {
+    fn new(letters: Vec<Option<char>>) -> Self {
+        Self {
+            literal: letters.iter().copied().collect(),
+            letters,
+        }
+    }
+
+    /// The text after a match at its start.
+    fn strip<'t>(&self, text: &'t str) -> Option<&'t str> {
+        let mut rest = text.chars();
+        fits(self.letters.iter(), &mut rest).then_some(rest.as_str())
+    }
+
+    /// The text after the first match.
+    fn find<'t>(&self, text: &'t str) -> Option<&'t str> {
+        match &self.literal {
+            Some(literal) => text.split_once(literal.as_str()).map(|(_, rest)| rest),
+            None => text.char_indices().find_map(|(at, _)| self.strip(&text[at..])),
+        }
+    }
+}
+
+fn fits<'a>(
+    mut letters: impl Iterator<Item = &'a Option<char>>,
+    mut text: impl Iterator<Item = char>,
+) -> bool {
+    letters.all(|letter| {
+        text.next()
+            .is_some_and(|found| letter.is_none_or(|letter| letter == found))
+    })
 }
 
 #[cfg(test)]

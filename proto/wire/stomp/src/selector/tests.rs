@@ -228,3 +228,26 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn matching_is_linear_in_the_header() {
+    let (letters, value) = ("a".repeat(30_000), "a".repeat(1 << 20));
+    for pattern in [
+        format!("%{letters}b"),
+        format!("%{letters}b%"),
+        "%a".repeat(9_000) + "b",
+    ] {
+        assert!(
+            !Selector::parse(&format!("h LIKE '{pattern}'"))
+                .unwrap()
+                .matches(|_| Some(&value))
+        );
+    }
+    for text in [
+        format!("h LIKE '%{letters}_b%'"),
+        ["h LIKE '%b%'"; 65].join(" OR "),
+        ["a = b"; 65].join(" OR "),
+    ] {
+        assert!(Selector::parse(&text).unwrap_err().what.contains("too complex"));
+    }
+}

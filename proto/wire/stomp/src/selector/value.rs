@@ -2,6 +2,9 @@
 
 use std::cmp::Ordering;
 
+/// A longer header is not a number: each comparison would parse it again.
+const MAX_NUMBER_BYTES: usize = 128;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Value<'a> {
     /// It reads as whatever it is compared with.
@@ -25,7 +28,7 @@ impl Value<'_> {
     pub(super) fn number(self) -> Option<Self> {
         match self {
             Self::Integer(_) | Self::Float(_) => Some(self),
-            Self::Header(text) => number(text),
+            Self::Header(text) if text.len() <= MAX_NUMBER_BYTES => number(text),
             _ => None,
         }
     }

@@ -1,0 +1,75 @@
+//! The readers of one connection, and their acknowledgements.
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+
+use mainstem_streams::{AckKind, Streams};
+
+use crate::reader::Reader;
+use crate::unconfirmed::Unconfirmed;
+
+/// A map of readers by numbers that are never reused.
+pub struct Readers<R> {
+    pub(super) all: BTreeMap<u32, R>,
+    pub(super) last: u32,
+    pub(super) unconfirmed: Unconfirmed,
+}
+
+impl<R> Default for Readers<R> {
+    fn default() -> Self {
+        Self {
+            all: BTreeMap::new(),
+            last: 0,
+            unconfirmed: Unconfirmed::default(),
+        }
+    }
+}
+
+impl<R> Deref for Readers<R> {
+    type Target = BTreeMap<u32, R>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl<R> DerefMut for Readers<R> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.all
+    }
+}
+
+impl<R: AsMut<Reader>> Readers<R> {
+    pub fn last_number(&self) -> u32 {
+        self.last
+    }
+
+    /// Settles a message, and if `is_cumulative` all earlier ones of its reader. Returns how many
+    /// [confirmations](super::Event::Confirmed) will come for `frame`; `None` if the client holds no such message.
+    pub fn settle(
+        &mut self,
+        streams: &Streams,
+        (reader, message): (u32, u64),
+        is_cumulative: bool,
+        kind: &AckKind,
+        frame: Option<u64>,
+    ) -> Option<usize> {
+        let reader = self.all.get_mut(&reader)?.as_mut();
+        let last = reader.remove(message);
+        let earlier = if is_cumulative {
+            reader.remove_up_to(message)
+        } else {
+            Vec::new()
+        };
+        let count = earlier.len() + usize::from(last.is_some());
+        // In a stream queue, an acknowledgement only makes room.
+        let frame = frame.filter(|_| !reader.is_of_log());
+        for held in earlier.into_iter().chain(last) {
+            match frame {
+                Some(frame) => self.unconfirmed.say(streams, reader, (held, kind.clone()), frame),
+                None => reader.say(streams, held, kind.clone(), None),
+            }
+        }
+        (count > 0).then(|| frame.map_or(0, |_| count))
+    }
+}

@@ -1,0 +1,266 @@
+//! The permission rules for queues, exchanges and bindings, for every frontend.
+//!
+//! [`Queues`](crate::Queues) and [`consumers`](crate::consumers) apply them. Frontends call [`publish`] for each message.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use mainstem_core::auth::{Principal, Reach};
+use mainstem_topology::{Destination, Link};
+
+use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
+use crate::names::{subject_of, subject_of_exchange};
+use crate::queues::Wish;
+use crate::{delays, topics};
+
+const CONFIGURE: &str = "configure";
+const WRITE: &str = "write";
+const READ: &str = "read";
+const ALL_QUEUES: &[u8] = b"$QUEUE.*";
+
+/// The access that was refused, in RabbitMQ's terms: `read access to queue 'jobs'`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Denied(Box<str>);
+
+type Decision = Result<(), Denied>;
+
+enum Resource<'a> {
+    Queue(&'a str),
+    Exchange(&'a str),
+    Topic(&'a [u8]),
+    Other(&'static str),
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Queue(name) => write!(out, "queue '{name}'"),
+            Self::Exchange(name) => write!(out, "exchange '{name}'"),
+            Self::Topic(key) => write!(
+                out,
+                "topic '{}' in exchange 'amq.topic'",
+                String::from_utf8_lossy(key)
+            ),
+            Self::Other(what) => out.write_str(what),
+        }
+    }
+}
+
+fn require(is_allowed: bool, right: &str, resource: Resource<'_>) -> Decision {
+    match is_allowed {
+        true => Ok(()),
+        false => Err(Denied(format!("{right} access to {resource}").into())),
+    }
+}
+
+fn on_queue(
+    who: &Principal,
+    right: &str,
+    name: &str,
+    may: impl FnOnce(&Principal, &[u8]) -> bool,
+) -> Decision {
+    let is_allowed = match delays::is_name(name) {
+        // Delay queues hold the messages of all exchanges, and route them by their headers.
+        true => right != WRITE && who.has_full_access(),
+        false => !who.is_restricted() || may(who, subject_of(name).as_bytes()),
+    };
+    require(is_allowed, right, Resource::Queue(name))
+}
+
+fn on_exchange(who: &Principal, right: &str, name: &str, may: fn(&Principal, &[u8]) -> bool) -> Decision {
+    require(
+        !who.is_restricted() || may(who, subject_of_exchange(name).as_bytes()),
+        right,
+        Resource::Exchange(name),
+    )
+}
+
+/// Publishing with one routing key. The keys of the default exchange, `""`, are queues.
+pub fn publish(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
+    match exchange {
+        "" => on_queue(who, WRITE, &String::from_utf8_lossy(key), Principal::may_publish),
+        topics::EXCHANGE => {
+            let subject = topics::subject_of(key);
+            require(
+                !topics::is_reserved(&subject) && who.may_publish(&subject),
+                WRITE,
+                Resource::Topic(key),
+            )
+        }
+        _ => on_exchange(who, WRITE, exchange, Principal::may_publish),
+    }
+}
+
+/// Answering by direct reply-to. The address cannot be guessed, so only deny rules apply.
+pub fn reply(who: &Principal, subject: &[u8]) -> Decision {
+    require(
+        !who.denies_publish(subject),
+        WRITE,
+        Resource::Exchange("amq.default"),
+    )
+}
+
+/// Having the broker publish messages with any routing key. A binding key does not limit those, because a `CC` key can match it.
+fn forward(who: &Principal, exchange: &str) -> Decision {
+    let (filter, what) = match exchange {
+        "" => (ALL_QUEUES, "all queues"),
+        topics::EXCHANGE => (&b">"[..], "all topics in exchange 'amq.topic'"),
+        _ => return publish(who, exchange, b""),
+    };
+    require(
+        who.may_publish_all(filter, Reach::Topics),
+        WRITE,
+        Resource::Other(what),
+    )
+}
+
+/// Getting or purging messages.
+pub fn read_queue(who: &Principal, name: &str) -> Decision {
+    on_queue(who, READ, name, Principal::may_receive)
+}
+
+/// Having a queue collect topics. A queue has many readers, so denied subjects cannot be left out on delivery.
+pub(crate) fn collect(who: &Principal, filter: &[u8]) -> Decision {
+    require(
+        !filter.starts_with(b"$") && who.may_receive_all(filter, Reach::Topics),
+        READ,
+        Resource::Topic(filter),
+    )
+}
+
+/// Consuming from a queue that already collects the topics of `collected`.
+pub(crate) fn consume(who: &Principal, wish: &Wish, collected: &[Vec<u8>]) -> Decision {
+    wish.topics.iter().try_for_each(|filter| collect(who, filter))?;
+    for filter in collected {
+        require(
+            !who.denies_any(filter, Reach::Topics),
+            READ,
+            Resource::Topic(filter),
+        )?;
+    }
+    if let Some((exchange, key)) = &wish.binding {
+        read_exchange(who, exchange, key.as_bytes())?;
+    }
+    match (wish.is_implicit, &wish.life.owner) {
+        (false, _) => read_queue(who, &wish.name),
+        (true, None) => on_queue(who, READ, &wish.name, |who, queue| {
+            !who.denies_any(queue, Reach::All)
+        }),
+        (true, Some(_)) => Ok(()),
+    }
+}
+
+pub fn declare_queue(who: &Principal, wish: &Wish) -> Decision {
+    let may = if wish.is_implicit {
+        Principal::may_configure
+    } else {
+        Principal::may_declare
+    };
+    on_queue(who, CONFIGURE, &wish.name, may)?;
+    wish.arguments
+        .as_ref()
+        .map_or(Ok(()), |arguments| dead_letter(who, &wish.name, arguments))
+}
+
+/// A subscription's own queue can be deleted by whoever could create it.
+pub fn delete_queue(who: &Principal, wish: &Wish) -> Decision {
+    match wish.is_implicit || !wish.topics.is_empty() {
+        true => consume(who, wish, &[]).and_then(|()| declare_queue(who, wish)),
+        false => on_queue(who, CONFIGURE, &wish.name, Principal::may_manage),
+    }
+}
+
+pub(crate) fn dead_letter(who: &Principal, queue: &str, arguments: &Arguments) -> Decision {
+    let Some(exchange) = arguments.text(DEAD_LETTER_EXCHANGE) else {
+        return Ok(());
+    };
+    read_queue(who, queue)?;
+    match arguments.text(DEAD_LETTER_ROUTING_KEY) {
+        Some(key) => publish(who, &exchange, key.as_bytes()),
+        None => forward(who, &exchange),
+    }
+}
+
+/// Whether a deny rule covers the queue or the topic that a routing key selects.
+pub(crate) fn denies_key(who: &Principal, exchange: &str, key: &str) -> bool {
+    match exchange {
+        "" => who.denies_publish(subject_of(key).as_bytes()),
+        topics::EXCHANGE => who.denies_publish(&topics::subject_of(key.as_bytes())),
+        _ => false,
+    }
+}
+
+/// A policy can match any queue, and can uncover or complete a dead-letter setting that leads anywhere.
+pub fn change_policies(who: &Principal) -> Decision {
+    require(
+        who.has_full_access(),
+        CONFIGURE,
+        Resource::Other("all queues, exchanges and topics"),
+    )
+}
+
+pub fn declare_exchange(who: &Principal, name: &str, alternate: Option<&str>) -> Decision {
+    on_exchange(who, CONFIGURE, name, Principal::may_declare)?;
+    let Some(alternate) = alternate else { return Ok(()) };
+    bind(
+        who,
+        Link {
+            source: name,
+            destination: Destination::Exchange(alternate),
+            key: None,
+        },
+    )
+}
+
+pub fn delete_exchange(who: &Principal, name: &str) -> Decision {
+    on_exchange(who, CONFIGURE, name, Principal::may_manage)
+}
+
+/// Creating a binding or an alternate exchange, and keeping it in force.
+pub fn bind(who: &Principal, link: Link<'_>) -> Decision {
+    read_exchange(who, link.source, link.key.unwrap_or(b"#"))?;
+    bind_to(who, link.destination)
+}
+
+/// Unlike [`bind`], this allows a key that overlaps a deny rule, so that its owner can remove a suspended binding.
+pub fn unbind(who: &Principal, link: Link<'_>) -> Decision {
+    let (topics::EXCHANGE, Some(key)) = (link.source, link.key) else {
+        return bind(who, link);
+    };
+    require(
+        topics::filters_of(key)
+            .iter()
+            .all(|filter| who.may_subscribe(filter, None)),
+        READ,
+        Resource::Topic(key),
+    )?;
+    bind_to(who, link.destination)
+}
+
+fn read_exchange(who: &Principal, exchange: &str, key: &[u8]) -> Decision {
+    if exchange != topics::EXCHANGE {
+        return on_exchange(who, READ, exchange, Principal::may_receive);
+    }
+    require(
+        topics::filters_of(key)
+            .iter()
+            .all(|filter| collect(who, filter).is_ok()),
+        READ,
+        Resource::Topic(key),
+    )
+}
+
+fn bind_to(who: &Principal, destination: Destination<'_>) -> Decision {
+    match destination {
+        // `.bind` is RabbitMQ's write permission on a queue, which does not include publishing to it.
+        Destination::Queue(name) => on_queue(who, WRITE, name, |who, queue| {
+            who.may_publish(queue) || who.may_publish(&[queue, b".bind"].concat())
+        }),
+        // No exchange routes to the default exchange.
+        Destination::Exchange("") => Ok(()),
+        Destination::Exchange(name) => forward(who, name),
+    }
+}

@@ -1,0 +1,263 @@
+//! Suspends forwarding whose owners have lost the permission for it. Only the owners are stored: each node decides by its
+//! own configuration, at the start and after a reload.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use mainstem_core::Node;
+use mainstem_core::auth::{Access, Principal};
+use mainstem_streams::StreamRef;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::{Metadata, StreamConfig};
+use mainstem_streams::error::Error;
+use mainstem_topology::{Authorizer, Link, Owners};
+
+use crate::arguments::Arguments;
+use crate::orders::Order;
+use crate::queues::Queues;
+use crate::{names, permissions};
+
+/// The users who declared a queue, in its stream's metadata.
+const OWNERS: &str = "mainstem.queue.users";
+
+pub(crate) fn owners_of(metadata: &Metadata) -> Owners {
+    metadata
+        .get(OWNERS)
+        .map_or_else(Owners::default, |text| Owners::decode(text.as_bytes()))
+}
+
+pub(crate) fn set_owners(metadata: &mut Metadata, owners: &Owners) {
+    match owners.is_empty() {
+        true => metadata.remove(OWNERS),
+        false => metadata.insert(OWNERS.into(), owners.as_str().into()),
+    };
+}
+
+pub(crate) struct Suspensions {
+    node: Arc<Node>,
+    access: Arc<Access>,
+    /// By account and user, until the next reload: permissions with `%u` are compiled on each lookup.
+    principals: Mutex<HashMap<(String, String), Option<Principal>>>,
+    subscriptions: Suspended,
+    dead_letters: Suspended,
+}
+
+/// The queues of which one kind of forwarding is suspended.
+#[derive(Default)]
+struct Suspended {
+    queues: RwLock<HashSet<StreamId>>,
+    count: AtomicUsize,
+}
+
+impl Suspended {
+    fn count(&self) -> usize {
+        self.count.load(Ordering::Acquire)
+    }
+
+    fn contains(&self, queue: StreamId) -> bool {
+        self.count() > 0
+            && self
+                .queues
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .contains(&queue)
+    }
+
+    /// `decide` gets the old state. It runs under the lock, so that an older decision never replaces a newer one.
+    fn update(&self, queue: StreamId, decide: impl FnOnce(bool) -> bool) -> bool {
+        let mut queues = self.queues.write().unwrap_or_else(PoisonError::into_inner);
+        let is_suspended = decide(queues.remove(&queue));
+        queues.extend(is_suspended.then_some(queue));
+        self.count.store(queues.len(), Ordering::Release);
+        is_suspended
+    }
+}
+
+impl Suspensions {
+    pub(crate) fn new(node: &Arc<Node>, access: Arc<Access>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            access,
+            principals: Mutex::default(),
+            subscriptions: Suspended::default(),
+            dead_letters: Suspended::default(),
+        }
+    }
+
+    /// The owners who still have access to the account.
+    pub(crate) fn principals(&self, account: &str, owners: &Owners) -> Vec<Principal> {
+        let mut cache = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
+        let look_up = |(_, user): &(String, String)| {
+            self.access
+                .owner(user, &self.node.accounts.get_or_create(account), None)
+        };
+        owners
+            .names()
+            .filter_map(|user| {
+                cache
+                    .entry((account.to_owned(), user))
+                    .or_insert_with_key(look_up)
+                    .clone()
+            })
+            .collect()
+    }
+}
+
+impl Authorizer for Suspensions {
+    fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool {
+        self.principals(account, owners)
+            .iter()
+            .any(|owner| permissions::bind(owner, link).is_ok())
+    }
+}
+
+impl Queues {
+    /// Whether the queue of a durable subscription must not collect its topics. Cheap enough to ask for each message.
+    pub fn is_suspended(&self, queue: &StreamRef) -> bool {
+        self.suspensions.subscriptions.contains(queue.id())
+    }
+
+    /// What is suspended on this node, by kind. Alternate exchanges count as bindings.
+    pub fn suspended_counts(&self) -> [(&'static str, usize); 3] {
+        [
+            (
+                "binding",
+                self.topologies()
+                    .map_or(0, |topologies| topologies.suspended_count()),
+            ),
+            ("dead_letter", self.suspensions.dead_letters.count()),
+            ("subscription", self.suspensions.subscriptions.count()),
+        ]
+    }
+
+    /// As [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed). Call it before routing to the stream.
+    pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
+        if !exists {
+            self.suspensions.subscriptions.update(stream.id(), |_| false);
+            self.suspensions.dead_letters.update(stream.id(), |_| false);
+        } else if names::is_queue(stream) {
+            self.review_queue(stream);
+        }
+    }
+
+    /// Applies reloaded permissions to all that has owners.
+    pub async fn reauthorize(&self) {
+        self.suspensions
+            .principals
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clear();
+        self.review_queues();
+        if let Ok(topologies) = self.topologies() {
+            topologies.reauthorize().await;
+        }
+    }
+
+    pub(crate) fn review_queues(&self) {
+        let Ok(streams) = self.streams() else { return };
+        for account in streams.accounts() {
+            for name in streams
+                .stream_names(&account, Some("$QUEUE.>"), 0, usize::MAX)
+                .items
+            {
+                if let Ok(queue) = streams.find(&account, &name) {
+                    self.review_queue(&queue);
+                }
+            }
+        }
+    }
+
+    fn review_queue(&self, queue: &StreamRef) {
+        self.review_dead_letters(queue);
+        self.review(
+            &self.suspensions.subscriptions,
+            "durable subscription",
+            queue,
+            |owner, config| {
+                names::collected_topics(config)
+                    .iter()
+                    .all(|filter| permissions::collect(owner, filter).is_ok())
+            },
+        );
+    }
+
+    /// Returns whether the dead-letter exchange in the queue's own arguments is suspended.
+    pub(crate) fn review_dead_letters(&self, queue: &StreamRef) -> bool {
+        self.review(
+            &self.suspensions.dead_letters,
+            "dead-lettering of queue",
+            queue,
+            |owner, config| {
+                let arguments = Arguments::of_metadata(&config.metadata).unwrap_or_default();
+                permissions::dead_letter(owner, &names::name_of(queue), &arguments).is_ok()
+            },
+        )
+    }
+
+    fn review(
+        &self,
+        suspended: &Suspended,
+        what: &str,
+        queue: &StreamRef,
+        permits: impl Fn(&Principal, &StreamConfig) -> bool,
+    ) -> bool {
+        suspended.update(queue.id(), |was_suspended| {
+            let account = queue.account();
+            let Some(config) = self
+                .streams()
+                .ok()
+                .and_then(|streams| streams.config(account, queue.name()))
+            else {
+                return false;
+            };
+            let owners = owners_of(&config.metadata);
+            let mut principals = self.suspensions.principals(account, &owners);
+            // A queue that forwards nothing needs no permission, even if its owners were deleted.
+            principals.push(Principal::unauthenticated(
+                self.suspensions.node.accounts.global(),
+            ));
+            let is_suspended = !owners.is_empty() && !principals.iter().any(|owner| permits(owner, &config));
+            if is_suspended != was_suspended {
+                owners.log_change(
+                    account,
+                    &format_args!("{what} {:?}", names::name_of(queue)),
+                    is_suspended,
+                );
+            }
+            is_suspended
+        })
+    }
+
+    /// Records that `user` has declared the queue's forwarding too. Before format 4, the owners stay as they are.
+    pub(crate) async fn add_owner(&self, queue: &StreamRef, user: Option<&str>) -> Result<(), Error> {
+        let streams = self.streams()?;
+        let metadata = streams
+            .metadata(queue.account(), queue.name())
+            .unwrap_or_default();
+        if owners_of(&metadata).joined_by(user).is_some() && streams.level_4().await?.is_some() {
+            self.ask_with(queue, Order::AddOwner, user.map(str::as_bytes).as_slice())
+                .await?;
+            streams.refresh().await?;
+            self.review_queue(queue);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn add_owner_here(
+        &self,
+        account: &str,
+        stream: &str,
+        user: Option<&str>,
+    ) -> Result<(), Error> {
+        let _turn = self.update_turn.lock().await;
+        let streams = self.streams()?;
+        streams.refresh().await?;
+        let mut config = (*streams.config(account, stream).ok_or(Error::StreamNotFound)?).clone();
+        if let Some(owners) = owners_of(&config.metadata).joined_by(user) {
+            set_owners(&mut config.metadata, &owners);
+            streams.update_stream(account, config, false).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! The users on whose authority messages are forwarded.
+
+use std::fmt;
+
+use mainstem_core::address;
+use mainstem_record::headers::{self, Builder};
+
+use crate::Destination;
+
+/// Owners are stored beside a row, not in it: older builds identify a binding by a hash of the whole row.
+const HEADER: &str = "Owners";
+/// Beyond this, the earliest owner is forgotten.
+const MAX_OWNERS: usize = 16;
+
+/// The users who declared something. It is in force while any of them may declare it, or if there are none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Owners(Box<str>);
+
+impl Owners {
+    pub fn of(user: Option<&str>) -> Self {
+        let mut token = Vec::new();
+        if let Some(user) = user {
+            address::name_to_token(user.as_bytes(), &mut token);
+        }
+        Self::decode(&token)
+    }
+
+    /// Reads [`as_str`](Self::as_str).
+    pub fn decode(stored: &[u8]) -> Self {
+        Self(String::from_utf8_lossy(stored).into())
+    }
+
+    /// The stored form: escaped names, separated by spaces.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = String> {
+        self.0.split_terminator(' ').map(|token| {
+            let mut name = Vec::new();
+            address::token_to_name(token.as_bytes(), &mut name);
+            String::from_utf8_lossy(&name).into_owned()
+        })
+    }
+
+    /// The owners after `user` has repeated the declaration; `None` if they stay the same. A declaration without a user removes them.
+    pub fn joined_by(&self, user: Option<&str>) -> Option<Self> {
+        let new = Self::of(user);
+        let mut tokens: Vec<&str> = self.0.split_terminator(' ').collect();
+        if tokens.is_empty() || tokens.contains(&new.as_str()) {
+            return None;
+        }
+        if new.is_empty() {
+            return Some(Self::default());
+        }
+        tokens.push(new.as_str());
+        Some(Self(
+            tokens[tokens.len().saturating_sub(MAX_OWNERS)..].join(" ").into(),
+        ))
+    }
+
+    /// Logs that something of theirs was suspended or has resumed.
+    pub fn log_change(&self, account: &str, what: &dyn fmt::Display, is_suspended: bool) {
+        let owners: Vec<String> = self.names().collect();
+        match is_suspended {
+            true => {
+                tracing::warn!("suspended {what} in account {account:?}: no longer permitted for {owners:?}")
+            }
+            false => tracing::info!("resumed {what} in account {account:?}"),
+        }
+    }
+
+    pub(crate) fn to_headers(&self) -> Vec<u8> {
+        match self.is_empty() {
+            true => Vec::new(),
+            false => Builder::from(b"").line(HEADER, self.as_str()).finish(),
+        }
+    }
+
+    pub(crate) fn from_headers(block: &[u8]) -> Option<Self> {
+        headers::value(block, HEADER).map(Self::decode)
+    }
+}
+
+/// A path from an exchange to a queue or to another exchange.
+#[derive(Clone, Copy, Debug)]
+pub struct Link<'a> {
+    pub source: &'a str,
+    pub destination: Destination<'a>,
+    /// The binding key; `None` for an alternate exchange.
+    pub key: Option<&'a [u8]>,
+}
+
+impl fmt::Display for Link<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Destination::Queue(to) | Destination::Exchange(to)) = self.destination;
+        match self.key.map(String::from_utf8_lossy) {
+            Some(key) => write!(out, "binding {key:?} from {:?} to {to:?}", self.source),
+            None => write!(out, "alternate exchange {to:?} of {:?}", self.source),
+        }
+    }
+}
+
+/// Decides whether a link with owners is in force. Must not block.
+pub trait Authorizer: Send + Sync + 'static {
+    fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool;
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_latest_names_survive_storage(names in prop::collection::btree_set("[a-c %.2\n*é]{1,6}", 1..24)) {
+            let names: Vec<String> = names.into_iter().collect();
+            let mut owners = Owners::of(Some(&names[0]));
+            for name in &names[1..] {
+                owners = owners.joined_by(Some(name)).unwrap();
+                prop_assert_eq!(owners.joined_by(Some(name)), None);
+            }
+            let read: Vec<String> = Owners::from_headers(&owners.to_headers()).unwrap().names().collect();
+            prop_assert_eq!(&read[..], &names[names.len().saturating_sub(MAX_OWNERS)..]);
+        }
+    }
+
+    #[test]
+    fn what_has_no_owner_never_gets_one() {
+        assert_eq!(Owners::default().joined_by(Some("a")), None);
+        assert_eq!(Owners::of(Some("a")).joined_by(None), Some(Owners::default()));
+    }
+}

@@ -1,0 +1,264 @@
+//! Indirect paths through queues and exchanges, and revoking the permissions that they were set up with.
+
+use mainstem_tests::operator::until;
+use mainstem_tests::stomp::start_cluster_with;
+use tokio::net::TcpStream;
+
+use super::operate::{listed, printed};
+use super::*;
+
+const OPEN: &str = "publish: { deny: [$SYS.>] }";
+const REVOKED: &str = "publish: { deny: [$QUEUE.dead] }, subscribe: { deny: [hr.pay, $EXCHANGE.x] }";
+const DURABLE: [(&str, &str); 2] = [("durable", "true"), ("x-queue-name", "durable")];
+
+/// Clients that do not log in are `admin`.
+fn config(guest: &str) -> String {
+    let user = |name, rules| format!("{{ name: {name}, password: p, permissions: {{ {rules} }} }}");
+    let users = [user("guest", guest), user("heir", OPEN)].join(", ");
+    format!("auth: {{ no_auth_user: admin, users: [{{ name: admin, password: p }}, {users}] }}")
+}
+
+async fn reload(nodes: &[Server], guest: &str) -> Result<()> {
+    for node in nodes {
+        let reloads = || node.log().matches("Reloaded server configuration").count();
+        let before = reloads();
+        std::fs::write(node.folder().join("mainstem.yaml"), config(guest))?;
+        node.signal(Signal::HUP)?;
+        until("the reload is done", async || {
+            Ok((reloads() > before).then_some(()))
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+fn stomp_as(node: &Server, user: &str) -> Result<Client> {
+    let mut client = Client::open(address(node)?)?;
+    client.send(
+        "CONNECT",
+        &[("accept-version", "1.2"), ("login", user), ("passcode", "p")],
+        "",
+    )?;
+    assert_eq!(client.frame()?.command, "CONNECTED");
+    Ok(client)
+}
+
+async fn amqp_as(node: &Server, user: &str) -> Result<amqp::Client> {
+    amqp::Client::login(
+        TcpStream::connect(amqp::address(node)?).await?,
+        amqp::Login::Plain(user, "p"),
+    )
+    .await
+}
+
+/// One route of each kind, into the queues `bound`, `unrouted`, `durable` and `dead`.
+async fn declare_routes(node: &Server, user: &str) -> Result<()> {
+    let mut client = amqp_as(node, user).await?;
+    for queue in ["bound", "unrouted", "dead"] {
+        client.declare(queue).await?;
+    }
+    client
+        .declare_with(
+            "dying",
+            &[
+                ("x-message-ttl", "0"),
+                ("x-dead-letter-exchange", ""),
+                ("x-dead-letter-routing-key", "dead"),
+            ],
+        )
+        .await?;
+    for line in [
+        "exchange declare x --arg alternate-exchange=amq.fanout",
+        "exchange bind amq.fanout unrouted",
+        "exchange bind amq.topic bound --key hr.#",
+    ] {
+        printed(node, line, &["--user", user, "--password", "p"])?;
+    }
+    let mut client = stomp_as(node, user)?;
+    client.subscribe("0", "/topic/hr.*", "client", &DURABLE)?;
+    client.ask("DISCONNECT", &[], "")
+}
+
+/// Sends a message down each route.
+async fn publish(node: &Server, body: &str) -> Result<()> {
+    let mut client = amqp_as(node, "admin").await?;
+    client.confirm().await?;
+    for (exchange, key) in [("amq.topic", "hr.pay"), ("x", ""), ("", "dying")] {
+        client.publish_by(exchange, key, body).await?;
+        assert!(matches!(
+            client.next().await?,
+            amqp::Event::Confirm { is_stored: true, .. }
+        ));
+    }
+    Ok(())
+}
+
+async fn await_suspended(node: &Server, expected: u32) -> Result<()> {
+    until("the metric counts the suspended routes", async || {
+        let metrics = watch::text(node, "/metrics")?;
+        let lines = metrics
+            .lines()
+            .filter(|line| line.starts_with("mainstem_suspended_routes{"));
+        let count: u32 = lines
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<u32>().ok())
+            .sum();
+        Ok((count == expected).then_some(()))
+    })
+    .await
+}
+
+fn first_bodies(node: &Server, queue: &str, count: usize) -> Result<Vec<String>> {
+    let mut client = stomp_as(node, "admin")?;
+    client.subscribe("0", &format!("/amq/queue/{queue}"), "auto", &[])?;
+    client.bodies(count)
+}
+
+async fn suspend_and_resume(mut nodes: Vec<Server>, is_inherited: bool) -> Result<()> {
+    let last = nodes.len() - 1;
+    declare_routes(&nodes[0], "guest").await?;
+    reload(&nodes, REVOKED).await?;
+    reload(&nodes, REVOKED).await?;
+    assert_eq!(nodes[0].log().matches("no longer permitted").count(), 4);
+    publish(&nodes[last], "revoked").await?;
+    if last == 0 {
+        nodes[0].restart(Signal::KILL)?;
+    }
+    publish(&nodes[0], "still revoked").await?;
+    await_suspended(&nodes[last], 4).await?;
+    assert_eq!(amqp_as(&nodes[0], "admin").await?.declare("dead").await?, 0);
+
+    match is_inherited {
+        true => declare_routes(&nodes[0], "heir").await?,
+        false => reload(&nodes, OPEN).await?,
+    }
+    if last == 0 && is_inherited {
+        nodes[0].restart(Signal::KILL)?;
+    }
+    await_suspended(&nodes[last], 0).await?;
+    publish(&nodes[last], "resumed").await?;
+    for queue in ["bound", "unrouted", "durable"] {
+        assert_eq!(first_bodies(&nodes[0], queue, 1)?, ["resumed"], "{queue}");
+    }
+    assert_eq!(
+        first_bodies(&nodes[0], "dead", 3)?,
+        ["revoked", "still revoked", "resumed"]
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn routes_are_suspended_until_the_permission_returns() -> Result<()> {
+    suspend_and_resume(vec![start(&config(OPEN))?], false).await
+}
+
+#[tokio::test]
+async fn another_user_takes_over_suspended_routes() -> Result<()> {
+    suspend_and_resume(vec![start(&config(OPEN))?], true).await
+}
+
+#[tokio::test]
+async fn owners_hold_on_every_node() -> Result<()> {
+    suspend_and_resume(
+        start_cluster_with(&mainstem_tests::binaries::broker()?, &config(OPEN))?,
+        true,
+    )
+    .await
+}
+
+#[tokio::test]
+async fn open_transactions_and_live_wildcards_follow_a_reload() -> Result<()> {
+    let nodes = [start(&config(OPEN))?];
+    let node = &nodes[0];
+    let (mut by_amqp, mut by_stomp) = (amqp_as(node, "guest").await?, stomp_as(node, "guest")?);
+    by_stomp.ask("BEGIN", &[("transaction", "t")], "")?;
+    by_stomp.ask(
+        "SEND",
+        &[("destination", "/queue/dead"), ("transaction", "t")],
+        "late",
+    )?;
+    by_amqp.begin().await?;
+    by_amqp.publish("dead", "late").await?;
+    by_amqp.declare("dead").await?;
+    let mut live = stomp_as(node, "guest")?;
+    live.subscribe("0", "/topic/hr.*", "auto", &[])?;
+    reload(&nodes, REVOKED).await?;
+
+    assert!(
+        by_amqp
+            .commit()
+            .await
+            .unwrap_err()
+            .to_string()
+            .starts_with("ACCESS_REFUSED")
+    );
+    assert_denied(by_stomp.ask("COMMIT", &[("transaction", "t")], ""));
+    assert_eq!(amqp_as(node, "admin").await?.declare("dead").await?, 0);
+    let mut admin = stomp_as(node, "admin")?;
+    admin.put("/topic/hr.pay", "denied")?;
+    admin.put("/topic/hr.news", "allowed")?;
+    assert_eq!(live.message()?.body, "allowed");
+    assert_denied(live.subscribe("1", "/topic/hr.*", "auto", &DURABLE));
+    Ok(())
+}
+
+#[track_caller]
+fn assert_denied(outcome: Result<()>) {
+    let error = outcome.unwrap_err().to_string();
+    assert!(error.contains("permission denied"), "{error}");
+}
+
+#[test]
+fn stomp_creates_no_queue_without_configure() -> Result<()> {
+    let node = start(&config("configure: { allow: [] }"))?;
+    let guest = || stomp_as(&node, "guest");
+    printed(&node, "queue declare there", &[])?;
+    guest()?.put("/queue/there", "allowed")?;
+    assert_denied(guest()?.put("/queue/new", ""));
+    for (destination, more) in [
+        ("/queue/new", &[][..]),
+        ("/exchange/amq.fanout", &[]),
+        ("/topic/a", &DURABLE[..1]),
+    ] {
+        assert_denied(guest()?.subscribe("0", destination, "auto", more));
+    }
+    assert_denied(stomp_as(&node, "admin")?.put("/queue/amq.delay.64", ""));
+    assert_eq!(listed(&node, "queue ls")?.as_array().map(Vec::len), Some(1));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_policy_does_not_carry_dead_letters_past_a_deny_rule() -> Result<()> {
+    let node = start(&config(REVOKED))?;
+    let policy = r#"{"name": "p", "pattern": "^mine$", "definition": {"dead-letter-exchange": ""}}"#;
+    let admin = async_nats::connect(node.nats_address()?.to_string()).await?;
+    admin.request("$JS.API.AMQP.POLICY.SET", policy.into()).await?;
+    let mut guest = amqp_as(&node, "guest").await?;
+    guest.declare_with("mine", &[("x-message-ttl", "0")]).await?;
+    for key in ["dead", "allowed"] {
+        guest.declare(key).await?;
+        guest.bind("mine", key).await?;
+        guest.publish_by("amq.direct", key, key).await?;
+    }
+    assert_eq!(first_bodies(&node, "allowed", 1)?, ["allowed"]);
+    assert_eq!(guest.declare("dead").await?, 0);
+    Ok(())
+}
+
+#[test]
+fn expensive_patterns_are_refused() -> Result<()> {
+    let node = start("")?;
+    printed(&node, "exchange declare t --type topic", &[])?;
+    let (key, like) = (
+        format!("/exchange/t/{}b", "#.a.".repeat(60)),
+        format!("h LIKE '%{}b%'", "a_".repeat(4_000)),
+    );
+    for (destination, selector, why) in [
+        (&*key, "", "at most 32 words"),
+        ("/topic/a", &*like, "too complex"),
+    ] {
+        let refused =
+            Client::connect(address(&node)?)?.subscribe("0", destination, "auto", &[("selector", selector)]);
+        assert!(refused.unwrap_err().to_string().contains(why));
+    }
+    Ok(())
+}
