@@ -82,6 +82,17 @@ impl Permissions {
             .is_some_and(|deny| deny.overlaps(filter, reach))
     }
 
+    /// Whether a subscribe deny rule that names the queue group matches any subject that `filter` matches.
+    pub(crate) fn denies_group(&self, filter: &[u8], group: &[u8]) -> bool {
+        let mut rules = self.subscribe_deny.iter().flat_map(|deny| &deny.filters);
+        rules.any(|(rule, queue)| {
+            queue
+                .as_deref()
+                .is_some_and(|queue| matches_queue(group, &[queue]))
+                && subject::collide(rule.as_bytes(), filter)
+        })
+    }
+
     /// Whether the `configure` rules allow the subject, or every subject of a filter.
     pub fn may_configure(&self, filter: &[u8]) -> bool {
         self.configure_allow

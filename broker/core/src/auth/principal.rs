@@ -245,8 +245,12 @@ pub(super) fn expand(
         &mut expanded.subscribe,
         &mut expanded.configure,
     ] {
-        if let (Some(allow), None) = (&mut side.allow, client_id) {
-            allow.retain(|rule| !rule.contains("%c"));
+        if let Some(allow) = &mut side.allow {
+            allow.retain(|rule| match client_id {
+                // A client chooses its ID, and must not turn `%c.>` into `$JS.>` or `_INBOX.>`.
+                Some(id) => !(rule.starts_with("%c") && (id.starts_with('$') || id == "_INBOX")),
+                None => !rule.contains("%c"),
+            });
         }
         for rule in side.allow.iter_mut().flatten().chain(&mut side.deny) {
             let words = rule

@@ -249,7 +249,7 @@ fn restricted(name: &str, allow: &[&str], deny: &[&str]) -> Authenticator {
 fn placeholders_expand_to_one_token() {
     let users = restricted(
         "a.b",
-        &["u.%u.>", "c.%c", "d.>", "$QUEUE.%u"],
+        &["u.%u.>", "c.%c", "%c.own", "d.>", "$QUEUE.%u"],
         &["u.%u.config", "d.%c.key"],
     );
     for (client_id, subject, is_allowed) in [
@@ -260,6 +260,8 @@ fn placeholders_expand_to_one_token() {
         (None, "c.%c", false),
         (None, "d.any.key", false),
         (Some("id"), "c.id", true),
+        (Some("id"), "id.own", true),
+        (Some("$JS"), "$JS.own", false),
         (Some("id"), "d.id.key", false),
         (Some(">"), "c.id", false),
     ] {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use mainstem_core::address;
 use mainstem_core::auth::{Guard, Principal, Reach};
-use mainstem_core::subject::tokens;
+use mainstem_core::subject::{is_reserved, tokens};
 use mainstem_streams::CAPTURES_KEY;
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 
@@ -122,6 +122,8 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
         .strip_prefix("$QUEUE_")
         .map(|queue| format!("$QUEUE.{queue}"))
     {
+        // Delayed messages of all exchanges wait in such queues.
+        Some(queue) if is_reserved(queue.as_bytes()) => principal.has_full_access(),
         Some(queue) if only_reads => principal.may_receive(queue.as_bytes()),
         Some(queue) => principal.may_manage(queue.as_bytes()),
         None => principal.has_full_access(),
