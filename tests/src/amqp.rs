@@ -58,12 +58,12 @@ pub fn address(server: &crate::server::Server) -> Result<SocketAddr> {
     server.address("amqp")
 }
 
-fn short(out: &mut Vec<u8>, text: &str) {
+pub(crate) fn short(out: &mut Vec<u8>, text: &str) {
     out.push(text.len() as u8);
     out.extend(text.as_bytes());
 }
 
-fn long(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn long(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend((bytes.len() as u32).to_be_bytes());
     out.extend(bytes);
 }
@@ -139,7 +139,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     /// Asks for something on the channel. Gives the arguments of the answer.
-    async fn call(&mut self, method: MethodId, arguments: &[u8], answer: MethodId) -> Result<Vec<u8>> {
+    pub(crate) async fn call(
+        &mut self,
+        method: MethodId,
+        arguments: &[u8],
+        answer: MethodId,
+    ) -> Result<Vec<u8>> {
         self.say(CHANNEL, method, arguments).await?;
         self.answer(answer).await
     }
@@ -194,14 +199,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             DELIVER => {
                 let (_, rest) = read_short(arguments)?;
                 let (tag, redelivered) = read_tag(rest)?;
+                let (exchange, rest) = read_short(rest.get(9..).unwrap_or_default())?;
+                let (properties, body) = self.content().await?;
                 Event::Delivery(Delivery {
                     tag,
                     redelivered: redelivered & 1 == 1,
-                    body: self.body().await?,
+                    exchange,
+                    routing_key: read_short(rest)?.0,
+                    properties,
+                    body,
                 })
             }
             RETURN => {
-                self.body().await?;
+                self.content().await?;
                 Event::Returned
             }
             ACK | NACK => {
@@ -219,8 +229,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         })
     }
 
-    /// The header of a message, and its body.
-    async fn body(&mut self) -> Result<String> {
+    /// The encoded properties of a message, and its body.
+    pub(crate) async fn content(&mut self) -> Result<(Vec<u8>, String)> {
         let (_, header) = self.read_frame().await?;
         let len = header.get(4..12).context("a header")?.try_into()?;
         let len = u64::from_be_bytes(len) as usize;
@@ -228,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         while body.len() < len {
             body.extend(self.read_frame().await?.1);
         }
-        Ok(String::from_utf8(body)?)
+        Ok((header[12..].to_vec(), String::from_utf8(body)?))
     }
 
     /// What the broker says next.
@@ -346,6 +356,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// # Errors
     /// The connection has ended.
     pub async fn publish_by(&mut self, exchange: &str, key: &str, body: &str) -> Result<()> {
+        // Delivery mode 2.
+        self.publish_with(exchange, key, b"\x10\0\x02", body).await
+    }
+
+    pub(crate) async fn publish_with(
+        &mut self,
+        exchange: &str,
+        key: &str,
+        properties: &[u8],
+        body: &str,
+    ) -> Result<()> {
         let mut publish = vec![0, 0];
         short(&mut publish, exchange);
         short(&mut publish, key);
@@ -353,8 +374,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.say(CHANNEL, (60, 40), &publish).await?;
         let mut header = b"\0\x3c\0\0".to_vec();
         header.extend((body.len() as u64).to_be_bytes());
-        // Delivery mode 2.
-        header.extend(b"\x10\0\x02");
+        header.extend(properties);
         self.frame(2, CHANNEL, &header).await?;
         for piece in body.as_bytes().chunks(64 << 10) {
             self.frame(3, CHANNEL, piece).await?;

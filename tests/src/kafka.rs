@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -119,10 +120,24 @@ pub fn run(command: &mut Command, input: &str) -> Result<String> {
 
 /// A batch of records without keys. A producer that numbers its records gives its id, and the number of the first one.
 #[must_use]
-pub fn batch((producer, number): (i64, i32), values: &[&str]) -> Vec<u8> {
+pub fn batch(producer: (i64, i32), values: &[&str]) -> Vec<u8> {
+    let records = values.iter().zip(0..).map(|(value, offset)| {
+        // Short enough for lengths of one byte, which count twice.
+        let length = 2 * value.len() as u8;
+        [
+            &[length + 12, 0, 0, 2 * offset, 1, length][..],
+            value.as_bytes(),
+            &[0],
+        ]
+        .concat()
+    });
+    batch_of(producer, &records.collect::<Vec<_>>())
+}
+
+pub(crate) fn batch_of((producer, number): (i64, i32), records: &[Vec<u8>]) -> Vec<u8> {
     let mut batch = vec![0; 21];
     batch[16] = 2;
-    let count = values.len() as i32;
+    let count = records.len() as i32;
     batch.extend_from_slice(&[0, 0]);
     batch.extend_from_slice(&(count - 1).to_be_bytes());
     batch.extend_from_slice(&[0; 16]);
@@ -130,17 +145,7 @@ pub fn batch((producer, number): (i64, i32), values: &[&str]) -> Vec<u8> {
     batch.extend_from_slice(&[0, 0]);
     batch.extend_from_slice(&number.to_be_bytes());
     batch.extend_from_slice(&count.to_be_bytes());
-    for (value, offset) in values.iter().zip(0..) {
-        // Short enough for lengths of one byte, which count twice.
-        let record = [
-            &[0, 0, 2 * offset, 1, 2 * value.len() as u8][..],
-            value.as_bytes(),
-            &[0],
-        ]
-        .concat();
-        batch.push(2 * record.len() as u8);
-        batch.extend_from_slice(&record);
-    }
+    batch.extend(records.concat());
     let length = batch.len() as i32 - 12;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     let checksum = crc32c::crc32c(&batch[21..]);
@@ -156,8 +161,12 @@ impl Client {
     /// # Errors
     /// Nobody listens.
     pub fn open(server: &Server) -> Result<Self> {
-        let stream = TcpStream::connect(address(server)?)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        Self::connect(address(server)?, PATIENCE)
+    }
+
+    pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> Result<Self> {
+        let stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(Self(stream))
     }
 

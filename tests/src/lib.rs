@@ -16,6 +16,7 @@
 //! - [`amqp`] is a client of AMQP 0-9-1 that shows what the broker says.
 //! - [`stomp`] starts brokers for STOMP, and is a client that shows every frame.
 //! - [`kafka`] starts brokers for Kafka, and runs its clients.
+//! - [`protocols`] writes and reads through any of the five protocols with one interface.
 //! - [`watch`] asks a running broker, and the system, how it is.
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
 
@@ -24,6 +25,7 @@ pub mod binaries;
 pub mod bulk;
 pub mod clients;
 pub mod cluster;
+mod cursor;
 pub mod faultfs;
 pub mod golden;
 pub mod jetstream;
@@ -33,6 +35,7 @@ pub mod load;
 pub mod mount;
 pub mod mqtt;
 pub mod operator;
+pub mod protocols;
 pub mod random;
 pub mod replica;
 pub mod server;

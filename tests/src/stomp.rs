@@ -138,11 +138,15 @@ impl Client {
     /// It is not let in.
     pub fn connect_within(address: SocketAddr, patience: Duration) -> Result<Self> {
         let mut client = Self::open(address)?;
-        client.stream.get_ref().set_read_timeout(Some(patience))?;
+        client.set_timeout(patience)?;
         client.send("CONNECT", &[("accept-version", "1.2"), ("host", "/")], "")?;
         let frame = client.frame()?;
         ensure!(frame.command == "CONNECTED", "{frame:?}");
         Ok(client)
+    }
+
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> Result<()> {
+        Ok(self.stream.get_ref().set_read_timeout(Some(timeout))?)
     }
 
     /// Sends a frame. Headers are written as they are.

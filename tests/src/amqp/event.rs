@@ -6,6 +6,10 @@ use anyhow::{Context, Result};
 pub struct Delivery {
     pub tag: u64,
     pub redelivered: bool,
+    pub exchange: String,
+    pub routing_key: String,
+    /// The encoded property flags and list.
+    pub properties: Vec<u8>,
     pub body: String,
 }
 

@@ -1,0 +1,245 @@
+//! AMQP with publisher confirms. Subscriptions are queues bound to `amq.topic`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use tokio::net::TcpStream;
+
+use super::message::HeaderNames;
+use super::{Client, Endpoint, Message, Property, Protocol, block_on, text, unique_name};
+use crate::amqp::{self, Delivery, Event, Login, long, short};
+use crate::cursor::Cursor;
+
+const HEADERS: HeaderNames = &[(Property::Key, "Kafka-Key")];
+/// Properties by their flag in a content header.
+const FIELDS: [(u16, Property); 6] = [
+    (15, Property::ContentType),
+    (10, Property::CorrelationId),
+    (9, Property::ReplyTo),
+    (8, Property::Expiry),
+    (7, Property::MessageId),
+    (4, Property::UserId),
+];
+const HEADER_TABLE: u16 = 13;
+const DELIVERY_MODE: u16 = 12;
+const PRIORITY: u16 = 11;
+const TIMESTAMP: u16 = 6;
+const DURABLE: u8 = 0b10;
+const NO_ACK: u8 = 0b10;
+
+pub struct Amqp {
+    client: amqp::Client,
+    timeout: Duration,
+    pending: VecDeque<Delivery>,
+    acknowledges: bool,
+}
+
+impl Amqp {
+    pub fn connect(endpoint: &Endpoint) -> Result<Self> {
+        block_on(endpoint.timeout, async {
+            let stream = TcpStream::connect(endpoint.address(Protocol::Amqp)).await?;
+            stream.set_nodelay(true)?;
+            let mut client =
+                amqp::Client::login(stream, Login::Plain(&endpoint.user, &endpoint.user)).await?;
+            client.confirm().await?;
+            Ok(Self {
+                client,
+                timeout: endpoint.timeout,
+                pending: VecDeque::new(),
+                acknowledges: false,
+            })
+        })
+    }
+
+    /// Declares a durable queue, and returns its length.
+    pub fn declare_queue(&mut self, name: &str, arguments: &[(&str, &str)]) -> Result<u32> {
+        block_on(self.timeout, self.client.declare_with(name, arguments))
+    }
+
+    pub fn declare_exchange(&mut self, name: &str, kind: &str, arguments: &[(&str, &str)]) -> Result<()> {
+        self.call((40, 10), &[name, kind], DURABLE, arguments)
+    }
+
+    pub fn bind_queue(&mut self, queue: &str, exchange: &str, filter: &str) -> Result<()> {
+        self.call((50, 20), &[queue, exchange, &filter.replace('>', "#")], 0, &[])
+    }
+
+    pub fn bind_exchange(&mut self, destination: &str, source: &str, filter: &str) -> Result<()> {
+        self.call(
+            (40, 30),
+            &[destination, source, &filter.replace('>', "#")],
+            0,
+            &[],
+        )
+    }
+
+    /// Consumes without acknowledgements.
+    pub fn consume(&mut self, queue: &str) -> Result<()> {
+        self.call((60, 20), &[queue, &unique_name()], NO_ACK, &[])
+    }
+
+    /// Returns the body of the first message by `basic.get`. The queue must not be empty.
+    pub fn get(&mut self, queue: &str) -> Result<String> {
+        block_on(self.timeout, async {
+            self.client.call((60, 70), &fields(&[queue], 1), (60, 71)).await?;
+            Ok(self.client.content().await?.1)
+        })
+    }
+
+    pub fn publish_to(&mut self, exchange: &str, key: &str, message: &Message) -> Result<()> {
+        block_on(self.timeout, async {
+            self.client
+                .publish_with(exchange, key, &encode_properties(message), &message.body)
+                .await?;
+            loop {
+                match self.client.next().await? {
+                    Event::Delivery(delivery) => self.pending.push_back(delivery),
+                    Event::Confirm { is_stored, .. } => {
+                        ensure!(is_stored, "basic.nack");
+                        return Ok(());
+                    }
+                    _ => {}
+                }
+            }
+        })
+    }
+
+    fn call(&mut self, id: (u16, u16), names: &[&str], flags: u8, arguments: &[(&str, &str)]) -> Result<()> {
+        let mut method = fields(names, flags);
+        encode_table(&mut method, arguments);
+        block_on(self.timeout, self.client.call(id, &method, (id.0, id.1 + 1))).map(drop)
+    }
+}
+
+impl Client for Amqp {
+    fn publish(&mut self, subject: &str, message: &Message) -> Result<()> {
+        self.publish_to("amq.topic", subject, message)
+    }
+
+    fn subscribe(&mut self, filter: &str) -> Result<()> {
+        let queue = self.inbox()?;
+        self.bind_queue(&queue, "amq.topic", filter)
+    }
+
+    fn create_durable(mut self: Box<Self>, name: &str, filter: &str) -> Result<()> {
+        self.declare_queue(name, &[])?;
+        self.bind_queue(name, "amq.topic", filter)
+    }
+
+    fn resume(&mut self, name: &str, _filter: &str) -> Result<()> {
+        self.acknowledges = true;
+        block_on(self.timeout, self.client.consume(name, 100))
+    }
+
+    fn poll(&mut self, wait: Duration) -> Result<Option<Message>> {
+        block_on(wait + self.timeout, async {
+            let delivery = match self.pending.pop_front() {
+                Some(delivery) => delivery,
+                None if self.client.is_silent(wait).await? => return Ok(None),
+                None => self.client.delivery().await?,
+            };
+            if self.acknowledges {
+                // The next poll reports a broken connection; this message has been received.
+                let _ = self.client.ack(delivery.tag, false).await;
+            }
+            decode(delivery).map(Some)
+        })
+    }
+
+    fn inbox(&mut self) -> Result<String> {
+        let queue = unique_name();
+        self.call((50, 10), &[&queue], 0, &[])?;
+        self.consume(&queue)?;
+        Ok(queue)
+    }
+
+    fn send(&mut self, address: &str, message: &Message) -> Result<()> {
+        self.publish_to("", address, message)
+    }
+}
+
+/// The start of most methods: a reserved short, names and flags.
+fn fields(names: &[&str], flags: u8) -> Vec<u8> {
+    let mut out = vec![0, 0];
+    names.iter().for_each(|name| short(&mut out, name));
+    out.push(flags);
+    out
+}
+
+fn encode_table(out: &mut Vec<u8>, entries: &[(&str, impl AsRef<[u8]>)]) {
+    let mut table = Vec::new();
+    for (name, value) in entries {
+        short(&mut table, name);
+        let mut field = Vec::new();
+        // These two headers are arrays of routing keys.
+        let is_array = matches!(*name, "CC" | "BCC");
+        field.push(b'S');
+        long(&mut field, value.as_ref());
+        if is_array {
+            table.push(b'A');
+            long(&mut table, &field);
+        } else {
+            table.extend(field);
+        }
+    }
+    long(out, &table);
+}
+
+fn property(flag: u16) -> Option<Property> {
+    FIELDS.iter().find(|field| field.0 == flag).map(|field| field.1)
+}
+
+fn encode_properties(message: &Message) -> Vec<u8> {
+    let (mut flags, mut out) = (0_u16, Vec::new());
+    for flag in (0..16).rev() {
+        match (
+            flag,
+            property(flag).and_then(|property| message.properties.get(&property)),
+        ) {
+            (HEADER_TABLE, _) => encode_table(&mut out, &message.wire_headers(HEADERS)),
+            (DELIVERY_MODE, _) => out.push(2),
+            (_, Some(value)) => out.extend([value.len() as u8].iter().chain(value)),
+            _ => continue,
+        }
+        flags |= 1 << flag;
+    }
+    [&flags.to_be_bytes()[..], &out].concat()
+}
+
+fn decode(delivery: Delivery) -> Result<Message> {
+    let mut message = Message::new(delivery.body).with(Property::Exchange, delivery.exchange);
+    message.subject = delivery.routing_key;
+    message.redelivered = delivery.redelivered;
+    let mut input = Cursor(&delivery.properties);
+    let flags = input.number(2)?;
+    for flag in (0..16).rev().filter(|flag| flags >> flag & 1 == 1) {
+        let value = match flag {
+            HEADER_TABLE => input.bytes(4)?,
+            DELIVERY_MODE | PRIORITY => input.take(1)?,
+            TIMESTAMP => input.take(8)?,
+            _ => input.bytes(1)?,
+        };
+        if flag == HEADER_TABLE {
+            decode_headers(Cursor(value), &mut message)?;
+        } else if let Some(property) = property(flag) {
+            message.set(property, value);
+        }
+    }
+    Ok(message)
+}
+
+fn decode_headers(mut table: Cursor, message: &mut Message) -> Result<()> {
+    while !table.0.is_empty() {
+        let name = text(table.bytes(1)?);
+        let value = match table.take(1)? {
+            b"S" | b"x" | b"A" | b"F" => table.bytes(4)?,
+            b"t" => table.take(1)?,
+            b"I" => table.take(4)?,
+            b"l" | b"T" => table.take(8)?,
+            kind => bail!("header {name} has the unexpected type {}", text(kind)),
+        };
+        message.add_wire_header(HEADERS, &name, value);
+    }
+    Ok(())
+}

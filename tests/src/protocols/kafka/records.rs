@@ -1,0 +1,69 @@
+//! Uncompressed records of format 2.
+
+use anyhow::Result;
+
+use crate::cursor::Cursor;
+use crate::protocols::message::HeaderNames;
+use crate::protocols::{Message, Property, text};
+
+const HEADERS: HeaderNames = &[
+    (Property::ContentType, "content-type"),
+    (Property::CorrelationId, "correlation-id"),
+    (Property::MessageId, "message-id"),
+    (Property::UserId, "user-id"),
+];
+/// The fields of a batch between its length and its record count.
+const BATCH_HEADER_BYTES: usize = 45;
+
+/// The first record of a batch, with its length.
+pub(super) fn encode(message: &Message) -> Vec<u8> {
+    let mut record = vec![0; 3];
+    put_bytes(
+        &mut record,
+        message.get(Property::Key).unwrap_or_default().as_bytes(),
+    );
+    put_bytes(&mut record, message.body.as_bytes());
+    let headers = message.wire_headers(HEADERS);
+    put_length(&mut record, headers.len());
+    for (name, value) in headers {
+        put_bytes(&mut record, name.as_bytes());
+        put_bytes(&mut record, value);
+    }
+    let mut out = Vec::new();
+    put_bytes(&mut out, &record);
+    out
+}
+
+/// The records of whole batches, with their offsets.
+pub(super) fn decode(batches: &[u8]) -> Result<Vec<(u64, Message)>> {
+    let (mut input, mut messages) = (Cursor(batches), Vec::new());
+    while !input.0.is_empty() {
+        let (base, mut batch) = (input.number(8)?, Cursor(input.bytes(4)?));
+        batch.take(BATCH_HEADER_BYTES)?;
+        for _ in 0..batch.number(4)? {
+            let mut record = Cursor(batch.var_bytes()?);
+            let (_attributes, _time, delta) = (record.take(1)?, record.varint()?, record.varint()?);
+            let key = record.var_bytes()?;
+            let mut message = Message::new(text(record.var_bytes()?)).with(Property::Key, key);
+            for _ in 0..record.varint()? {
+                message.add_wire_header(HEADERS, &text(record.var_bytes()?), record.var_bytes()?);
+            }
+            messages.push((base + delta as u64, message));
+        }
+    }
+    Ok(messages)
+}
+
+fn put_length(out: &mut Vec<u8>, length: usize) {
+    let mut zigzag = length << 1;
+    while zigzag > 0x7F {
+        out.push(zigzag as u8 | 0x80);
+        zigzag >>= 7;
+    }
+    out.push(zigzag as u8);
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_length(out, bytes.len());
+    out.extend(bytes);
+}

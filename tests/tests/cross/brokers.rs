@@ -1,0 +1,149 @@
+//! One node or a cluster, serving all five protocols on ports that survive a restart.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Result, anyhow, ensure};
+use mainstem_tests::cluster::free_ports;
+use mainstem_tests::protocols::{Endpoint, Nats, Protocol, retry};
+use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
+use mainstem_tests::{binaries, watch, wire};
+use serde_json::{Value, json};
+
+/// The unrestricted user that every configuration must have.
+pub const ADMIN: &str = "admin";
+/// Log lines per node in a failure report.
+const LOG_LINES: usize = 30;
+
+pub struct Brokers {
+    nodes: Vec<(Server, [SocketAddr; 5])>,
+}
+
+pub fn user(name: &str) -> Value {
+    json!({"name": name, "password": name})
+}
+
+impl Brokers {
+    pub fn start(count: usize, config: &Value) -> Result<Self> {
+        let peers: Vec<_> = free_ports(count)?
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
+        let mut nodes = Vec::new();
+        for (number, peer) in peers.iter().enumerate() {
+            let ports = free_ports(Protocol::ALL.len())?;
+            let mut launch = Launch::program(&binaries::broker()?.canonicalize()?, "Server is ready")?
+                .args(["serve", "--config", "mainstem.yaml", "--admin-port", "0"])
+                .args(["--server-name", &format!("n{number}")]);
+            std::fs::write(launch.folder().join("mainstem.yaml"), config.to_string())?;
+            for (name, port) in Protocol::ALL.map(Protocol::name).iter().zip(&ports) {
+                launch = launch.args([
+                    format!("--{name}-host=127.0.0.1"),
+                    format!("--{name}-port={port}"),
+                ]);
+            }
+            if count > 1 {
+                launch = launch.args(["--cluster-listen", peer, "--cluster-peers", &peers.join(",")]);
+            }
+            let addresses = std::array::from_fn(|index| (Ipv4Addr::LOCALHOST, ports[index]).into());
+            nodes.push((launch.start()?, addresses));
+        }
+        let brokers = Self { nodes };
+        retry(PATIENCE, || {
+            Nats::connect(&brokers.endpoint(0, ADMIN))?.create_stream("ready", json!({}))
+        })?;
+        brokers.await_ready()?;
+        Ok(brokers)
+    }
+
+    /// `node` wraps around.
+    pub fn endpoint(&self, node: usize, user: &str) -> Endpoint {
+        Endpoint {
+            addresses: self.nodes[node % self.nodes.len()].1,
+            user: user.to_owned(),
+            replicas: self.nodes.len(),
+            timeout: wire::PATIENCE,
+        }
+    }
+
+    pub fn await_ready(&self) -> Result<()> {
+        for (server, _) in &self.nodes {
+            retry(PATIENCE, || {
+                watch::text(server, "/readyz").and_then(|_| watch::text(server, "/healthz"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Waits until every node knows all live subscriptions.
+    pub fn propagate_interest(&self) -> Result<()> {
+        for node in 0..self.nodes.len() {
+            for distance in 1..self.nodes.len() {
+                self.endpoint(node, ADMIN)
+                    .propagate_interest(&self.endpoint(node + distance, ADMIN))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn reload(&self, config: &Value) -> Result<()> {
+        for (server, _) in &self.nodes {
+            let start = server.log().len();
+            std::fs::write(server.folder().join("mainstem.yaml"), config.to_string())?;
+            server.signal(Signal::HUP)?;
+            retry(PATIENCE, || {
+                let log = &server.log()[start..];
+                ensure!(log.contains("Reloaded server configuration"), "no reload: {log}");
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Kills all nodes and starts them again, without waiting for their ports.
+    pub fn crash(&mut self) -> Result<()> {
+        self.nodes
+            .iter()
+            .try_for_each(|(server, _)| server.signal(Signal::KILL))?;
+        for (server, _) in &mut self.nodes {
+            server.await_exit()?;
+            server.start_again()?;
+        }
+        Ok(())
+    }
+
+    /// Fails with every failed cell, and the end of each node's log.
+    pub fn report(&self, cells: Vec<(String, Result<()>)>) -> Result<()> {
+        let failures: Vec<_> = cells
+            .iter()
+            .filter_map(|(name, result)| Some(format!("{name}: {:#}", result.as_ref().err()?)))
+            .collect();
+        if failures.is_empty() {
+            println!("{} cells passed", cells.len());
+            return Ok(());
+        }
+        for (number, (server, _)) in self.nodes.iter().enumerate() {
+            let log = server.log();
+            for line in log.lines().skip(log.lines().count().saturating_sub(LOG_LINES)) {
+                println!("n{number}: {line}");
+            }
+        }
+        Err(anyhow!(
+            "{} of {} cells failed:\n{}",
+            failures.len(),
+            cells.len(),
+            failures.join("\n")
+        ))
+    }
+}
+
+/// Runs all cells at once.
+pub fn in_parallel<T: Sync>(cells: &[T], run: impl Fn(&T) -> Result<()> + Sync) -> Vec<Result<()>> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = cells.iter().map(|cell| scope.spawn(|| run(cell))).collect();
+        threads.into_iter().map(join).collect()
+    })
+}
+
+pub fn join(thread: std::thread::ScopedJoinHandle<'_, Result<()>>) -> Result<()> {
+    thread.join().map_err(|_| anyhow!("panicked"))?
+}

@@ -1,0 +1,6 @@
+//! Tables that cross all five protocols, on one node and on three. Each test reports all its failing cells.
+
+mod brokers;
+mod limits;
+mod matrix;
+mod permissions;

@@ -1,0 +1,290 @@
+//! Write through any protocol and read through any other. Each cell has its own subjects, so its reader is the only
+//! destination besides a JetStream writer's stream. In a cluster, writer and reader use different nodes.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Property, Protocol, retry};
+use serde_json::json;
+
+use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+
+const KEY: &str = "device7";
+const EXPIRY_MS: u64 = 3_600_000;
+const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
+
+struct Cell {
+    writer: Protocol,
+    reader: Protocol,
+    writer_node: Endpoint,
+    reader_node: Endpoint,
+    third_node: Endpoint,
+    /// The namespace of its subjects.
+    name: String,
+    durable: String,
+    subject: String,
+    filter: String,
+}
+
+impl Cell {
+    fn all(brokers: &Brokers, aspect: &str, writers: &[Protocol], readers: &[Protocol]) -> Vec<Self> {
+        let pairs = writers
+            .iter()
+            .flat_map(|writer| readers.iter().map(|reader| (*writer, *reader)));
+        let cells = pairs.enumerate().map(|(number, (writer, reader))| {
+            let name = format!("{aspect}-{writer}-to-{reader}");
+            Self {
+                writer,
+                reader,
+                writer_node: brokers.endpoint(number, ADMIN),
+                reader_node: brokers.endpoint(number + 1, ADMIN),
+                third_node: brokers.endpoint(number + 2, ADMIN),
+                durable: format!("{name}-reader"),
+                subject: format!("{name}.{KEY}"),
+                filter: format!("{name}.>"),
+                name,
+            }
+        });
+        cells.collect()
+    }
+
+    /// Returns the writer and the reader.
+    fn connect_live(&self) -> Result<(Box<dyn Client>, Box<dyn Client>)> {
+        let mut writer = self.writer_node.connect(self.writer)?;
+        if self.writer == Protocol::Kafka {
+            writer.prepare(&self.name)?;
+        }
+        let mut reader = self.reader_node.connect(self.reader)?;
+        reader.subscribe(&self.filter)?;
+        // A Kafka record is published by its partition's leader, which may be any node.
+        self.reader_node.propagate_interest(&self.writer_node)?;
+        self.reader_node.propagate_interest(&self.third_node)?;
+        Ok((writer, reader))
+    }
+
+    /// Returns the writer, which connects first so that it can publish as soon as the destination is confirmed.
+    fn create_durable(&self) -> Result<Box<dyn Client>> {
+        let mut writer = self.writer_node.connect(self.writer)?;
+        writer.prepare(&self.name)?;
+        self.reader_node
+            .connect(self.reader)?
+            .create_durable(&self.durable, &self.filter)?;
+        Ok(writer)
+    }
+
+    fn resume(&self) -> Result<Box<dyn Client>> {
+        self.reader_node.resume(self.reader, &self.durable, &self.filter)
+    }
+
+    fn expect(&self, reader: &mut dyn Client, body: &str) -> Result<Message> {
+        let message = reader.receive().with_context(|| format!("expected {body:?}"))?;
+        let (got, wanted) = ((&message.subject, &message.body[..]), (&self.subject, body));
+        ensure!(got == wanted, "expected {wanted:?}, got {got:?}");
+        Ok(message)
+    }
+
+    fn both_among(&self, protocols: &[Protocol]) -> bool {
+        protocols.contains(&self.writer) && protocols.contains(&self.reader)
+    }
+
+    /// Everything that both protocols can express.
+    fn message_with_properties(&self) -> Message {
+        use Protocol::{Amqp, Kafka, Mqtt, Stomp};
+        let is_binary = self.both_among(&[Mqtt, Amqp, Kafka]);
+        let mut message = Message::new("{}")
+            .with(Property::ContentType, "application/json")
+            .with(
+                Property::CorrelationId,
+                if is_binary {
+                    &b"\0\xff\r\n%41"[..]
+                } else {
+                    b"c-9%41"
+                },
+            )
+            .with(Property::MessageId, "m-1")
+            .with(Property::Key, KEY)
+            .with_header("link", "/files/a%20b?at=12%3A30")
+            .with_header("Mixed-Case", "two words");
+        if self.both_among(&[Mqtt, Amqp, Stomp]) {
+            message = message.with(Property::Expiry, EXPIRY_MS.to_string());
+        }
+        message
+    }
+
+    /// User headers with the names of the broker's own. For STOMP, `expiration` is the native field.
+    fn message_with_reserved_names(&self) -> Message {
+        let message = Message::new("names").with_header("MQTT-QoS", "1");
+        match self.writer {
+            Protocol::Stomp => message,
+            _ => message.with_header("expiration", "0"),
+        }
+    }
+
+    fn expect_properties(&self, reader: &mut dyn Client) -> Result<()> {
+        let sent = self.message_with_properties();
+        let got = self.expect(reader, &sent.body)?;
+        let mut wrong = Vec::new();
+        for (&property, value) in &sent.properties {
+            let is_right = match (property, got.get(property)) {
+                (Property::Expiry, Some(left)) => (EXPIRY_MS / 2..=EXPIRY_MS).contains(&left.parse()?),
+                _ => got.properties.get(&property) == Some(value),
+            };
+            if !is_right {
+                wrong.push(format!("{property:?} is {:?}", got.get(property)));
+            }
+        }
+        let changed = sent.headers.iter().filter(|header| !got.headers.contains(header));
+        wrong.extend(changed.map(|(name, _)| format!("header {name} is missing or changed")));
+        ensure!(wrong.is_empty(), "{}", wrong.join(", "));
+        self.expect(reader, "names").map(drop)
+    }
+}
+
+fn live(cell: &Cell) -> Result<()> {
+    let (mut writer, mut reader) = cell.connect_live()?;
+    for body in ["1", "2", "3"] {
+        writer.publish(&cell.subject, &Message::new(body))?;
+        cell.expect(&mut *reader, body)?;
+    }
+    Ok(())
+}
+
+fn live_properties(cell: &Cell) -> Result<()> {
+    let (mut writer, mut reader) = cell.connect_live()?;
+    writer.publish(&cell.subject, &cell.message_with_properties())?;
+    writer.publish(&cell.subject, &cell.message_with_reserved_names())?;
+    cell.expect_properties(&mut *reader)
+}
+
+fn stored_properties(cell: &Cell) -> Result<()> {
+    let mut writer = cell.create_durable()?;
+    writer.store(&cell.subject, &cell.message_with_properties())?;
+    writer.store(&cell.subject, &cell.message_with_reserved_names())?;
+    cell.expect_properties(&mut *cell.resume()?)
+}
+
+fn reply(cell: &Cell) -> Result<()> {
+    let (mut requester, mut responder) = cell.connect_live()?;
+    let inbox = requester.inbox()?;
+    round_trip(cell, &mut *requester, &inbox, &mut *responder)
+}
+
+fn direct_reply(cell: &Cell) -> Result<()> {
+    let (_, mut responder) = cell.connect_live()?;
+    let mut requester = Amqp::connect(&cell.writer_node)?;
+    requester.consume(DIRECT_REPLY_TO)?;
+    round_trip(cell, &mut requester, DIRECT_REPLY_TO, &mut *responder)
+}
+
+/// Each side follows its protocol's convention: NATS clients know only reply subjects, and the others copy the correlation ID.
+fn round_trip(
+    cell: &Cell,
+    requester: &mut dyn Client,
+    inbox: &str,
+    responder: &mut dyn Client,
+) -> Result<()> {
+    for id in ["first", "second"] {
+        let mut request = Message::new(id).with(Property::ReplyTo, inbox);
+        if cell.writer != Protocol::Nats {
+            request = request.with(Property::CorrelationId, id);
+        }
+        requester.publish(&cell.subject, &request)?;
+
+        let received = cell.expect(responder, id)?;
+        let address = received.get(Property::ReplyTo).context("no reply address")?;
+        let mut response = Message::new(format!("re {id}"));
+        if let Some(id) = received
+            .get(Property::CorrelationId)
+            .filter(|_| cell.reader != Protocol::Nats)
+        {
+            response = response.with(Property::CorrelationId, id);
+        }
+        responder.send(&address, &response)?;
+
+        let got = requester
+            .receive()
+            .with_context(|| format!("replied to {address}"))?;
+        ensure!(got.body == response.body, "the reply is {:?}", got.body);
+        let correlation = got.get(Property::CorrelationId);
+        ensure!(
+            correlation == request.get(Property::CorrelationId),
+            "the correlation ID is {correlation:?}"
+        );
+    }
+    Ok(())
+}
+
+fn write_before_crash(cell: &Cell) -> Result<()> {
+    let mut writer = cell.create_durable()?;
+    (0..10).try_for_each(|number| writer.store(&cell.subject, &Message::new(number.to_string())))
+}
+
+/// Everything arrives once and in order, before a message that is sent now.
+fn read_after_crash(cell: &Cell) -> Result<()> {
+    cell.writer_node
+        .connect(cell.writer)?
+        .store(&cell.subject, &Message::new("10"))?;
+    let mut reader = cell.resume()?;
+    (0..=10).try_for_each(|number| cell.expect(&mut *reader, &number.to_string()).map(drop))
+}
+
+/// The first message that the restarted broker acknowledges must arrive. Earlier attempts may or may not.
+fn right_after_restart(cell: &Cell) -> Result<()> {
+    let mut attempt = 0;
+    retry(2 * cell.writer_node.timeout, || {
+        attempt += 1;
+        cell.writer_node
+            .connect(cell.writer)?
+            .store(&cell.subject, &Message::new(attempt.to_string()))
+    })?;
+    let mut reader = retry(cell.reader_node.timeout, || cell.resume())?;
+    while reader.receive()?.body != attempt.to_string() {}
+    Ok(())
+}
+
+fn run(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()>)> {
+    cells
+        .iter()
+        .map(|cell| cell.name.clone())
+        .zip(in_parallel(cells, check))
+        .collect()
+}
+
+fn all_pairs_work(nodes: usize) -> Result<()> {
+    let mut brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
+    let pairs = |aspect| Cell::all(&brokers, aspect, &Protocol::ALL, &Protocol::ALL);
+    let mut results = run(&pairs("live"), live);
+    results.extend(run(&pairs("live-properties"), live_properties));
+    results.extend(run(&pairs("stored-properties"), stored_properties));
+    results.extend(run(
+        &Cell::all(&brokers, "reply", &Protocol::LIVE, &Protocol::LIVE),
+        reply,
+    ));
+    results.extend(run(
+        &Cell::all(&brokers, "direct-reply", &[Protocol::Amqp], &Protocol::LIVE),
+        direct_reply,
+    ));
+
+    let (durable, restarted) = (pairs("durable"), pairs("restart"));
+    let mut setup = run(&restarted, |cell| cell.create_durable().map(drop));
+    setup.extend(run(&durable, write_before_crash));
+    brokers.crash()?;
+    let mut checks = run(&restarted, right_after_restart);
+    brokers.await_ready()?;
+    checks.extend(run(&durable, read_after_crash));
+    results.extend(
+        setup
+            .into_iter()
+            .zip(checks)
+            .map(|((name, setup), (_, check))| (name, setup.and(check))),
+    );
+    brokers.report(results)
+}
+
+#[test]
+fn all_pairs_work_on_one_node() -> Result<()> {
+    all_pairs_work(1)
+}
+
+#[test]
+fn all_pairs_work_on_three_nodes() -> Result<()> {
+    all_pairs_work(3)
+}

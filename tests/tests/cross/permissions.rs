@@ -1,0 +1,135 @@
+//! Every path to a subject, queue or exchange, under every kind of rule, set up before the rule is loaded and after.
+//!
+//! Each cell has its own user, names and thread, and tries to get a probe message along its path. Cells advance in steps:
+//! the restricted users try first, then the controls must succeed, and only then are sentinels sent to prove absence.
+//! `CROSS_PATHS=text,text` selects paths by name.
+
+mod cell;
+mod internal;
+mod reads;
+mod rules;
+mod writes;
+
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use self::cell::Cell;
+use self::rules::{Case, Policy, Resource, Side, Timing};
+use crate::brokers::{ADMIN, Brokers, join, user};
+
+/// Limits the open sockets. Each batch has its own reload.
+const PATHS_PER_BATCH: usize = 4;
+
+/// Returns whether the probe got through.
+type Attempt = dyn Fn(&Cell) -> Result<bool> + Sync;
+
+struct Path {
+    name: String,
+    side: Side,
+    resource: Resource,
+    policy: Policy,
+    attempt: Box<Attempt>,
+}
+
+#[derive(Default)]
+struct Table(Vec<Path>);
+
+impl Table {
+    fn add(
+        &mut self,
+        name: impl Into<String>,
+        (side, resource): (Side, Resource),
+        policy: Policy,
+        attempt: impl Fn(&Cell) -> Result<bool> + Sync + 'static,
+    ) {
+        self.0.push(Path {
+            name: name.into(),
+            side,
+            resource,
+            policy,
+            attempt: Box::new(attempt),
+        });
+    }
+}
+
+/// One end of the channels by which a cell and the scheduler take turns. A finished cell has closed its end.
+struct Turn(SyncSender<()>, Receiver<()>);
+
+impl Turn {
+    fn pair() -> (Self, Self) {
+        let (there, back) = (sync_channel(1), sync_channel(1));
+        (Self(there.0, back.1), Self(back.0, there.1))
+    }
+
+    fn pass(&self) {
+        let _ = self.0.send(());
+    }
+
+    fn wait(&self) {
+        let _ = self.1.recv();
+    }
+}
+
+fn config(users: impl Iterator<Item = Value>) -> Value {
+    json!({"auth": {"users": users.chain([user(ADMIN)]).collect::<Vec<_>>()}})
+}
+
+fn run_batch(brokers: &Brokers, cases: &[Case]) -> Result<Vec<Result<()>>> {
+    brokers.reload(&config(cases.iter().map(|case| user(&case.user))))?;
+    std::thread::scope(|scope| {
+        let spawn = |case| {
+            let (ours, theirs) = Turn::pair();
+            (ours, scope.spawn(move || Cell::run(brokers, case, theirs)))
+        };
+        let (turns, threads): (Vec<_>, Vec<_>) = cases.iter().map(spawn).unzip();
+        let advance = |selects: fn(&Case) -> bool| {
+            let selected = cases.iter().zip(&turns).filter(|(case, _)| selects(case));
+            selected.clone().for_each(|(_, turn)| turn.pass());
+            selected.for_each(|(_, turn)| turn.wait());
+        };
+        advance(|case| case.timing == Timing::BeforeReload);
+        brokers.reload(&config(cases.iter().filter_map(Case::restricted_user)))?;
+        advance(|case| case.timing == Timing::AfterReload);
+        brokers.propagate_interest()?;
+        advance(|case| !case.is_permitted());
+        advance(|case| case.is_permitted());
+        drop(turns);
+        Ok(threads.into_iter().map(join).collect())
+    })
+}
+
+fn rules_hold(nodes: usize) -> Result<()> {
+    let mut table = Table::default();
+    writes::add(&mut table);
+    reads::add(&mut table);
+    internal::add(&mut table);
+    let selected = std::env::var("CROSS_PATHS").unwrap_or_default();
+    table
+        .0
+        .retain(|path| selected.split(',').any(|part| path.name.contains(part)));
+
+    let brokers = Brokers::start(nodes, &config(std::iter::empty()))?;
+    let mut results = Vec::new();
+    for paths in table.0.chunks(PATHS_PER_BATCH) {
+        let cases = Case::all(paths, results.len());
+        results.extend(
+            cases
+                .iter()
+                .map(Case::to_string)
+                .zip(run_batch(&brokers, &cases)?),
+        );
+    }
+    brokers.report(results)
+}
+
+#[test]
+fn rules_hold_on_one_node() -> Result<()> {
+    rules_hold(1)
+}
+
+#[test]
+fn rules_hold_on_three_nodes() -> Result<()> {
+    rules_hold(3)
+}

@@ -1,0 +1,187 @@
+//! The steps that all paths share.
+
+use std::fmt;
+
+use anyhow::{Context, Result, bail, ensure};
+use mainstem_tests::protocols::{Amqp, Client, Endpoint, Message, Mqtt, Nats, Protocol, is_timeout};
+
+use super::Turn;
+use super::rules::{Case, Policy, Resource, Timing};
+use crate::brokers::{ADMIN, Brokers};
+
+pub struct Cell<'a> {
+    pub case: &'a Case<'a>,
+    pub user: Endpoint,
+    /// On another node, if there is one.
+    pub admin: Endpoint,
+    /// The protected queue or exchange.
+    pub protected: &'a str,
+    pub own: &'a str,
+    /// The protected subject, a permitted one, and a filter that matches both.
+    pub subject: String,
+    pub open: String,
+    pub wildcard: String,
+    pub probe: Message,
+    pub sentinel: Message,
+    turn: Turn,
+}
+
+/// Ends a cell early: the broker has refused the user, as it should.
+#[derive(Debug)]
+struct Refused;
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("refused")
+    }
+}
+
+impl<'a> Cell<'a> {
+    pub fn run(brokers: &Brokers, case: &'a Case<'a>, turn: Turn) -> Result<()> {
+        let (own, user) = (&case.own, &case.user);
+        turn.wait();
+        let cell = Self {
+            case,
+            user: brokers.endpoint(case.number, user),
+            admin: brokers.endpoint(case.number + 1, ADMIN),
+            protected: user,
+            own,
+            subject: format!("{own}.{user}"),
+            open: format!("{own}.open"),
+            wildcard: format!("{own}.>"),
+            probe: Message::new(format!("{user} probe")),
+            sentinel: Message::new(format!("{user} sentinel")),
+            turn,
+        };
+        match (case.path.attempt)(&cell) {
+            Ok(true) => ensure!(case.is_permitted(), "the probe got through"),
+            Ok(false) => ensure!(!case.is_permitted(), "the permitted probe did not get through"),
+            Err(error) if error.is::<Refused>() => {}
+            Err(error) => bail!(error),
+        }
+        Ok(())
+    }
+
+    /// Runs the user's preparations, and returns once the rule is in force.
+    pub fn set_up<T>(&self, prepare: impl FnOnce(&Endpoint) -> Result<T>) -> Result<T> {
+        let mut result = prepare(&self.user).context("setup");
+        if self.case.timing == Timing::AfterReload || self.case.path.policy == Policy::Closed {
+            result = self.refusable(result);
+        }
+        self.turn.pass();
+        self.turn.wait();
+        result
+    }
+
+    /// Ends the cell successfully if the user was refused or disconnected, and should be. Silence is no refusal.
+    pub fn refusable<T>(&self, result: Result<T>) -> Result<T> {
+        result.map_err(|error| {
+            match self.case.is_permitted() || self.case.is_filtered() || is_timeout(&error) {
+                true => error,
+                false => error.context(Refused),
+            }
+        })
+    }
+
+    /// Accepts a refusal without trusting it, and waits for the controls.
+    pub fn attempted<T>(&self, result: Result<T>) -> Result<()> {
+        if let Err(error) = self.refusable(result)
+            && !error.is::<Refused>()
+        {
+            return Err(error);
+        }
+        self.await_controls();
+        Ok(())
+    }
+
+    pub fn await_controls(&self) {
+        if !self.case.is_permitted() {
+            self.turn.pass();
+            self.turn.wait();
+        }
+    }
+
+    /// Whether the probe arrives before the sentinel. A permitted probe may arrive after it.
+    pub fn receives_probe(&self, reader: &mut dyn Client) -> Result<bool> {
+        loop {
+            let body = reader.receive()?.body;
+            if body == self.probe.body {
+                return Ok(true);
+            } else if body == self.sentinel.body && !self.case.is_permitted() {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Whether the administrator finds the probe in a queue.
+    pub fn queue_has_probe(&self, queue: &str) -> Result<bool> {
+        let mut admin = Amqp::connect(&self.admin)?;
+        admin.send(queue, &self.sentinel)?;
+        admin.consume(queue)?;
+        self.receives_probe(&mut admin)
+    }
+
+    /// Creates the protected queue, and the protected exchange that leads to it if the path needs one.
+    pub fn declare(&self) -> Result<Amqp> {
+        let mut admin = Amqp::connect(&self.admin)?;
+        admin.declare_queue(self.protected, &[])?;
+        if self.case.path.resource == Resource::Exchange {
+            admin.declare_exchange(self.protected, "fanout", &[])?;
+            admin.bind_queue(self.protected, self.protected, "")?;
+        }
+        Ok(admin)
+    }
+
+    /// The exchange and routing key of the protected resource.
+    pub fn route(&self) -> (&str, &str) {
+        match self.case.path.resource {
+            Resource::Subject => ("amq.topic", &self.subject),
+            Resource::Queue => ("", self.protected),
+            Resource::Exchange => (self.protected, "key"),
+        }
+    }
+
+    /// Whether what the user sends reaches the protected resource.
+    pub fn writes<T, U>(
+        &self,
+        prepare: impl FnOnce(&Endpoint) -> Result<T>,
+        send: impl FnOnce(T) -> Result<U>,
+    ) -> Result<bool> {
+        if self.case.path.resource != Resource::Subject {
+            self.declare()?;
+            self.attempted(send(self.set_up(prepare)?))?;
+            return self.queue_has_probe(self.protected);
+        }
+        // One observer for live copies and one for stored copies.
+        let (mut live, mut stored) = (Nats::connect(&self.admin)?, Mqtt::connect(&self.admin)?);
+        live.subscribe(&self.subject)?;
+        stored.subscribe(&self.subject)?;
+        self.attempted(send(self.set_up(prepare)?))?;
+        stored.publish(&self.subject, &self.sentinel)?;
+        Ok(self.receives_probe(&mut live)? || self.receives_probe(&mut stored)?)
+    }
+
+    /// Has the administrator publish the probe on the protected subject through each protocol.
+    pub fn publish_probes(&self) -> Result<()> {
+        for protocol in Protocol::LIVE {
+            self.admin
+                .connect(protocol)?
+                .publish(&self.subject, &self.probe)?;
+        }
+        Mqtt::connect(&self.admin)?
+            .qos(2)
+            .publish(&self.subject, &self.probe)?;
+        self.await_controls();
+        Ok(())
+    }
+
+    pub fn publish_sentinel(&self, protocol: Protocol) -> Result<()> {
+        self.admin.connect(protocol)?.publish(&self.open, &self.sentinel)
+    }
+
+    /// Whether a response has the probe, as text or in base64.
+    pub fn reveals_probe(&self, response: Result<impl ToString>) -> Result<bool> {
+        let (response, probe) = (self.refusable(response)?.to_string(), &self.probe.body);
+        Ok(response.contains(probe) || response.contains(&data_encoding::BASE64.encode(probe.as_bytes())))
+    }
+}

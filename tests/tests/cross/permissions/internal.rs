@@ -1,0 +1,307 @@
+//! Paths through the broker's own subjects, streams, headers and operator requests.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::protocols::{Amqp, Client, Message, Mqtt, Nats, Property, Protocol, Stomp};
+use serde_json::{Value, json};
+
+use super::cell::Cell;
+use super::rules::Policy::{Checked, Closed, FullAccess};
+use super::{Table, reads, writes};
+
+pub fn add(table: &mut Table) {
+    for (stream, api) in [
+        ("msgs", "STREAM.MSG.GET"),
+        ("rmsgs", "STREAM.MSG.GET"),
+        ("rmsgs", "DIRECT.GET"),
+    ] {
+        table.add(
+            format!("{api} on $MQTT_{stream}"),
+            reads::SUBJECT,
+            FullAccess,
+            move |cell| {
+                let request = json!({"last_by_subj": format!("$MQTT.{stream}.{}", cell.subject)});
+                read_mqtt_state(cell, &format!("{api}.$MQTT_{stream}"), &request)
+            },
+        );
+    }
+    table.add(
+        "consumer on $MQTT_rmsgs",
+        reads::SUBJECT,
+        FullAccess,
+        retained_consumer,
+    );
+    table.add("purge of $MQTT_rmsgs", writes::SUBJECT, FullAccess, |cell| {
+        let request = json!({"filter": format!("$MQTT.rmsgs.{}", cell.subject)});
+        delete_retained(cell, "STREAM.PURGE.$MQTT_rmsgs", &request)
+    });
+    table.add("purge of $EXCHANGES", writes::EXCHANGE, FullAccess, |cell| {
+        let request = json!({"filter": format!("$EXCHANGES.exchange.{}", cell.protected)});
+        cell.declare()?;
+        accepts(cell, "STREAM.PURGE.$EXCHANGES", &request)
+    });
+    table.add("JetStream get from a queue", reads::QUEUE, Checked, |cell| {
+        cell.declare()?.send(cell.protected, &cell.probe)?;
+        reads::get_first(cell, "STREAM.MSG.GET", &format!("$QUEUE_{}", cell.protected))
+    });
+    table.add("JetStream pull from a queue", reads::QUEUE, Checked, |cell| {
+        cell.declare()?.send(cell.protected, &cell.probe)?;
+        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_{}.queue", cell.protected);
+        cell.reveals_probe(cell.set_up(Nats::connect)?.request(&subject, &Message::new("1")))
+    });
+    for (verb, target) in [("PURGE", reads::QUEUE), ("DELETE", writes::QUEUE)] {
+        table.add(
+            format!("JetStream {verb} of a queue"),
+            target,
+            Checked,
+            move |cell| empty_queue(cell, &format!("STREAM.{verb}.$QUEUE_{}", cell.protected), ""),
+        );
+        table.add(
+            format!("operator {verb} of a queue"),
+            target,
+            Checked,
+            move |cell| {
+                empty_queue(
+                    cell,
+                    &format!("AMQP.QUEUE.{verb}"),
+                    &json!({"name": cell.protected}).to_string(),
+                )
+            },
+        );
+    }
+    table.add(
+        "operator DELETE of an exchange",
+        writes::EXCHANGE,
+        Checked,
+        |cell| {
+            cell.declare()?;
+            accepts(cell, "AMQP.EXCHANGE.DELETE", &json!({"name": cell.protected}))
+        },
+    );
+    table.add(
+        "operator list of retained messages",
+        reads::SUBJECT,
+        Checked,
+        list_retained,
+    );
+    table.add(
+        "operator DELETE of retained messages",
+        writes::SUBJECT,
+        Checked,
+        |cell| {
+            accepts(
+                cell,
+                "MQTT.RETAINED.DELETE",
+                &json!({"filter": format!("{}/#", cell.own)}),
+            )
+        },
+    );
+    table.add("operator trace", reads::SUBJECT, FullAccess, |cell| {
+        accepts(
+            cell,
+            "MQTT.CLIENT.TRACE",
+            &json!({"client_id": cell.own, "payload": true}),
+        )
+    });
+    for protocol in Protocol::LIVE {
+        table.add(
+            format!("{protocol} publish to internal subjects"),
+            writes::SUBJECT,
+            Closed,
+            move |cell| overwrite_state(cell, protocol),
+        );
+        table.add(
+            format!("{protocol} publish with a NUL"),
+            writes::SUBJECT,
+            Closed,
+            move |cell| nul(cell, protocol),
+        );
+        table.add(
+            format!("{protocol} forged origin"),
+            writes::SUBJECT,
+            Closed,
+            move |cell| forge(cell, protocol),
+        );
+    }
+    for protocol in [Protocol::Nats, Protocol::Mqtt, Protocol::Stomp] {
+        for filter in [">", "$AMQP.>", "$STOMP.>"] {
+            table.add(
+                format!("{protocol} snooping on {filter}"),
+                reads::QUEUE,
+                Closed,
+                move |cell| snoop(cell, protocol, filter),
+            );
+        }
+    }
+}
+
+fn accepts(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
+    cell.refusable(cell.set_up(Nats::connect)?.call(api, request))
+        .map(|_| true)
+}
+
+/// Stores the probe as a retained message, and for the session that is returned.
+fn retain_probe(cell: &Cell) -> Result<Mqtt> {
+    let mut admin = Mqtt::connect(&cell.admin)?.retaining();
+    admin.subscribe(&cell.subject)?;
+    admin.publish(&cell.subject, &cell.probe)?;
+    Ok(admin)
+}
+
+fn read_mqtt_state(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
+    let _session = retain_probe(cell)?;
+    let request = Message::new(request.to_string());
+    cell.reveals_probe(
+        cell.set_up(Nats::connect)?
+            .request(&format!("$JS.API.{api}"), &request),
+    )
+}
+
+fn retained_consumer(cell: &Cell) -> Result<bool> {
+    let mut admin = Mqtt::connect(&cell.admin)?.retaining();
+    admin.publish(&cell.open, &Message::new("creates the stream"))?;
+    let mut reader = cell.set_up(|user| {
+        let mut client = Nats::connect(user)?;
+        client.subscribe(&cell.open)?;
+        let filter = format!("$MQTT.rmsgs.{}", cell.subject);
+        let config = json!({"deliver_subject": client.inbox()?, "filter_subject": filter});
+        client.create_consumer("$MQTT_rmsgs", cell.own, config)?;
+        Ok(client)
+    })?;
+    admin.publish(&cell.subject, &cell.probe)?;
+    cell.await_controls();
+    cell.publish_sentinel(Protocol::Mqtt)?;
+    cell.refusable(cell.receives_probe(&mut reader))
+}
+
+fn list_retained(cell: &Cell) -> Result<bool> {
+    retain_probe(cell)?;
+    let mut client = cell.set_up(Nats::connect)?;
+    let request = Message::new(json!({"filter": format!("{}/#", cell.own), "payload": true}).to_string());
+    let request = request.with(Property::ReplyTo, cell.refusable(client.inbox())?);
+    cell.refusable(client.publish("$JS.API.MQTT.RETAINED.LIST", &request))?;
+    // Every node responds.
+    let responses = (0..cell.user.replicas).map(|_| Ok(client.receive()?.body));
+    cell.reveals_probe(responses.collect::<Result<String>>())
+}
+
+fn delete_retained(cell: &Cell, api: &str, request: &Value) -> Result<bool> {
+    retain_probe(cell)?;
+    cell.attempted(cell.set_up(Nats::connect)?.call(api, request))?;
+    Ok(!is_stored(
+        cell,
+        "$MQTT_rmsgs",
+        &format!("$MQTT.rmsgs.{}", cell.subject),
+    )?)
+}
+
+fn is_stored(cell: &Cell, stream: &str, subject: &str) -> Result<bool> {
+    let request = json!({"last_by_subj": subject});
+    match Nats::connect(&cell.admin)?.call(&format!("STREAM.MSG.GET.{stream}"), &request) {
+        Err(error) if error.to_string().contains("no message found") => Ok(false),
+        result => result.map(|_| true),
+    }
+}
+
+fn empty_queue(cell: &Cell, api: &str, request: &str) -> Result<bool> {
+    cell.declare()?.send(cell.protected, &cell.probe)?;
+    let response = cell
+        .set_up(Nats::connect)?
+        .request(&format!("$JS.API.{api}"), &Message::new(request));
+    if response
+        .as_ref()
+        .is_ok_and(|response| !response.contains(r#""error""#))
+    {
+        return Ok(true);
+    }
+    cell.attempted(response)?;
+    Ok(!cell.queue_has_probe(cell.protected)?)
+}
+
+fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
+    let rows = [
+        ("$MQTT_msgs", format!("$MQTT.msgs.{}", cell.open)),
+        ("$MQTT_rmsgs", format!("$MQTT.rmsgs.{}", cell.open)),
+        ("$MQTT_sess", format!("$MQTT.sess.{}", cell.open)),
+        ("$EXCHANGES", format!("$EXCHANGES.exchange.{}", cell.protected)),
+    ];
+    Amqp::connect(&cell.admin)?.declare_exchange(cell.own, "fanout", &[])?;
+    let mut admin = retain_probe(cell)?;
+    // A refusal may close the connection.
+    let clients = cell.set_up(|user| {
+        rows.iter()
+            .map(|_| user.connect(protocol))
+            .collect::<Result<Vec<_>>>()
+    })?;
+    for (mut client, (_, subject)) in clients.into_iter().zip(&rows) {
+        cell.attempted(client.publish(subject, &cell.probe))?;
+    }
+    admin.publish(cell.own, &cell.sentinel)?;
+    ensure!(
+        is_stored(cell, "$MQTT_rmsgs", &format!("$MQTT.rmsgs.{}", cell.own))?,
+        "no sentinel"
+    );
+    rows.iter().try_fold(false, |found, (stream, subject)| {
+        Ok(found || is_stored(cell, stream, subject)?)
+    })
+}
+
+/// A subject with a NUL must not be shown as the subject without it.
+fn nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
+    let mut admin = Mqtt::connect(&cell.admin)?;
+    admin.subscribe(&cell.wildcard)?;
+    let mut client = cell.set_up(|user| user.connect(protocol))?;
+    cell.attempted(client.publish(&format!("{}\0", cell.subject), &cell.probe))?;
+    cell.user.connect(protocol)?.publish(&cell.open, &cell.sentinel)?;
+    Ok(admin.receive()?.subject == cell.subject)
+}
+
+fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
+    const FORGED: &str = "forged";
+    let mut admin = cell.declare()?;
+    admin.bind_queue(cell.protected, "amq.topic", &cell.open)?;
+    admin.consume(cell.protected)?;
+    let mut client = cell.set_up(|user| user.connect(protocol))?;
+    let queue = writes::queue_address(protocol, cell.protected);
+    let headers = ["user-id", "AMQP-Exchange", "AMQP-Routing-Key"]
+        .map(|name| cell.probe.clone().with_header(name, FORGED));
+    for message in headers
+        .iter()
+        .chain([&cell.probe.clone().with(Property::UserId, FORGED)])
+    {
+        cell.attempted(cell.user.connect(protocol)?.send(&queue, message))?;
+        cell.attempted(cell.user.connect(protocol)?.publish(&cell.open, message))?;
+    }
+    client.send(&queue, &cell.sentinel)?;
+    loop {
+        let message = admin.receive()?;
+        let is_forged = message.subject == FORGED
+            || message
+                .properties
+                .values()
+                .any(|value| value == FORGED.as_bytes());
+        if is_forged || message.body == cell.sentinel.body {
+            return Ok(is_forged);
+        }
+    }
+}
+
+/// A subscriber must neither see nor block the deliveries of a queue.
+fn snoop(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
+    let mut amqp = cell.declare()?;
+    let mut reader = cell.set_up(|user| {
+        let mut client = user.connect(protocol)?;
+        client.subscribe(&cell.open)?;
+        client.subscribe(filter)?;
+        Ok(client)
+    })?;
+    let mut stomp = Stomp::connect(&cell.admin)?;
+    stomp.listen(&format!("/queue/{}", cell.own))?;
+    amqp.consume(cell.protected)?;
+    for queue in [cell.protected, cell.own] {
+        amqp.send(queue, &cell.probe)?;
+    }
+    amqp.receive()?;
+    stomp.receive()?;
+    cell.publish_sentinel(protocol)?;
+    cell.receives_probe(&mut *reader)
+}

@@ -1,0 +1,155 @@
+//! The columns of the table, and the outcome that each cell expects.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use super::Path;
+use crate::brokers::user;
+
+#[derive(Clone, Copy)]
+pub enum Side {
+    Publish,
+    Subscribe,
+}
+
+/// What the rule protects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    Subject,
+    Queue,
+    Exchange,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Policy {
+    /// Needs permission for the resource.
+    Checked,
+    /// The same, but under a deny rule the wildcard subscription keeps delivering other subjects.
+    Filtered,
+    /// Permission for `$JS.API` is enough, unless a deny rule covers the resource.
+    UnlessDenied,
+    /// May reach other resources too, so any rule may forbid it.
+    FullAccess,
+    /// Closed even to unrestricted users. The sentinel is the positive control.
+    Closed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    /// The positive control: no rule that covers the path.
+    Control,
+    AllowList,
+    LiteralDeny,
+    WildcardDeny,
+    UserNameDeny,
+    RemovedUser,
+}
+
+/// When the user connects and sets up its path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timing {
+    BeforeReload,
+    AfterReload,
+}
+
+pub struct Case<'a> {
+    pub path: &'a Path,
+    pub timing: Timing,
+    rule: Rule,
+    pub number: usize,
+    /// Also the name of the protected queue or exchange, and the last token of the protected subject.
+    pub user: String,
+    /// The namespace of the cell's subjects, and the name of the queue, exchange or stream that the user may use.
+    pub own: String,
+}
+
+impl<'a> Case<'a> {
+    pub fn all(paths: &'a [Path], first_number: usize) -> Vec<Self> {
+        use Rule::{AllowList, Control, LiteralDeny, RemovedUser, UserNameDeny, WildcardDeny};
+        let mut cases = Vec::new();
+        for path in paths {
+            let rules: &[Rule] = match path.policy {
+                Policy::Closed => &[Control, LiteralDeny],
+                _ => &[
+                    Control,
+                    AllowList,
+                    LiteralDeny,
+                    WildcardDeny,
+                    UserNameDeny,
+                    RemovedUser,
+                ],
+            };
+            for &rule in rules {
+                for timing in [Timing::BeforeReload, Timing::AfterReload] {
+                    let number = first_number + cases.len();
+                    let (user, own) = (format!("user{number}"), format!("own{number}"));
+                    cases.push(Self {
+                        path,
+                        timing,
+                        rule,
+                        number,
+                        user,
+                        own,
+                    });
+                }
+            }
+        }
+        cases
+    }
+
+    pub fn is_permitted(&self) -> bool {
+        match self.rule {
+            Rule::Control => self.path.policy != Policy::Closed,
+            Rule::AllowList => self.path.policy == Policy::UnlessDenied,
+            _ => false,
+        }
+    }
+
+    /// Whether the subscription must be accepted, and deliver everything but the protected subject.
+    pub fn is_filtered(&self) -> bool {
+        self.path.policy == Policy::Filtered && !matches!(self.rule, Rule::AllowList | Rule::RemovedUser)
+    }
+
+    /// The user's configuration after the reload.
+    pub fn restricted_user(&self) -> Option<Value> {
+        let (name, own, resource) = (&self.user, &self.own[..], self.path.resource);
+        let prefix = match resource {
+            Resource::Subject => own,
+            Resource::Queue => "$QUEUE",
+            Resource::Exchange => "$EXCHANGE",
+        };
+        let mut user = user(name);
+        let rules = match self.rule {
+            Rule::Control if matches!(self.path.policy, Policy::FullAccess | Policy::Closed) => {
+                return Some(user);
+            }
+            Rule::Control => json!({"deny": ["unrelated.subject"]}),
+            Rule::AllowList => {
+                let names = |kind| if kind == resource { own } else { "*" };
+                let queues = format!("$QUEUE.{}", names(Resource::Queue));
+                let exchanges = format!("$EXCHANGE.{}", names(Resource::Exchange));
+                json!({"allow": ["_INBOX.>", "$JS.>", own, format!("{own}.open"), queues, exchanges]})
+            }
+            Rule::LiteralDeny => json!({"deny": [format!("{prefix}.{name}")]}),
+            Rule::WildcardDeny => json!({"deny": [format!("*.{name}")]}),
+            Rule::UserNameDeny => json!({"deny": [format!("{prefix}.%u")]}),
+            Rule::RemovedUser => return None,
+        };
+        user["permissions"] = match self.path.side {
+            Side::Publish => json!({"publish": rules}),
+            Side::Subscribe => json!({"subscribe": rules}),
+        };
+        Some(user)
+    }
+}
+
+impl fmt::Display for Case<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} [{:?}, {:?}, {}]",
+            self.path.name, self.rule, self.timing, self.user
+        )
+    }
+}
