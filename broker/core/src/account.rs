@@ -104,7 +104,7 @@ impl Account {
             .visit(run.subject, |interest| tap::add_once(&mut taps, &interest.taps));
         taps.retain(|tap| !tap.is_shared());
         tap::give(&taps, source, run);
-        !taps.is_empty()
+        taps.iter().any(|tap| tap.responds(run))
     }
 
     /// A worker's first plain subscription to `filter` came, or its last one went.

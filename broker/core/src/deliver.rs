@@ -38,7 +38,9 @@ impl Worker {
         };
         let mut delivered = self.deliver_plain(&route.plain, run, Some(publisher));
         if !route.taps.is_empty() {
-            delivered = run.entries.len();
+            if delivered < run.entries.len() && route.taps.iter().any(|tap| tap.responds(run)) {
+                delivered = run.entries.len();
+            }
             self.tap(&route, publisher, run);
         }
         if route.places != 0 {

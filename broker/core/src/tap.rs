@@ -19,7 +19,7 @@ pub struct Source {
 
 /// Takes the messages of the subjects that its filters match.
 pub trait Tap: Send + Sync + 'static {
-    /// Takes a run, on the publisher's thread: it must not block. A run counts as delivered to somebody.
+    /// Takes a run, on the publisher's thread: it must not block.
     fn take(&self, source: Source, run: &Run<'_>);
 
     /// What it takes stays with this at first, on the publisher's thread.
@@ -36,6 +36,11 @@ pub trait Tap: Send + Sync + 'static {
     /// What a [`Witness`](crate::Witness) is to call it; `None`: it does nothing where a message is only rehearsed.
     fn name(&self) -> Option<&str> {
         None
+    }
+
+    /// Whether the run's requests may get an answer. Otherwise the tap does not prevent "no responders".
+    fn responds(&self, _run: &Run<'_>) -> bool {
+        true
     }
 
     /// It stores what it takes: a publisher that has it stored by itself leaves it out.

@@ -102,7 +102,7 @@ impl Watched<'_> {
         }
         for tap in &route.taps {
             self.witness.tap(&**tap);
-            reached |= is_real || tap.name().is_some();
+            reached |= (is_real && tap.responds(self.run)) || tap.name().is_some();
         }
         if is_real {
             self.worker.tap(&route, self.publisher, self.run);

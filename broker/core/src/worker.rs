@@ -387,7 +387,7 @@ impl Worker {
 
     /// What taps take now stays with `collector`. What another one has goes on first: it came before.
     #[inline]
-    pub(crate) fn collect_with(&self, collector: Option<&Arc<dyn Collector>>) {
+    pub fn collect_with(&self, collector: Option<&Arc<dyn Collector>>) {
         let is_same = match (&*self.collector.borrow(), collector) {
             (Some(current), Some(next)) => Arc::ptr_eq(current, next),
             (None, None) => true,

@@ -164,6 +164,16 @@ impl Exchanges {
 
     /// The queues that get a message, in ascending order and each once; `None`: there is no such exchange.
     pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
+        self.route_via(exchange, message, |_| ())
+    }
+
+    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange on the way.
+    pub fn route_via(
+        &self,
+        exchange: &str,
+        message: &Message<'_>,
+        mut visit: impl FnMut(u64),
+    ) -> Option<Vec<u64>> {
         let first = *self.numbers.get(exchange)?;
         let mut queues = Vec::new();
         let mut found = Vec::new();
@@ -173,6 +183,7 @@ impl Exchanges {
             let Some(exchange) = self.exchanges.get(&number) else {
                 continue;
             };
+            visit(number);
             exchange.bindings.find(message, &mut found);
             if found.is_empty() {
                 let alternate = exchange

@@ -6,13 +6,11 @@
 
 pub mod accept;
 
-pub mod capturing;
 mod connection;
 pub mod desk;
 mod local;
 pub mod login;
 pub mod ports;
-pub mod publishing;
 pub mod serving;
 mod session;
 mod timers;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Picked, Run, SubscribeError};
 use mainstem_front::{Connection, Session};
+use mainstem_message::reply;
 use mainstem_streams::StreamRef;
 
 pub use self::maintenance::Maintenance;
@@ -204,7 +205,10 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
                     headers,
                     payload,
                 };
-                written += usize::from(session.deliver(&local.own, number, &delivery, out));
+                if session.deliver(&local.own, number, &delivery, out) {
+                    conn.expect_responses(|| reply::subject(headers));
+                    written += 1;
+                }
             }
             Some(Word::Again) => {
                 reader.request_ended();

@@ -9,20 +9,24 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mainstem_core::auth::Principal;
-use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Publish};
+use mainstem_message::amqp::Stored;
+use mainstem_message::deaths::{Death, Deaths};
+use mainstem_record::{Native, Origin, Record};
+use mainstem_routing::Message;
+use mainstem_streams::command::{Conditions, Publish, StreamId};
 use mainstem_streams::error::Error;
 use mainstem_streams::{
     Cause, DeadLetter, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
 };
+use mainstem_topology::Refusal;
 use tokio::sync::oneshot;
+use wire_amqp::Properties;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
-use crate::deaths::{Death, Deaths, place_of_message};
 use crate::delays;
-use crate::priorities::{priority_of, subject_by_priority};
+use crate::priorities::subject_by_priority;
 use crate::queues::Queues;
-use crate::{names, permissions, suspension};
+use crate::{names, permissions, suspension, topics};
 
 /// How a queue's messages died, in the order of [`CAUSES`].
 #[derive(Debug, Default)]
@@ -91,6 +95,41 @@ struct Copy {
     headers: Vec<u8>,
 }
 
+/// Where a letter goes.
+#[derive(Default)]
+struct Routed {
+    copies: Vec<Copy>,
+    /// Its subject and headers, if it reaches `amq.topic`.
+    topic: Option<(Vec<u8>, Vec<u8>)>,
+    /// Queues that must not get it by that subject.
+    exclude: Vec<StreamId>,
+}
+
+impl Routed {
+    fn new(copies: Vec<Copy>, subject: Option<Vec<u8>>, headers: Vec<u8>) -> Self {
+        Self {
+            exclude: copies.iter().map(|copy| copy.to.id()).collect(),
+            copies,
+            topic: subject.zip(Some(headers)),
+        }
+    }
+
+    fn message<'a>(&'a self, letter: &'a DeadLetter, id: &'a str) -> Option<Message<'a>> {
+        let (subject, headers) = self.topic.as_ref()?;
+        Some(Message {
+            origin: Origin::AMQP,
+            subject,
+            headers,
+            payload: &letter.payload,
+            id: id.as_bytes(),
+            at_least_once: true,
+            from_exchange: true,
+            exclude: &self.exclude,
+            ..Message::default()
+        })
+    }
+}
+
 impl Queues {
     /// As [`Outlet::published`](mainstem_streams::Outlet::published), for dead letters.
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
@@ -147,17 +186,23 @@ impl Queues {
                 false => self.copies(&streams, &way, letter, &mut found).await,
             });
         }
-        for (letter, copies) in letters.iter().zip(&routed) {
-            let Some(copies) = copies else { break };
+        let routes = self.routes(&way.account);
+        for (letter, routed) in letters.iter().zip(&routed) {
+            let Some(routed) = routed else { break };
             let id = format!("{mark}.{}.{}", queue.id().0, letter.seq);
-            let outcomes = copies
+            let publication = routed.message(letter, &id).map(|message| routes.send(&message));
+            let outcomes = routed
+                .copies
                 .iter()
                 .map(|copy| self.publish(&mut batch, (letter, copy), &id));
-            stored.push((letter.seq, outcomes.collect::<Vec<_>>()));
+            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publication));
         }
         batch.send();
-        for (seq, outcomes) in stored {
-            let mut is_safe = true;
+        for (seq, outcomes, mut publication) in stored {
+            let mut is_safe = match &mut publication {
+                Some(publication) => publication.stored().await.is_ok(),
+                None => true,
+            };
             for outcome in outcomes {
                 is_safe &= match outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) {
                     Ok(()) => true,
@@ -165,6 +210,9 @@ impl Queues {
                 };
             }
             if is_safe {
+                if let Some(publication) = publication {
+                    publication.publish_live();
+                }
                 safe.push(seq);
             }
         }
@@ -178,7 +226,7 @@ impl Queues {
         way: &Way,
         letter: &DeadLetter,
         found: &mut Found,
-    ) -> Option<Vec<Copy>> {
+    ) -> Option<Routed> {
         let (_, reason) = CAUSES[place_of(letter.cause)];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let death = Death::of(&letter.headers, reason, &way.queue, now.as_secs());
@@ -193,7 +241,7 @@ impl Queues {
                 "dropping a dead letter of queue {:?}: its owner is denied {keys:?}",
                 way.queue
             );
-            return Some(Vec::new());
+            return Some(Routed::default());
         }
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
@@ -201,15 +249,54 @@ impl Queues {
             &letter.headers,
             (&way.exchange, keys.first().map_or("", |key| key)),
         );
-        let names = self
-            .routes()
+        let (mut names, subject) = self
             .route(&way.account, &way.exchange, &keys, &letter.headers)
-            .await
-            .ok()?;
+            .await?;
         let is_cycle = |name: &str| letter.cause != Cause::Rejected && deaths.is_cycle(name);
-        let names = names.into_iter().filter(|name| !is_cycle(name)).collect();
+        names.retain(|name| !is_cycle(name));
         let copies = copies_to(streams, &way.account, names, &headers, found).await?;
-        (!copies.is_empty() || !way.keeps_unrouted).then_some(copies)
+        let mut routed = Routed::new(copies, subject, headers);
+        let cycles = deaths
+            .0
+            .iter()
+            .filter(|death| routed.topic.is_some() && is_cycle(&death.queue));
+        let cycles =
+            cycles.filter_map(|death| streams.find(&way.account, &names::stream_of(&death.queue)).ok());
+        routed.exclude.extend(cycles.map(|queue| queue.id()));
+        let is_sent = !way.keeps_unrouted
+            || !routed.copies.is_empty()
+            || self
+                .routes(&way.account)
+                .find_receiver(&routed.message(letter, "")?)
+                .await
+                .ok()?;
+        is_sent.then_some(routed)
+    }
+
+    /// The queues that an exchange leads to, and the subject if it leads to `amq.topic`. `None`: that is not known now.
+    async fn route(
+        &self,
+        account: &str,
+        exchange: &str,
+        keys: &[Box<str>],
+        headers: &[u8],
+    ) -> Option<(Vec<Box<str>>, Option<Vec<u8>>)> {
+        if exchange.is_empty() {
+            return Some((keys.to_vec(), None));
+        }
+        let topology = self.topologies().ok()?.of(account).await.ok()?;
+        let stored = Stored::read(headers, "");
+        let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
+        let message = mainstem_topology::Message {
+            keys: &keys,
+            properties: &Properties::parse(&stored.properties).unwrap_or_default(),
+        };
+        let mut queues = Vec::new();
+        match topology.route(exchange, &message, |name| queues.push(name.into())) {
+            Err(Refusal::Stale) => None,
+            Ok(true) => Some((queues, keys.first().copied().and_then(topics::routed_subject))),
+            _ => Some((queues, None)),
+        }
     }
 
     /// What a message is that has waited in a queue of the broker's own: there is another one for the rest of its time, or it goes where
@@ -220,27 +307,30 @@ impl Queues {
         way: &Way,
         letter: &DeadLetter,
         found: &mut Found,
-    ) -> Option<Vec<Copy>> {
+    ) -> Option<Routed> {
         let left = delays::left(&letter.headers);
         if let Some(left_ms) = delays::next_ms(&way.queue, &letter.headers, left) {
             let to = match self.known_delay(&way.account, left_ms) {
                 Some(known) => known,
                 None => self.delay(&way.account, left_ms).await.ok()?,
             };
-            return Some(vec![Copy {
+            let copies = vec![Copy {
                 subject: names::subject_of_stream(&to),
                 to,
                 headers: letter.headers.to_vec(),
-            }]);
+            }];
+            return Some(Routed {
+                copies,
+                ..Routed::default()
+            });
         }
         tokio::time::sleep(left).await;
-        let headers = delays::waited(&letter.headers);
-        let (exchange, key) = place_of_message(&headers);
-        let routed = self
-            .routes()
-            .route(&way.account, &exchange, &[key], &headers)
-            .await;
-        copies_to(streams, &way.account, routed.ok()?, &headers, found).await
+        let headers = mainstem_message::with_delay_elapsed(&letter.headers);
+        let (exchange, key) = mainstem_message::route(&headers).unwrap_or_default();
+        let key: Box<str> = String::from_utf8_lossy(&key).into();
+        let (names, subject) = self.route(&way.account, &exchange, &[key], &headers).await?;
+        let copies = copies_to(streams, &way.account, names, &headers, found).await?;
+        Some(Routed::new(copies, subject, headers))
     }
 
     fn publish(
@@ -292,7 +382,7 @@ async fn copies_to(
             found.insert(name.clone(), stream);
         }
         copies.extend(found.get(&name).cloned().flatten().map(|to| Copy {
-            subject: subject_by_priority(Some(streams), &to, priority_of(headers)),
+            subject: subject_by_priority(Some(streams), &to, mainstem_message::priority(headers)),
             to,
             headers: headers.to_vec(),
         }));

@@ -51,6 +51,9 @@ impl Queues {
         if wish.is_made && (dead_letters || !wish.topics.is_empty()) {
             self.add_owner(&queue, who.user()).await?;
         }
+        if !wish.topics.is_empty() {
+            self.enforce_subscription(&queue).await?;
+        }
         Ok(queue)
     }
 

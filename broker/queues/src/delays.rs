@@ -6,17 +6,14 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use mainstem_record::headers::{Builder, lines, value};
+use mainstem_message::{DELAY, due_ms, with_due};
+use mainstem_record::headers::value;
 use mainstem_streams::StreamRef;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, Value};
 use crate::names;
 use crate::queues::{QueueError, Queues, Wish};
 
-/// How long a message is to wait before its exchange sends it to queues, in milliseconds.
-pub const DELAY: &str = "x-delay";
-/// When it is due, in milliseconds since the Unix epoch.
-const DUE: &str = "AMQP-Due";
 /// Begins the names of the queues where messages wait. Clients can not make such ones.
 const NAME: &str = "amq.delay.";
 
@@ -52,9 +49,7 @@ pub(crate) fn is_name(queue: &str) -> bool {
 
 /// The headers of a message that is to wait for so long.
 pub fn delayed(block: &[u8], delay_ms: u64) -> Vec<u8> {
-    Builder::from(block)
-        .number(DUE, now_ms().saturating_add(delay_ms))
-        .finish()
+    with_due(block, now_ms().saturating_add(delay_ms))
 }
 
 fn number(block: &[u8], name: &str) -> Option<u64> {
@@ -63,7 +58,7 @@ fn number(block: &[u8], name: &str) -> Option<u64> {
 
 /// What is left of a message's time.
 pub(crate) fn left(block: &[u8]) -> Duration {
-    Duration::from_millis(number(block, DUE).unwrap_or(0).saturating_sub(now_ms()))
+    Duration::from_millis(due_ms(block).unwrap_or(0).saturating_sub(now_ms()))
 }
 
 /// By what time the next queue is chosen for a message that leaves this one; `None`: it needs none.
@@ -83,21 +78,6 @@ fn planned_ms(delay_ms: u64, waited_ms: u64) -> u64 {
         left_ms -= step_ms(left_ms);
     }
     left_ms
-}
-
-/// The headers of a message that has waited. As with RabbitMQ, its delay is below zero now: no exchange delays it again.
-pub(crate) fn waited(block: &[u8]) -> Vec<u8> {
-    let mut waited = Builder::from(b"");
-    for (name, value) in lines(block).filter(|(name, _)| *name != DUE.as_bytes()) {
-        let is_delay = name == DELAY.as_bytes() && !value.starts_with(b"-");
-        let value = if is_delay {
-            [b"-", value].concat()
-        } else {
-            value.to_vec()
-        };
-        waited = waited.line(&String::from_utf8_lossy(name), value);
-    }
-    waited.finish()
 }
 
 impl Queues {
@@ -129,6 +109,8 @@ impl Queues {
 
 #[cfg(test)]
 mod tests {
+    use mainstem_record::headers::Builder;
+
     use super::*;
 
     #[test]
@@ -165,7 +147,10 @@ mod tests {
     fn what_has_waited_says_so() {
         let block = delayed(b"NATS/1.0\r\nx-delay: 5000\r\nkind: a\r\n\r\n", 5000);
         assert!(left(&block) > Duration::from_secs(4));
-        assert_eq!(waited(&block), b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n");
+        assert_eq!(
+            mainstem_message::with_delay_elapsed(&block),
+            b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"
+        );
         assert_eq!(waited(&waited(&block)), waited(&block));
     }
 }

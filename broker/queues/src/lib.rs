@@ -1,18 +1,16 @@
 //! Queues as streams, for every front that has them: each is a work-queue stream with one consumer, which all share that read it.
 //!
-//! Owns their names, what they can be told, how they are made and removed, who reads them and what they have, and headers of any text.
+//! Owns their names, what they can be told, how they are made and removed, who reads them and what they have.
 //! It also owns the permission rules for queues, exchanges and bindings. It must never know a protocol's frames.
 
 mod arguments;
 pub mod consumers;
 mod counts;
 mod dead_letters;
-mod deaths;
 mod declarations;
 mod delays;
 mod delivery;
 mod fence;
-pub mod headers;
 mod inboxes;
 mod life;
 mod logs;
@@ -35,21 +33,19 @@ use async_recursion::async_recursion as boxed;
 
 pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
 pub use counts::Counts;
-pub use deaths::{DEATHS, Death, Deaths};
-pub use delays::{DELAY, delayed};
+pub use delays::delayed;
 pub use delivery::{Held, Word};
 pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, Side, is_inbox, selector_of, urgency};
 pub use life::{Life, owner_subject};
-pub use logs::{OFFSET, Offset};
+pub use logs::Offset;
+pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
     TOPICS, is_queue, name_of, stream_of, subject_of, subject_of_exchange, subject_of_stream, topics_of,
 };
-pub use orders::is_question;
 pub use policies::{Policy, PolicyError};
 pub use policy::{life_ns, policy_of};
-pub use priorities::{priority_of, subject_by_priority, urgent_subjects};
+pub use priorities::{subject_by_priority, urgent_subjects};
 pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};
 pub use reader::{MAX_ASKED, Reader};
 pub use refused::MAX_COPIED_BYTES;
-pub use routes::{Routed, Routes};
 pub use tickets::{Outcome, Ticket, tell_workers};

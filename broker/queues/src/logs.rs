@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use mainstem_core::{Injection, Node};
-use mainstem_record::headers::Builder;
 use mainstem_streams::config::Metadata;
 use mainstem_streams::error::Error;
 use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail};
@@ -15,9 +14,6 @@ use tokio::task::AbortHandle;
 
 use crate::delivery::{Held, Word};
 use crate::queues::Queues;
-
-/// Where a reader begins, and the header that says where a message stands.
-pub const OFFSET: &str = "x-stream-offset";
 
 /// Metadata of their streams.
 const LOG: &str = "mainstem.queue.log";
@@ -238,8 +234,7 @@ impl Follower {
                 timestamp_ns: message.timestamp_ns,
                 left: last_seq.saturating_sub(message.seq),
             };
-            let offset = (message.seq - 1).to_string();
-            let headers = Builder::from(&message.headers).line(OFFSET, offset).finish();
+            let headers = mainstem_message::with_offset(&message.headers, message.seq - 1);
             self.tell(word, &headers, &message.payload);
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
 
 /// Begins each question to another node: others begin theirs otherwise.
-const MARK: u8 = b'S';
+const MARK: u8 = mainstem_streams::Service::Queues as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,11 +19,6 @@ pub enum Order {
     Policy,
     /// Add the named user to the owners; without a name, remove them all (format 4).
     AddOwner,
-}
-
-/// The question of another node is about queues.
-pub fn is_question(question: &[u8]) -> bool {
-    question.first() == Some(&MARK)
 }
 
 /// What was asked of a stream.
@@ -86,7 +81,7 @@ mod tests {
         ];
         for order in orders {
             let question = question("A", "$QUEUE_a", order, &[b"n"]);
-            assert!(is_question(&question));
+            assert_eq!(question[0], b'S');
             let expected = Asked {
                 account: "A",
                 stream: "$QUEUE_a",

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use mainstem_record::headers;
 use mainstem_streams::QueuePolicy;
 use mainstem_streams::config::{Discard, Retention, StreamConfig};
 
@@ -103,8 +102,7 @@ pub fn life_ns(block: &[u8]) -> Option<u64> {
     if block.is_empty() {
         return None;
     }
-    let value = headers::value(block, "expiration")?;
-    std::str::from_utf8(value).ok()?.trim().parse().ok().map(ns)
+    mainstem_message::ttl_ms(block).map(ns)
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Messages that go before others: their priority is a part of their subject, by which streams find them.
 
-use mainstem_record::headers;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
 
@@ -10,13 +9,6 @@ use crate::names::{self, subject_of_stream};
 pub(crate) const MAX_PRIORITY: &str = "x-max-priority";
 /// Stands between the subject of a queue and the priority of a message.
 const PRIORITY: &str = ".priority.";
-
-/// The priority that a message with this block of headers says.
-pub fn priority_of(block: &[u8]) -> u8 {
-    let value = (!block.is_empty()).then(|| headers::value(block, "priority"));
-    let text = value.flatten().and_then(|value| std::str::from_utf8(value).ok());
-    text.and_then(|text| text.trim().parse().ok()).unwrap_or_default()
-}
 
 /// What a message of this priority has for a subject in a queue. Only one that has a priority asks `streams`.
 pub fn subject_by_priority(streams: Option<&Streams>, stream: &StreamRef, priority: u8) -> String {
@@ -46,6 +38,7 @@ pub fn urgent_subjects(config: &StreamConfig) -> Vec<Box<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::priority_of;
 
     #[test]
     fn the_highest_go_first() {

@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_routing::Router;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, Asked, OWNED_KEY, Place, StreamRef, Streams};
+use mainstem_streams::{Action, Asked, OWNED_KEY, StreamRef, Streams};
 use mainstem_topology::{Owners, Topologies};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use crate::names::{self, TOPICS};
 use crate::orders::{self, Asked as Question, Order};
 use crate::permissions::Denied;
 use crate::policies;
-use crate::routes::Routes;
+use crate::routes::QueueRoutes;
 use crate::suspension::{self, Suspensions};
 
 /// The consumer of each of these streams.
@@ -107,7 +108,7 @@ pub struct Queues {
     streams: OnceLock<Weak<Streams>>,
     topologies: OnceLock<Weak<Topologies>>,
     pub(crate) suspensions: Arc<Suspensions>,
-    routes: Arc<dyn Routes>,
+    pub(crate) routes: QueueRoutes,
     pub(crate) under_way: UnderWay,
     pub(crate) toll: Toll,
     /// Serializes read-modify-write updates of stream configurations.
@@ -115,30 +116,32 @@ pub struct Queues {
 }
 
 impl Queues {
-    /// `routes`: where dead letters go.
-    pub fn new(routes: Arc<dyn Routes>, node: &Arc<Node>, access: Arc<Access>) -> Self {
+    pub fn new(router: &Arc<Router>, node: &Arc<Node>, access: Arc<Access>) -> Self {
         Self {
             streams: OnceLock::new(),
             topologies: OnceLock::new(),
             suspensions: Arc::new(Suspensions::new(node, access)),
-            routes,
+            routes: QueueRoutes::new(router),
             under_way: UnderWay::default(),
             toll: Toll::default(),
             update_turn: tokio::sync::Mutex::default(),
         }
     }
 
-    pub(crate) fn routes(&self) -> &dyn Routes {
-        &*self.routes
-    }
-
     /// There are streams now.
-    pub fn open(&self, streams: &Arc<Streams>, topologies: &Arc<Topologies>) {
+    pub fn open(self: &Arc<Self>, streams: &Arc<Streams>, topologies: &Arc<Topologies>) {
         // There is one of these for each start of streams.
         let _ = self.streams.set(Arc::downgrade(streams));
-        let _ = self.topologies.set(Arc::downgrade(topologies));
         topologies.set_authorizer(Arc::<Suspensions>::clone(&self.suspensions));
+        let queues = Arc::downgrade(self);
+        topologies.observe_topic(Box::new(move |account, changes| {
+            if let Some(queues) = queues.upgrade() {
+                queues.topic_changed(account, changes);
+            }
+        }));
+        let _ = self.topologies.set(Arc::downgrade(topologies));
         self.review_queues();
+        self.load_bindings();
     }
 
     pub(crate) fn topologies(&self) -> Result<Arc<Topologies>, Error> {
@@ -248,11 +251,7 @@ impl Queues {
     pub fn unused(self: &Arc<Self>, stream: &StreamRef) {
         let (queues, stream) = (Arc::clone(self), stream.clone());
         tokio::spawn(async move {
-            let deleted = queues.order(&stream, Order::Delete).await;
-            if let Err(error) = deleted.or_else(|error| match error {
-                Error::StreamNotFound => Ok(()),
-                error => Err(error),
-            }) {
+            if let Err(error) = queues.expire(&stream).await {
                 tracing::warn!("failed to delete unused queue {stream:?}: {error}");
             }
         });
@@ -337,20 +336,11 @@ impl Queues {
         stream: &StreamRef,
         question: Bytes,
     ) -> Result<Bytes, Error> {
-        let (account, name) = (stream.account(), stream.name());
-        let node = match streams.place_when_led(stream).await {
-            Place::Here => {
-                let asked = orders::asked(&question).map_err(|_| Error::BadRequest)?;
-                return self.obey(asked).await;
-            }
-            Place::There(node) => node,
-            Place::Nowhere => return Err(Error::NotAvailable),
-        };
-        match streams.ask_front(node, question).await? {
+        match streams.ask_leader(stream, question.clone()).await? {
             Some(answer) => Ok(answer),
             None => {
-                streams.forget_leader(account, name, node);
-                Err(Error::NotAvailable)
+                self.obey(orders::asked(&question).map_err(|_| Error::BadRequest)?)
+                    .await
             }
         }
     }

@@ -2,6 +2,7 @@
 //! What the client has not acknowledged when it goes is another one's at once.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,8 +11,10 @@ use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams, Wi
 use crate::consumers::Options;
 use crate::delivery::Held;
 use crate::fence::Fence;
+use crate::inboxes::is_of_consumer;
 use crate::logs::Course;
 use crate::queues::{Backend, CONSUMER, Wish};
+use crate::routes::Presence;
 
 /// Messages that are asked for at once.
 pub const MAX_ASKED: u32 = 256;
@@ -49,6 +52,7 @@ pub struct Reader {
     /// Its way through a queue that keeps what is read: what is acknowledged makes room, and nothing else.
     course: Option<Course>,
     fence: Fence,
+    _presence: Option<Arc<Presence>>,
 }
 
 impl Reader {
@@ -69,6 +73,7 @@ impl Reader {
             )
         });
         Self {
+            _presence: is_of_consumer(&inbox).then(|| backend.queues.presence(&stream)),
             wish,
             auto_ack: options.auto_ack,
             place: backend.streams.place_of(&stream),

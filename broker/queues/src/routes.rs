@@ -1,20 +1,118 @@
-//! Which queues a message goes to.
+//! Queues as destinations of subjects: through the bindings of `amq.topic`, and as durable subscriptions.
 
-use std::pin::Pin;
+mod bindings;
+mod presence;
 
-use mainstem_streams::error::Error;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// The names of the queues that a message goes to: none if there is no such exchange. An error: that is not known now.
-pub type Routed<'a> = Pin<Box<dyn Future<Output = Result<Vec<Box<str>>, Error>> + Send + 'a>>;
+use mainstem_core::account::Account;
+use mainstem_routing::{Destination, Message, Router, Routes, Target};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{Error, StreamRef};
+use tokio::time::Instant;
 
-/// What exchanges know.
-pub trait Routes: Send + Sync + 'static {
-    /// Finds the queues of a message with these routing keys and this block of headers.
-    fn route<'a>(
-        &'a self,
-        account: &'a str,
-        exchange: &'a str,
-        keys: &'a [Box<str>],
-        headers: &'a [u8],
-    ) -> Routed<'a>;
+use self::bindings::Bindings;
+pub(crate) use self::presence::Presence;
+use crate::names;
+use crate::queues::Queues;
+
+pub(crate) struct QueueRoutes {
+    router: Arc<Router>,
+    bindings: Mutex<HashMap<Box<str>, Weak<Bindings>>>,
+    /// When this node learned of each durable subscription.
+    subscriptions: Mutex<HashMap<StreamId, Instant>>,
+    consumed: Mutex<HashMap<StreamId, Weak<Presence>>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl QueueRoutes {
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        Self {
+            router: Arc::clone(router),
+            bindings: Mutex::default(),
+            subscriptions: Mutex::default(),
+            consumed: Mutex::default(),
+        }
+    }
+}
+
+impl Queues {
+    /// See [`Router::routes`].
+    pub fn routes(&self, account: &str) -> Arc<Routes> {
+        self.routes.router.routes(account)
+    }
+
+    pub(crate) fn update_routes(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
+        if &**stream.name() == mainstem_topology::STREAM && config.is_some() {
+            return self.route_bindings(stream);
+        }
+        if config.is_none() {
+            lock(&self.routes.consumed).remove(&stream.id());
+        }
+        let filters = config
+            .filter(|_| names::is_queue(stream))
+            .map(names::collected_topics)
+            .unwrap_or_default();
+        let key = || format!("subscription/{}", stream.id().0);
+        let mut subscriptions = lock(&self.routes.subscriptions);
+        if !filters.is_empty() {
+            let filters = filters.into_iter().filter(|filter| !filter.starts_with(b"$"));
+            let subscription = Subscription {
+                queues: Arc::downgrade(self),
+                queue: stream.clone(),
+                prefix: names::topics_of(stream),
+            };
+            self.routes(stream.account())
+                .set(&key(), filters.collect(), Arc::new(subscription));
+            subscriptions.entry(stream.id()).or_insert_with(Instant::now);
+        } else if subscriptions.remove(&stream.id()).is_some() {
+            self.routes(stream.account()).unset(&key());
+        }
+    }
+
+    /// Returns when no node acknowledges a message without the durable subscription.
+    pub(crate) async fn enforce_subscription(&self, queue: &StreamRef) -> Result<(), Error> {
+        let since = lock(&self.routes.subscriptions).get(&queue.id()).copied();
+        self.streams()?
+            .enforce(queue.id(), since.unwrap_or_else(Instant::now))
+            .await;
+        Ok(())
+    }
+}
+
+struct Subscription {
+    queues: Weak<Queues>,
+    queue: StreamRef,
+    prefix: String,
+}
+
+impl Subscription {
+    fn is_active(&self) -> bool {
+        self.queues
+            .upgrade()
+            .is_some_and(|queues| !queues.is_suspended(&self.queue))
+    }
+}
+
+impl Destination for Subscription {
+    fn resolve(&self, message: &Message<'_>, targets: &mut Vec<Target>) -> Result<(), Error> {
+        if self.is_active() {
+            let subject = [self.prefix.as_bytes(), message.subject].concat();
+            targets.push(Target {
+                stream: self.queue.clone(),
+                subject,
+                headers: None,
+            });
+        }
+        Ok(())
+    }
+
+    fn has_responder(&self, account: &Account, _request: &Message<'_>) -> bool {
+        self.is_active() && presence::has_consumer(account, &self.queue)
+    }
 }

@@ -132,13 +132,14 @@ impl Queues {
     }
 
     /// As [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed). Call it before routing to the stream.
-    pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
-        if !exists {
+    pub fn stream_changed(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
+        if config.is_none() {
             self.suspensions.subscriptions.update(stream.id(), |_| false);
             self.suspensions.dead_letters.update(stream.id(), |_| false);
         } else if names::is_queue(stream) {
             self.review_queue(stream);
         }
+        self.update_routes(stream, config);
     }
 
     /// Applies reloaded permissions to all that has owners.

@@ -12,6 +12,11 @@ pub fn subject_of(key: &[u8]) -> Vec<u8> {
     subject
 }
 
+/// The subject of a message that an exchange has routed to `amq.topic`; `None` if it is reserved.
+pub fn routed_subject(key: &[u8]) -> Option<Vec<u8>> {
+    Some(subject_of(key)).filter(|subject| !is_reserved(subject))
+}
+
 /// The filters of a binding key: `*` is one word, `#` any number of them. Behind a `#` that is not at the end they match more than the
 /// key does.
 pub fn filters_of(key: &[u8]) -> Vec<Vec<u8>> {

@@ -15,7 +15,7 @@ mod write;
 
 pub use moving::{Step, Summary, TakeIn};
 pub use progress::{Pending, Progress, SeqPair};
-pub use publish::{Conditions, Publish, Rollup};
+pub use publish::{Conditions, Link, Publish, Rollup};
 pub use share::Share;
 pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
 
@@ -147,6 +147,7 @@ const WRITE: u8 = 14;
 const MARK: u8 = 15;
 const COMPACT: u8 = 16;
 const SHARE: u8 = 17;
+const CONDITIONAL_SHARE: u8 = 18;
 
 /// A command of an entry, in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,7 +174,9 @@ impl<'a> Decoded<'a> {
             Some(&WRITE) => {
                 Write::decode(&bytes[1..]).map(|(stream, write)| Self::Write(stream, Box::new(write)))
             }
-            Some(&SHARE) => Share::decode(&bytes[1..]).map(|(stream, share)| Self::Share(stream, share)),
+            Some(&(SHARE | CONDITIONAL_SHARE)) => {
+                Share::decode(bytes).map(|(stream, share)| Self::Share(stream, share))
+            }
             _ => Ok(Self::Other(Box::new(Command::decode(bytes)?))),
         }
     }
@@ -216,7 +219,7 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
 
 /// The stream that a command publishes to; `None`: it publishes nothing.
 pub fn published_to(command: &[u8]) -> Option<StreamId> {
-    let [PUBLISH | WRITE | SHARE, body @ ..] = command else {
+    let [PUBLISH | WRITE | SHARE | CONDITIONAL_SHARE, body @ ..] = command else {
         return None;
     };
     Reader::new(body).varint().ok().map(StreamId)

@@ -46,6 +46,7 @@ pub use outlet::{
 pub use peers::{Captured, CapturesChanged, Guest};
 pub use proposer::{PublishBatch, Publishing, Sharing};
 pub use service::calls::Service;
+pub use service::enforce::ROUTE_LEASE;
 pub use service::fetch::{Ends, Fetched, Growth, Kept};
 pub use service::messages::{Batch, BatchEnd};
 pub use service::replication::{Replication, UnderReplicated};

@@ -1,8 +1,8 @@
 //! Streams by name and by number, for threads that must not wait.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
@@ -31,6 +31,7 @@ pub(crate) struct Registry {
     node: Arc<AccountUsage>,
     /// One change at a time.
     changing: Mutex<()>,
+    deferred: Mutex<BTreeSet<StreamId>>,
     awaited: Arc<Awaited>,
     gate: Arc<Gate>,
 }
@@ -54,6 +55,7 @@ impl Registry {
             default_limits: ArcSwap::from_pointee(options.default_limits),
             node,
             changing: Mutex::new(()),
+            deferred: Mutex::default(),
             awaited: Arc::default(),
             gate: Arc::default(),
         }
@@ -102,6 +104,11 @@ impl Registry {
             self.usage(&account).add(storage, bytes);
             self.node.add(storage, bytes);
         }
+    }
+
+    /// Streams that are not registered yet because their group is not known.
+    pub(crate) fn deferred(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn insert(&self, stream: &StreamRef) {

@@ -115,7 +115,7 @@ pub enum GetMessage {
 }
 
 /// A message as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredMessage {
     pub seq: u64,
     pub timestamp_ns: u64,

@@ -4,18 +4,17 @@
 use std::time::Duration;
 
 use mainstem_exchanges::Target;
-use mainstem_record::{Native, Origin, Record};
-use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::error::Error;
+use mainstem_streams::table::Expected;
 use tokio::time::Instant;
 use wire_amqp::Table;
 
 use crate::Refusal;
 use crate::catalog::{Catalog, Known};
 use crate::exchange::{Destination, Exchange, is_reserved, seq_of};
-use crate::hub::STREAM;
 use crate::owners::Owners;
 use crate::row::{self, BindingRow, Place, Row, To};
+use crate::rows::TABLE;
 use crate::topology::{CHANGES, Topology};
 
 /// Of names and of binding keys: what fits into a frame of AMQP.
@@ -211,25 +210,19 @@ impl Topology {
                 let catalog = self.catalog();
                 (decide(&catalog)?, catalog.last_seq)
             };
-            let mut conditions = Conditions::default();
-            let (row, headers) = match step {
+            let (row, headers, expected) = match step {
                 Step::None(seq) => return Ok(seq),
-                Step::Write(row, owners) => {
-                    conditions.expected_last_subject_seq = Some(last_of_subject);
-                    (row, owners.to_headers())
-                }
-                Step::WriteAlone(row) => {
-                    conditions.expected_last_seq = Some(last_seq);
-                    (row, Vec::new())
-                }
+                Step::Write(row, owners) => (row, owners.to_headers(), Expected::Row(last_of_subject)),
+                Step::WriteAlone(row) => (row, Vec::new(), Expected::Table(last_seq)),
             };
-            let is_alone = conditions.expected_last_seq.is_some();
+            let key = row::subject(&row).ok_or(Error::BadRequest)?;
+            let table = TABLE.of(&self.hub.streams, &self.account);
             let mut pause = PAUSE;
-            match self.store(&row, &headers, conditions).await {
+            match table.compare_and_set(&key, &headers, &row, expected).await {
                 Ok(seq) => return Ok(seq),
                 Err(Error::WrongLastSequence { last }) => {
                     // Somebody else was there first: it is decided anew when that is known here.
-                    if !is_alone {
+                    if let Expected::Row(_) = expected {
                         last_of_subject = last;
                     }
                     self.routes(last).await;
@@ -245,23 +238,6 @@ impl Topology {
             }
             tokio::time::sleep(pause).await;
         }
-    }
-
-    async fn store(&self, row: &[u8], headers: &[u8], conditions: Conditions<'_>) -> Result<u64, Error> {
-        let stream = self.hub.streams.find(&self.account, STREAM)?;
-        let subject = row::subject(row).ok_or(Error::BadRequest)?;
-        let message = Publish {
-            conditions,
-            record: Record::Native(Native {
-                origin: Origin::AMQP,
-                subject: subject.as_bytes(),
-                headers,
-                properties: b"",
-                payload: row,
-            }),
-        };
-        let stored = self.hub.streams.store(&stream, &message).await?;
-        Ok(stored.seq)
     }
 }
 

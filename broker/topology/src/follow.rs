@@ -3,19 +3,24 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
+use mainstem_streams::table::Watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::catalog::Catalog;
 use crate::hub::Height;
-use crate::rows::{Piece, Rows};
+use crate::owners::Owners;
+use crate::rows::{PAGE_ROWS, TABLE};
 use crate::sweep::HELD_NS;
 use crate::topology::Topology;
 use crate::view::Writer;
 
 /// Time between two questions to the leader.
 const QUESTIONS: Duration = Duration::from_secs(1);
+/// Leaves time to ask the successor of a hanging leader before the lease ends.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Until what did not work is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,7 +61,9 @@ async fn begin(topology: &Topology) -> Result<Answer, Error> {
 
 async fn ask(topology: &Topology) -> Result<Answer, Error> {
     let asked = Instant::now();
-    let height = topology.hub.height(&topology.account).await?;
+    let height = tokio::time::timeout(ANSWER_TIMEOUT, topology.hub.height(&topology.account))
+        .await
+        .map_err(|_| Error::NotAvailable)??;
     Ok(Answer { asked, height })
 }
 
@@ -71,12 +78,12 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
     let (stream, mut whole_ns) = (first.height.stream, first.height.now_ns);
     let mut awaited = Some(first);
     let mut asking = Box::pin(ask_after(Weak::clone(weak), QUESTIONS));
-    let mut next = 1;
+    let mut next = 0;
     loop {
         let Some(topology) = weak.upgrade() else {
             return Error::NotAvailable;
         };
-        let rows = match Rows::of(&topology.hub, &topology.account, next) {
+        let rows = match TABLE.watch(&topology.hub.streams, &topology.account, next) {
             Ok(rows) => rows,
             Err(Error::StreamNotFound) => return Error::StreamNotFound,
             Err(_) => {
@@ -88,15 +95,15 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
         drop(topology);
         // The next rows are read while these are taken over.
         let mut reading = JoinSet::new();
-        reading.spawn(rows.next());
+        reading.spawn(next_page(rows));
         loop {
             tokio::select! {
                 Some(read) = reading.join_next() => match read {
-                    Ok(Ok((rows, piece))) => {
-                        reading.spawn(rows.next());
+                    Ok(Ok((rows, page))) => {
+                        next = rows.position();
+                        reading.spawn(next_page(rows));
                         let Some(topology) = weak.upgrade() else { return Error::NotAvailable };
-                        next = piece.next;
-                        take(&topology, piece).await;
+                        take(&topology, &page, next.saturating_sub(1)).await;
                     }
                     Ok(Err(Error::StreamNotFound)) => return Error::StreamNotFound,
                     // The stream has left this replica, or nobody leads.
@@ -120,27 +127,36 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
                 return Error::NotAvailable;
             };
             whole_ns = answer.height.now_ns;
-            topology.extend(answer.asked);
+            let (promised_seq, promised_at) = *topology.promised.borrow();
+            match topology.is_current() || promised_seq < next || promised_at < answer.asked {
+                true => topology.extend(answer.asked),
+                false => awaited = Some(answer),
+            }
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
+async fn next_page(mut watch: Watch) -> Result<(Watch, Vec<StoredMessage>), Error> {
+    let rows = watch.next(PAGE_ROWS).await?;
+    Ok((watch, rows))
+}
+
 /// Routes by these rows from now on.
-async fn take(topology: &Arc<Topology>, mut piece: Piece) {
+async fn take(topology: &Arc<Topology>, rows: &[StoredMessage], last_seq: u64) {
     let mut writer = topology.writer.lock().await;
     let mut changes = Vec::new();
     {
         let mut catalog = topology.catalog();
         let mut waste = topology.waste();
-        for (seq, timestamp_ns, row) in &piece.rows {
-            let dead = catalog.apply(*seq, row, &mut changes);
-            waste.add(*seq, *timestamp_ns, dead);
-            let link = catalog.set_owners(*seq, row, piece.owners.remove(seq));
+        for row in rows {
+            let dead = catalog.apply(row.seq, &row.payload, &mut changes);
+            waste.add(row.seq, row.timestamp_ns, dead);
+            let link = catalog.set_owners(row.seq, &row.payload, Owners::from_headers(&row.headers));
             changes.extend(link.and_then(|link| topology.authorize(&mut catalog, link)));
         }
-        catalog.last_seq = piece.next - 1;
+        catalog.last_seq = last_seq;
     }
-    writer.apply(changes).await;
-    topology.routed.send_replace(piece.next - 1);
+    topology.apply(&mut writer, changes).await;
+    topology.routed.send_replace(last_seq);
 }

@@ -16,7 +16,7 @@ use crate::question::Question;
 use crate::row::PREFIX;
 
 /// The stream of each account.
-pub(crate) const STREAM: &str = "$EXCHANGES";
+pub const STREAM: &str = "$EXCHANGES";
 
 /// How much an account may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,7 @@ impl Default for Limits {
 pub(crate) struct Hub {
     pub(crate) streams: Arc<Streams>,
     pub(crate) granted: Granted,
+    pub(crate) observer: OnceLock<crate::TopicObserver>,
     pub(crate) authorizer: OnceLock<Arc<dyn Authorizer>>,
     max_exchanges: AtomicUsize,
     max_bindings: AtomicUsize,
@@ -59,6 +60,7 @@ impl Hub {
         Self {
             streams,
             granted: Granted::default(),
+            observer: OnceLock::new(),
             authorizer: OnceLock::new(),
             max_exchanges: limits.exchanges.into(),
             max_bindings: limits.bindings.into(),
@@ -87,7 +89,11 @@ impl Hub {
             allow_direct: true,
             ..StreamConfig::default()
         };
-        self.streams.provide(account, &config).await
+        match self.streams.provide(account, &config).await {
+            // What a disabled account has stored stays readable.
+            Err(Error::AccountDisabled) => self.streams.find(account, STREAM).or(Err(Error::AccountDisabled)),
+            provided => provided,
+        }
     }
 
     /// How far the stream is, as its leader says. This node may route by that for a while.
@@ -140,16 +146,8 @@ impl Hub {
     /// Asks the node that leads the account's stream.
     pub(crate) async fn ask_leader(&self, account: &str, question: Question) -> Result<Bytes, Error> {
         let stream = self.streams.find(account, STREAM)?;
-        let Place::There(node) = self.streams.place_when_led(&stream).await else {
-            return Err(Error::NotAvailable);
-        };
-        match self.streams.ask_front(node, question.encode(account)).await? {
-            Some(answer) => Ok(answer),
-            None => {
-                self.streams.forget_leader(account, STREAM, node);
-                Err(Error::NotAvailable)
-            }
-        }
+        let answer = self.streams.ask_leader(&stream, question.encode(account)).await?;
+        answer.ok_or(Error::NotAvailable)
     }
 }
 

@@ -5,8 +5,8 @@
 //!
 //! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route nothing.
 //!
-//! Each exchange and each binding is a message of the account's stream `$EXCHANGES` ([`row`]). A node reads it whole once, with the
-//! first client that needs it, and then [follows](follow) it; messages are routed in memory ([`view`]).
+//! Each exchange and each binding is a message of the account's stream `$EXCHANGES` ([`row`]). A node reads it whole once, when it
+//! learns of the stream, and then [follows](follow) it; messages are routed in memory ([`view`]).
 //!
 //! **What was answered holds on all nodes.** A [change](change) returns when its row is safe on a majority, and when each other node
 //! has said that it routes by it. A node that can not be reached stops routing by itself ([`lease`]): whoever changes something waits
@@ -37,6 +37,7 @@ mod refusal;
 mod row;
 mod rows;
 mod sweep;
+mod topic;
 mod topology;
 mod view;
 
@@ -49,13 +50,15 @@ pub use mainstem_exchanges::Message;
 use mainstem_record::Writer;
 use mainstem_streams::Streams;
 use mainstem_streams::error::Error;
+use mainstem_streams::table::{Mode, Query};
 use tokio::runtime::Handle;
 
 pub use crate::exchange::{Binding, Destination, Exchange};
-pub use crate::hub::Limits;
+pub use crate::hub::{Limits, STREAM};
 pub use crate::owners::{Authorizer, Link, Owners};
 pub use crate::refusal::Refusal;
 pub use crate::row::Place;
+pub use crate::topic::{TopicChange, TopicObserver};
 pub use crate::topology::Topology;
 
 use crate::hub::Hub;
@@ -117,13 +120,23 @@ impl Topologies {
     /// # Errors
     /// [`Error::NotAvailable`]: nobody leads their stream.
     pub async fn of(&self, account: &str) -> Result<Arc<Topology>, Error> {
+        if !self.hub.streams.is_enabled(account) {
+            // Fails at once if there is nothing to follow.
+            self.hub.stream(account).await?;
+        }
         let topology = self.follow(account);
         let refreshed = tokio::time::timeout(PATIENCE, topology.refreshed()).await;
         refreshed.map_err(|_| Error::NotAvailable)?;
         Ok(topology)
     }
 
-    fn follow(&self, account: &str) -> Arc<Topology> {
+    /// Call it before any account is followed.
+    pub fn observe_topic(&self, observer: TopicObserver) {
+        self.hub.observer.get_or_init(|| observer);
+    }
+
+    /// Like [`of`](Self::of), but does not wait until they are read.
+    pub fn follow(&self, account: &str) -> Arc<Topology> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(topology) = known.get(account) {
             return Arc::clone(topology);
@@ -138,11 +151,6 @@ impl Topologies {
     fn known(&self, account: &str) -> Option<Arc<Topology>> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         known.get(account).cloned()
-    }
-
-    /// The question of another node is for [`answer`](Topologies::answer).
-    pub fn is_question(question: &[u8]) -> bool {
-        question::is_question(question)
     }
 
     /// Answers the topologies of another node; `None`: they have to ask elsewhere.
@@ -171,8 +179,17 @@ impl Topologies {
                 Some(answer.into())
             }
             Question::Read { from } => {
-                let piece = rows::read_for_others(&self.hub, account, from).await;
-                piece.ok().map(|piece| piece.encode())
+                let query = Query {
+                    mode: Mode::Wait,
+                    from,
+                    most: rows::PAGE_ROWS,
+                    ..Query::default()
+                };
+                let page = rows::TABLE
+                    .of(&self.hub.streams, account)
+                    .read_local(&query)
+                    .await;
+                page.ok().as_ref().map(rows::encode)
             }
         }
     }

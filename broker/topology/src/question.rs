@@ -6,7 +6,7 @@ use mainstem_record::{Reader, Truncated, Writer};
 use crate::row::text;
 
 /// Begins each question: fronts begin theirs otherwise.
-const MARK: u8 = b'T';
+const MARK: u8 = mainstem_streams::Service::Topology as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,11 +19,6 @@ pub(crate) enum Question {
     Left { node: u64 },
     /// The next rows.
     Read { from: u64 },
-}
-
-/// The question is one of these.
-pub(crate) fn is_question(question: &[u8]) -> bool {
-    question.first() == Some(&MARK)
 }
 
 impl Question {
@@ -71,7 +66,7 @@ mod tests {
         ];
         for question in questions {
             let bytes = question.encode("A");
-            assert!(is_question(&bytes));
+            assert_eq!(bytes[0], b'T');
             assert_eq!(Question::decode(&bytes), Ok(("A", question)));
             assert!(Question::decode(&bytes[..bytes.len() - 1]).is_err());
         }

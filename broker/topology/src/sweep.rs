@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use std::sync::Weak;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use mainstem_streams::PurgeOptions;
+use futures_util::future::try_join_all;
 use mainstem_streams::error::Error;
 
 use crate::hub::STREAM;
 use crate::row::{Place, bindings_of};
+use crate::rows::TABLE;
 use crate::topology::Topology;
 
 /// Whoever has taken longer than this since he knew all reads all anew.
@@ -90,19 +90,16 @@ impl Topology {
             (fresh.cloned().collect(), old.map(|removed| removed.seq).collect())
         };
         let dead: Vec<Place> = fresh.iter().flat_map(|removed| removed.dead.clone()).collect();
+        let table = TABLE.of(streams, &self.account);
         for place in &dead {
             if let Some(exchange) = place.exchange() {
-                let purge = PurgeOptions {
-                    filter: Some(format!("{}*", bindings_of(exchange)).into()),
-                    ..PurgeOptions::default()
-                };
-                streams.purge(&self.account, STREAM, purge).await?;
+                table.purge(&format!("{}*", bindings_of(exchange))).await?;
             }
         }
         let dead = dead.iter().map(|place| place.seq);
         let seqs: Vec<u64> = dead.chain(old).collect();
         for seqs in seqs.chunks(TOGETHER) {
-            self.remove_messages(seqs).await?;
+            try_join_all(seqs.iter().map(|seq| table.remove(*seq))).await?;
         }
         let (last, gone_ns) = (fresh.last().map_or(0, |last| last.seq), streams.wall_ns());
         let mut waste = self.waste();
@@ -111,20 +108,6 @@ impl Topology {
             if removed.gone_ns.is_none() && removed.seq <= last {
                 removed.dead = Vec::new();
                 removed.gone_ns = Some(gone_ns);
-            }
-        }
-        Ok(())
-    }
-
-    async fn remove_messages(&self, seqs: &[u64]) -> Result<(), Error> {
-        let streams = &self.hub.streams;
-        let removing = seqs
-            .iter()
-            .map(|seq| streams.delete_message(&self.account, STREAM, *seq, false));
-        for removed in join_all(removing).await {
-            match removed {
-                Ok(()) | Err(Error::NoMessageFound) => {}
-                Err(error) => return Err(error),
             }
         }
         Ok(())

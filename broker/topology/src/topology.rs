@@ -16,7 +16,7 @@ use crate::lease::Lease;
 use crate::row::Place;
 use crate::sweep::Waste;
 use crate::view::{Change, View, Writer};
-use crate::{Refusal, others};
+use crate::{Refusal, STREAM, TopicChange, others};
 
 /// Changes that are on their way at once, of one account on one node.
 pub(crate) const CHANGES: u32 = 1_024;
@@ -34,6 +34,10 @@ pub struct Topology {
     pub(crate) routed: watch::Sender<u64>,
     /// All nodes route by the rows up to this sequence.
     known_everywhere: AtomicU64,
+    /// A time by which the stream existed.
+    created: watch::Sender<Instant>,
+    /// The highest row that this node has promised to route by, and when. An older answer of the leader may lack it.
+    pub(crate) promised: watch::Sender<(u64, Instant)>,
     /// A change that depends on nothing else being changed takes all of them.
     pub(crate) changes: Semaphore,
 }
@@ -51,6 +55,8 @@ impl Topology {
             lease: Lease::default(),
             routed: watch::Sender::new(0),
             known_everywhere: AtomicU64::new(0),
+            created: watch::Sender::new(Instant::now()),
+            promised: watch::Sender::new((0, Instant::now())),
             changes: Semaphore::new(CHANGES as usize),
         }
     }
@@ -79,13 +85,15 @@ impl Topology {
                 .into_iter()
                 .filter_map(|link| self.authorize(&mut self.catalog(), link))
                 .collect();
-            writer.apply(changes).await;
+            self.apply(&mut writer, changes).await;
         }
     }
 
     /// Nothing is known yet.
     pub(crate) fn begin_anew(&self) {
         *self.waste() = Waste::default();
+        self.created.send_replace(Instant::now());
+        self.report(&[TopicChange::Reset]);
         self.known_everywhere.store(0, Ordering::Release);
         self.routed.send_replace(0);
     }
@@ -101,7 +109,7 @@ impl Topology {
     }
 
     /// Calls `each` with the name of every queue that gets a message, once. Whether there is such a queue is for the caller to know. To
-    /// be called for each message: it neither waits nor locks.
+    /// be called for each message: it neither waits nor locks. Returns whether the message reaches `amq.topic`.
     ///
     /// # Errors
     /// [`Refusal::NoExchange`]. [`Refusal::Stale`]: after [`refreshed`](Topology::refreshed) it can be called again.
@@ -110,22 +118,27 @@ impl Topology {
         exchange: &str,
         message: &Message<'_>,
         mut each: impl FnMut(&str),
-    ) -> Result<(), Refusal> {
+    ) -> Result<bool, Refusal> {
         if exchange.is_empty() {
             let names = message
                 .keys
                 .iter()
                 .filter_map(|key| std::str::from_utf8(key).ok());
             names.for_each(each);
-            return Ok(());
+            return Ok(false);
         }
         if !self.lease.is_valid() {
             return Err(Refusal::Stale);
         }
-        match self.view.load().route(exchange, message, &mut each) {
-            true => Ok(()),
-            false => Err(Refusal::NoExchange(exchange.into())),
-        }
+        self.view
+            .load()
+            .route(exchange, message, &mut each)
+            .ok_or_else(|| Refusal::NoExchange(exchange.into()))
+    }
+
+    /// Whether this node knows all confirmed changes.
+    pub fn is_current(&self) -> bool {
+        self.lease.is_valid()
     }
 
     /// Only other exchanges send to it, and not clients. As quick as [`route`](Topology::route).
@@ -181,6 +194,8 @@ impl Topology {
 
     /// Returns when nobody on this node routes without this row any more.
     pub(crate) async fn routes(&self, seq: u64) {
+        self.promised
+            .send_modify(|promised| *promised = (promised.0.max(seq), Instant::now()));
         let mut routed = self.routed.subscribe();
         let is_routed = |routed: &u64| *routed >= seq || !self.lease.is_valid();
         loop {
@@ -198,6 +213,12 @@ impl Topology {
             return;
         }
         self.routes(seq).await;
+
+        // A node that does not know of the stream yet assumes that there are no bindings.
+        if let Ok(stream) = self.hub.streams.find(&self.account, STREAM) {
+            let created = *self.created.borrow();
+            self.hub.streams.enforce(stream.id(), created).await;
+        }
         others::route(self, seq).await;
         self.known_everywhere.fetch_max(seq, Ordering::Release);
     }

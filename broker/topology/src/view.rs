@@ -10,7 +10,7 @@ use mainstem_exchanges::{Exchanges, Message, Target};
 use wire_amqp::Table;
 
 use crate::exchange::Exchange;
-use crate::row;
+use crate::{row, topic};
 
 /// Until somebody who stands still while he routes is looked for again.
 const PAUSE: Duration = Duration::from_micros(100);
@@ -55,17 +55,24 @@ pub(crate) enum Change {
 }
 
 impl View {
-    /// Calls `each` with the names of the queues that get a message; false: there is no such exchange.
-    pub(crate) fn route(&self, exchange: &str, message: &Message<'_>, mut each: impl FnMut(&str)) -> bool {
-        let Some(numbers) = self.exchanges.route(exchange, message) else {
-            return false;
-        };
+    /// Calls `each` with the names of the queues that get a message. Returns whether it reaches `amq.topic`;
+    /// `None` if there is no such exchange.
+    pub(crate) fn route(
+        &self,
+        exchange: &str,
+        message: &Message<'_>,
+        mut each: impl FnMut(&str),
+    ) -> Option<bool> {
+        let mut reaches_topic = false;
+        let numbers = self.exchanges.route_via(exchange, message, |number| {
+            reaches_topic |= number == topic::NUMBER
+        })?;
         for number in numbers {
             if let Some(name) = self.queues.get(&number) {
                 each(name);
             }
         }
-        true
+        Some(reaches_topic)
     }
 
     pub(crate) fn exchange(&self, name: &str) -> Option<&Exchange> {

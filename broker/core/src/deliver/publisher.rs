@@ -27,6 +27,7 @@ pub struct Publisher<'a> {
     bytes: u64,
     restricted: bool,
     is_stored_apart: bool,
+    is_delegated: bool,
 }
 
 /// A publish was refused.
@@ -50,6 +51,7 @@ impl<'a> Publisher<'a> {
             bytes: 0,
             restricted: conn.has_rights(),
             is_stored_apart: false,
+            is_delegated: false,
         }
     }
 
@@ -57,6 +59,13 @@ impl<'a> Publisher<'a> {
     #[must_use]
     pub fn stored_apart(mut self) -> Self {
         self.is_stored_apart = true;
+        self
+    }
+
+    /// Skips the connection's permissions, for messages that are forwarded under another user's rights.
+    #[must_use]
+    pub fn delegated(mut self, is_delegated: bool) -> Self {
+        self.is_delegated = is_delegated;
         self
     }
 
@@ -149,6 +158,9 @@ impl<'a> Publisher<'a> {
     }
 
     fn authorize(&self, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
+        if self.is_delegated {
+            return !subject.starts_with(b"$") && !subject::is_reserved(reply);
+        }
         !subject::is_reserved(subject)
             && !subject::is_reserved(reply)
             && self.conn.authorize_publish(subject, 1)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mainstem_core::auth::{Connected, Principal};
 use mainstem_queues::consumers::Readers;
+use mainstem_routing::Routes;
 use mainstem_topology::Topology;
 
 use crate::awaited::Awaited;
@@ -31,6 +32,7 @@ pub(crate) struct Client {
     pub(crate) getting: Option<Getting>,
     /// Its account's exchanges, once it has used one.
     pub(crate) topology: Option<Arc<Topology>>,
+    pub(crate) routes: Option<Arc<Routes>>,
     /// Queues that go with the connection.
     pub(crate) exclusive: Vec<Box<str>>,
 }
@@ -60,6 +62,7 @@ impl Client {
             awaited: Awaited::default(),
             getting: None,
             topology: None,
+            routes: None,
             exclusive: Vec::new(),
         }
     }

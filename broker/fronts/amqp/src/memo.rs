@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use crate::properties::{Place, Stored, to_block};
+use mainstem_message::amqp::{Place, Stored, encode};
 
 /// The last header block that was written.
 #[derive(Default)]
@@ -15,7 +15,7 @@ struct Block {
 }
 
 impl Written {
-    /// As [`to_block`].
+    /// As [`encode`].
     pub(crate) fn block(&mut self, place: Place<'_>, raw: &[u8]) -> Rc<[u8]> {
         let last = self.0.as_ref().filter(|last| {
             let of_last = last.place.as_ref().map(|(exchange, key)| (&**exchange, &**key));
@@ -24,7 +24,7 @@ impl Written {
         if let Some(last) = last {
             return Rc::clone(&last.block);
         }
-        let block: Rc<[u8]> = to_block(place, raw).into();
+        let block: Rc<[u8]> = encode(place, raw).into();
         self.0 = Some(Block {
             place: place.map(|(exchange, key)| (exchange.into(), key.into())),
             raw: raw.into(),
@@ -73,7 +73,7 @@ mod tests {
         for place in places {
             for raw in [PERSISTENT, PERSISTENT, TRANSIENT] {
                 let block = written.block(place, raw);
-                assert_eq!(*block, *to_block(place, raw));
+                assert_eq!(*block, *encode(place, raw));
                 for queue in ["q", "q", "r"] {
                     assert_eq!(*read.stored(&block, queue), Stored::read(&block, queue));
                 }

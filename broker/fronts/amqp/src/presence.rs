@@ -13,7 +13,6 @@ use mainstem_streams::{Place, StreamRef};
 use wire_amqp::ReplyCode;
 
 use crate::connection::Connection;
-use crate::copies::EXCHANGES;
 use crate::encoder::Id;
 use crate::error::Refusal;
 use crate::store::Store;
@@ -92,7 +91,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>, subject: &str, id: Id) -> Re
 /// Removes the bindings of queues that a node which is alone had in memory, and has no more.
 async fn forget_lost(store: &Store) {
     for account in store.streams.accounts() {
-        if store.streams.find(&account, EXCHANGES).is_err() {
+        if store.streams.find(&account, mainstem_topology::STREAM).is_err() {
             continue;
         }
         let Ok(topology) = store.topologies.of(&account).await else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, is_queue, subject_by_priority, topics};
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -16,7 +16,7 @@ use crate::error::Refusal;
 use crate::front::count;
 use crate::reader::write_message;
 use crate::session::{Step, Then};
-use crate::{blocked, outcomes, properties, rights, store};
+use crate::{blocked, outcomes, rights, store, topic};
 
 pub(crate) const METHOD: MethodId = MethodId {
     class: 60,
@@ -37,7 +37,11 @@ pub(crate) struct Content {
     pub(crate) key: Box<[u8]>,
     /// Those in its headers.
     pub(crate) more_keys: Vec<Box<[u8]>>,
-    is_mandatory: bool,
+    pub(crate) is_mandatory: bool,
+    /// Set if it reaches `amq.topic`.
+    pub(crate) subject: Option<Vec<u8>>,
+    /// That subject has a subscriber or a destination.
+    pub(crate) has_receiver: bool,
     /// Who is said to have sent it.
     user: Option<Box<[u8]>>,
     /// Its properties have headers of their own.
@@ -52,6 +56,11 @@ pub(crate) struct Content {
 }
 
 impl Content {
+    /// How many outcomes its acknowledgement waits for.
+    pub(crate) fn parts(&self, queues: &[StreamRef]) -> usize {
+        queues.len() + usize::from(self.subject.is_some())
+    }
+
     /// With the part of the body that is still to come.
     pub(crate) fn whole_bytes(&self) -> usize {
         self.key.len() + self.properties.len() + self.body_bytes
@@ -203,6 +212,7 @@ pub(crate) fn routed(
     let most = connection.local.front.config.load().max_transaction_bytes;
     let copied = copied_bytes(connection, &content, &queues);
     check_copied(copied)?;
+    let parts = content.parts(&queues);
     let mut content = Some(content);
     let awaited = connection.with_client(|client| {
         let channel = client.channels.get_mut(&number)?;
@@ -216,10 +226,10 @@ pub(crate) fn routed(
             }
             Mode::Confirm(confirms) => {
                 let publish = confirms.next();
-                if queues.is_empty() {
+                if parts == 0 {
                     return Some(Ok(Some(Err(publish))));
                 }
-                let size = (queues.len(), content.as_ref().map_or(0, Content::bytes));
+                let size = (parts, content.as_ref().map_or(0, Content::bytes));
                 let waits = client.awaited.expect(number, Awaiting::Confirm(publish), size);
                 Some(Ok(Some(Ok(waits))))
             }
@@ -276,11 +286,26 @@ pub(crate) fn send(
     queues: &[StreamRef],
     awaited: Option<u64>,
 ) {
-    if queues.is_empty() {
+    if queues.is_empty() && !content.has_receiver {
         count(&connection.local.front.counts.unroutable);
         if content.is_mandatory {
             give_back(connection, conn, number, content);
         }
+    }
+    let ticket = awaited.map(|number| Ticket {
+        worker: connection.local.worker.index() as u16,
+        conn: conn.id(),
+        number,
+    });
+    let ticket = ticket.map(Ticket::encode);
+    let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
+    if content.subject.is_some() {
+        let is_stored = topic::publish(connection, conn, content, queues, ticket);
+        if let Some(awaited) = awaited.filter(|_| is_stored != Some(true)) {
+            outcomes::answered(connection, conn, awaited, is_stored.is_none());
+        }
+    }
+    if queues.is_empty() {
         return;
     }
     let is_direct = content.exchange.is_empty() && queues.len() == 1;
@@ -295,33 +320,15 @@ pub(crate) fn send(
     };
     let store = connection.local.front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
-    let ticket = awaited.map(|number| Ticket {
-        worker: connection.local.worker.index() as u16,
-        conn: conn.id(),
-        number,
-    });
-    let ticket = ticket.map(Ticket::encode);
-    let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
+
     let level = store
         .as_ref()
         .filter(|_| queues.len() > 1)
         .and_then(|store| store.streams.try_level_2());
     let sharing = level.map(|level| connection.local.own.batch.borrow_mut().share(level));
     for stream in queues {
-        let (subject, of_stream);
-        let headers = match is_queue(stream) {
-            true => {
-                subject = subject_by_priority(streams, stream, content.priority).into_bytes();
-                &*headers
-            }
-            // It captures the live subject, and gets what its subscribers get.
-            false => {
-                subject = topics::subject_of(&content.key);
-                of_stream = properties::to_block(None, &content.properties);
-                &of_stream[..]
-            }
-        };
-        let message = store::message(&subject, headers, &content.body);
+        let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
+        let message = store::message(&subject, &headers, &content.body);
         if let Some(store) = store.as_ref().filter(|store| store.queues.keeps_refused(stream)) {
             let node = Arc::clone(&store.node);
             let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {
@@ -337,7 +344,7 @@ pub(crate) fn send(
             let mut batch = connection.local.own.batch.borrow_mut();
             match batch.to(stream, 1, bytes) {
                 Ok(mut publishing) => {
-                    publishing.push_shared(sharing.filter(|_| is_queue(stream)), &message, ticket);
+                    publishing.push_shared(sharing, &message, ticket);
                     None
                 }
                 Err(error) => Some(error),

@@ -4,14 +4,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::{Conn, Injection, Picked, Run};
-use mainstem_queues::permissions;
+use mainstem_message::amqp::{self, Stored};
+use mainstem_message::reply::{self, DIRECT_INBOX};
+use mainstem_queues::{permissions, topics};
 use wire_amqp::{BasicConsumeOk, BasicDeliver, Properties, ReplyCode, ShortBytes, encode};
 
 use crate::channel::Mode;
 use crate::connection::{Connection, WithClient, say};
 use crate::encoder::Id;
 use crate::error::Refusal;
-use crate::properties::{self, Stored};
 use crate::publish::{self, Content};
 use crate::reader::write_message;
 use crate::rights;
@@ -19,10 +20,8 @@ use crate::rights;
 /// Whoever consumes from this gets answers, and asks for them by the same name in `reply-to`.
 pub(crate) const NAME: &str = "amq.rabbitmq.reply-to";
 
-const INBOX: &str = "_INBOX.amqp.";
-
 fn subject_of(place: &str) -> String {
-    format!("{INBOX}{place}")
+    format!("{DIRECT_INBOX}{place}")
 }
 
 pub(crate) fn consume(
@@ -85,7 +84,7 @@ pub(crate) fn name_sender(conn: &Rc<Conn>, number: u16, content: &mut Content) -
     let inbox = conn.subscription(&Id::Replies(number).write());
     let Some(place) = inbox
         .as_ref()
-        .and_then(|inbox| inbox.filter().strip_prefix(INBOX.as_bytes()))
+        .and_then(|inbox| inbox.filter().strip_prefix(DIRECT_INBOX.as_bytes()))
     else {
         return Err(Refusal::precondition("fast reply consumer does not exist"));
     };
@@ -95,6 +94,16 @@ pub(crate) fn name_sender(conn: &Rc<Conn>, number: u16, content: &mut Content) -
     encode::properties(&mut raw, &properties);
     content.properties = raw;
     Ok(())
+}
+
+/// Turns a response to another protocol's reply subject into a publish to `amq.topic`.
+pub(crate) fn resolve_subject(content: &mut Content) {
+    if content.exchange.is_empty()
+        && let Some(key) = reply::topic_key(&content.key)
+    {
+        content.exchange = topics::EXCHANGE.into();
+        content.key = key.into();
+    }
 }
 
 fn place_of(key: &[u8]) -> Option<&str> {
@@ -128,7 +137,7 @@ pub(crate) fn answer(
     rights::check(connection, |who| permissions::reply(who, subject.as_bytes()))?;
     match account.has_named_interest(subject.as_bytes()) {
         true => {
-            let headers = properties::to_block(Some(("", &content.key)), &content.properties);
+            let headers = amqp::encode(Some(("", &content.key)), &content.properties);
             let mut injection = Injection::new(&account);
             injection.push(
                 subject.as_bytes(),

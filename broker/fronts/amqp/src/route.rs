@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::stream_of;
+use mainstem_queues::{stream_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use mainstem_topology::{Message, Topology};
@@ -14,12 +14,12 @@ use crate::connection::{Connection, WithClient};
 use crate::delayed;
 use crate::error::Refusal;
 use crate::exchanges;
-use crate::live;
 use crate::publish::{self, Content};
 use crate::queue::{self, task};
 use crate::replies;
 use crate::rights;
 use crate::store::Store;
+use crate::topic;
 
 /// Headers with more routing keys; the second one is for nobody's eyes.
 const CC: &str = "CC";
@@ -35,6 +35,7 @@ pub(crate) fn publish(
     mut content: Content,
 ) -> Result<(), Refusal> {
     replies::name_sender(conn, number, &mut content)?;
+    replies::resolve_subject(&mut content);
     if content.exchange.is_empty() && replies::is_reply(&content.key) {
         return replies::answer(connection, conn, number, &content);
     }
@@ -46,7 +47,7 @@ pub(crate) fn publish(
     if content.exchange.is_empty() {
         let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
         let names = names.collect();
-        return to_queues(connection, conn, number, content, (store, names, Vec::new()));
+        return to_queues(connection, conn, number, content, (store, names));
     }
     match connection.with_client(|client| client.topology.clone()).flatten() {
         Some(topology) => by_exchange(connection, conn, number, content, &topology),
@@ -112,7 +113,7 @@ fn by_exchange(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
-    content: Content,
+    mut content: Content,
     topology: &Arc<Topology>,
 ) -> Result<(), Refusal> {
     let vhost = || {
@@ -143,10 +144,12 @@ fn by_exchange(
         topology.route(&content.exchange, &message, |name| names.push(name.into()))
     };
     match found {
-        Ok(()) => {
-            let streams = live::publish(connection, conn, number, &content);
+        Ok(reaches_topic) => {
+            content.subject = reaches_topic
+                .then(|| topics::routed_subject(&content.key))
+                .flatten();
             let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-            to_queues(connection, conn, number, content, (store, names, streams))
+            to_queues(connection, conn, number, content, (store, names))
         }
         // It was cut off, and routes again when it knows what has changed.
         Err(mainstem_topology::Refusal::Stale) => {
@@ -164,16 +167,16 @@ fn by_exchange(
     }
 }
 
-/// The message goes to all of these queues that are there, and to some streams.
+/// The message goes to all of these queues that are there.
 fn to_queues(
     connection: &Connection,
     conn: &Rc<Conn>,
     number: u16,
     content: Content,
-    (store, names, mut queues): (Arc<Store>, Vec<Box<str>>, Vec<StreamRef>),
+    (store, names): (Arc<Store>, Vec<Box<str>>),
 ) -> Result<(), Refusal> {
     let account = queue::account(connection);
-    let mut missing = Vec::new();
+    let (mut queues, mut missing) = (Vec::new(), Vec::new());
     for name in &names {
         let stream = stream_of(name);
         match store.streams.find(&account, &stream) {
@@ -188,7 +191,7 @@ fn to_queues(
     // The first message that is written once for several queues changes the format of the log.
     let steps_up = queues.len() + missing.len() > 1 && store.streams.try_level_2().is_none();
     if missing.is_empty() && !steps_up {
-        return publish::routed(connection, conn, number, content, queues);
+        return topic::find_receivers(connection, conn, number, content, queues);
     }
     let work = async move {
         if steps_up {
@@ -211,6 +214,6 @@ fn to_queues(
         connection,
         (number, publish::METHOD),
         work,
-        move |connection, conn, queues| publish::routed(connection, conn, number, content, queues),
+        move |connection, conn, queues| topic::find_receivers(connection, conn, number, content, queues),
     )
 }

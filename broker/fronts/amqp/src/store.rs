@@ -11,14 +11,11 @@ use mainstem_streams::command::{Conditions, Publish};
 use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
-use crate::captures::Captures;
 use crate::departures::Departures;
-use crate::letters::Exchanges;
-use crate::{copies, presence};
+use crate::presence;
 
 pub struct Store {
     backend: Backend,
-    pub(crate) captures: Arc<Captures>,
     pub(crate) departures: Arc<Departures>,
 }
 
@@ -35,7 +32,6 @@ impl Store {
     pub fn new(
         node: &Arc<Node>,
         (streams, queues, topologies): (Arc<Streams>, Arc<Queues>, Arc<Topologies>),
-        exchanges: &Exchanges,
         runtime: Handle,
     ) -> Arc<Self> {
         let store = Arc::new(Self {
@@ -46,10 +42,8 @@ impl Store {
                 topologies,
                 runtime,
             },
-            captures: Arc::clone(&exchanges.captures),
             departures: Arc::default(),
         });
-        store.runtime.spawn(copies::follow(Arc::downgrade(&store)));
         store.runtime.spawn(presence::sweep(Arc::downgrade(&store)));
         store
     }

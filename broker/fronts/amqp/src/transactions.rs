@@ -135,7 +135,7 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, number: u16) -> R
         }
     }
     let parts = |act: &Act| match act {
-        Act::Publish(_, queues) => queues.len(),
+        Act::Publish(content, queues) => content.parts(queues),
         Act::Answer(..) => 1,
     };
     let parts = acts.iter().map(parts).sum();

@@ -8,11 +8,11 @@ use std::time::Duration;
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject;
 use mainstem_front::address;
+use mainstem_streams::table::Page;
 use wire_mqtt::{QoS, Version, encode, shared};
 
 use crate::inbound::Inbound;
 use crate::outbox::Outbox;
-use crate::reading::Piece;
 use crate::retained::Wanted;
 use crate::saved::Saved;
 use crate::shares::Shares;
@@ -59,7 +59,7 @@ pub(crate) struct Client {
     /// Subjects of live messages that came while retained ones are being looked up: those are older.
     pub(crate) live: RefCell<Option<HashSet<Box<[u8]>>>>,
     /// Retained messages that are read when those that wait have gone.
-    pub(crate) retained: Vec<(Vec<Wanted>, Piece)>,
+    pub(crate) retained: Vec<(Vec<Wanted>, Page)>,
 }
 
 /// A measure, in bytes, of the memory and time that a subscription takes.

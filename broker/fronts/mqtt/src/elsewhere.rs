@@ -4,32 +4,31 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
-use mainstem_streams::error::Error;
+use mainstem_streams::Service;
+use mainstem_streams::table::Query;
 
 use crate::groups;
-use crate::reading::{Look, look_here};
+use crate::reading::{decode_query, encode_page, encode_query};
 use crate::record::text;
-use crate::store::{KEPT, Kept, Store};
+use crate::store::{KEPT, Store};
 
-/// Begins each question: other fronts begin theirs otherwise.
-const MARK: u8 = b'M';
+const MARK: u8 = Service::Mqtt as u8;
 const VERSION: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Question {
     /// Read from a stream: `kept` is its place in [`KEPT`].
-    Look { account: Box<str>, kept: u8, look: Look },
+    Look {
+        account: Box<str>,
+        kept: u8,
+        look: Query,
+    },
     /// Remove a message.
     Remove { account: Box<str>, kept: u8, seq: u64 },
     /// See to it that there is a consumer for a shared subscription.
     Share { account: Box<str>, filter: Box<str> },
     /// Which consumers of shared subscriptions there are, and how far they have come.
     Groups { account: Box<str> },
-}
-
-/// The question is one of this front.
-pub fn is_question(question: &[u8]) -> bool {
-    question.first() == Some(&MARK)
 }
 
 impl Question {
@@ -40,7 +39,7 @@ impl Question {
                 out.put_u8(0);
                 out.put_bytes(account.as_bytes());
                 out.put_u8(*kept);
-                look.encode(&mut out);
+                encode_query(look, &mut out);
             }
             Self::Remove { account, kept, seq } => {
                 out.put_u8(1);
@@ -72,7 +71,7 @@ impl Question {
             0 => Self::Look {
                 account,
                 kept: reader.u8()?,
-                look: Look::decode(&mut reader)?,
+                look: decode_query(&mut reader)?,
             },
             1 => Self::Remove {
                 account,
@@ -89,11 +88,10 @@ impl Question {
     }
 }
 
-impl Kept {
-    pub(crate) fn index(&self) -> u8 {
-        let is_it = |kept: &&Kept| kept.name == self.name;
-        KEPT.iter().position(|kept| is_it(&kept)).unwrap_or_default() as u8
-    }
+pub(crate) fn index_of(stream: &str) -> u8 {
+    KEPT.iter()
+        .position(|kept| kept.name == stream)
+        .unwrap_or_default() as u8
 }
 
 impl Store {
@@ -109,13 +107,16 @@ impl Store {
         match question {
             Question::Look { account, kept, look } => {
                 let kept = KEPT.get(usize::from(kept))?;
-                let found = look_here(&self.streams, &account, kept, &look).await;
-                found.ok().map(|piece| piece.encode())
+                let found = self.table(&account, kept).read_local(&look).await;
+                found.ok().map(|page| encode_page(&page))
             }
             Question::Remove { account, kept, seq } => {
                 let kept = KEPT.get(usize::from(kept))?;
-                let removed = self.streams.delete_message(&account, kept.name, seq, false).await;
-                matches!(removed, Ok(()) | Err(Error::NoMessageFound)).then(Bytes::new)
+                self.table(&account, kept)
+                    .remove(seq)
+                    .await
+                    .is_ok()
+                    .then(Bytes::new)
             }
             Question::Share { account, filter } => {
                 let made = self.make_share_here(&account, &filter).await;
@@ -131,8 +132,9 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use mainstem_streams::table::Mode;
+
     use super::*;
-    use crate::reading::Which;
 
     #[test]
     fn questions_come_back() {
@@ -140,8 +142,8 @@ mod tests {
             Question::Look {
                 account: "A".into(),
                 kept: 2,
-                look: Look {
-                    which: Which::Last,
+                look: Query {
+                    mode: Mode::Last,
                     subjects: vec!["a.>".into(), "a".into()],
                     from: 300,
                     up_to: u64::MAX,
@@ -162,7 +164,7 @@ mod tests {
         ];
         for question in questions {
             let bytes = question.encode();
-            assert!(is_question(&bytes));
+            assert_eq!(bytes[0], b'M');
             assert_eq!(Question::decode(&bytes), Ok(question));
             assert!(Question::decode(&bytes[..bytes.len() - 1]).is_err());
         }

@@ -15,7 +15,6 @@ use crate::client::Options;
 use crate::connection::Local;
 use crate::message::{Message, Way};
 use crate::outbox;
-use crate::reading::Growing;
 use crate::store::{MESSAGES, Shelf, Store};
 
 /// Messages that go to the workers together, at most.
@@ -137,7 +136,7 @@ pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
     loop {
         let Some(strong) = store.upgrade() else { return };
         let node = Arc::clone(&strong.node);
-        let growing = Growing::of(&strong, &account, &MESSAGES, from);
+        let growing = MESSAGES.schema().watch(&strong.streams, &account, from);
         drop(strong);
         if let Err(Error::StreamNotFound) = growing {
             // Somebody has deleted it: the next client has another one made.
@@ -149,7 +148,7 @@ pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
         // The stream may be a new one in the place of a longer one.
         hand_to_all(&node, &shelf, Arc::default(), from).await;
         if let Ok(mut growing) = growing {
-            while let Ok(stored) = growing.next(&MESSAGES, BATCH).await {
+            while let Ok(stored) = growing.next(BATCH).await {
                 from = growing.position();
                 let messages = stored
                     .iter()

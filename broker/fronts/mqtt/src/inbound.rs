@@ -38,15 +38,6 @@ impl Inbound {
         self.first + self.awaited.len() as u64 - 1
     }
 
-    /// So many more streams have to take the message with this number.
-    pub(crate) fn also(&mut self, number: u64, parts: usize) {
-        if let Some(awaited) = self.awaited(number) {
-            awaited.parts = awaited
-                .parts
-                .saturating_add(u8::try_from(parts).unwrap_or(u8::MAX));
-        }
-    }
-
     fn awaited(&mut self, number: u64) -> Option<&mut Awaited> {
         let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.awaited.get_mut(at)

@@ -10,7 +10,7 @@ use mainstem_core::auth::Principal;
 use mainstem_core::subject;
 use mainstem_net::Accepted;
 use mainstem_streams::error::Error;
-use mainstem_streams::{GetMessage, InfoOptions, Place};
+use mainstem_streams::{InfoOptions, Place};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use wire_mqtt::Version;
@@ -174,10 +174,9 @@ impl Front {
             return Some(record);
         }
         let store = self.store_for(account)?;
-        let subject = String::from_utf8_lossy(&session_subject(client_id)).into();
-        let get = GetMessage::LastBySubject(subject);
-        let stored = store.streams.get_message(account, SESSIONS.name, get).await;
-        Record::decode(&stored.ok()?.payload)
+        let key = String::from_utf8_lossy(&session_subject(client_id)).into_owned();
+        let stored = store.table(account, &SESSIONS).get(&key).await;
+        Record::decode(&stored.ok()??.payload)
     }
 
     /// Hands out the retained messages that match a filter, as PUBLISH packets of MQTT 5 with QoS 0. It waits where `to` is full.

@@ -12,7 +12,6 @@ use std::time::Duration;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use mainstem_streams::{Place, StoredMessage, StreamRef};
-use wire_mqtt::QoS;
 
 use crate::message::now_ms;
 use crate::record::Record;
@@ -215,8 +214,10 @@ impl Store {
         if !is_orphan && !is_over && will.is_none() {
             return;
         }
-        if let Some(will) = will {
-            self.announce_stored(shelf, stored, &record.user, will).await;
+        if let Some(will) = will
+            && !self.announce_stored(shelf, stored, &record.user, will).await
+        {
+            return;
         }
         if is_over {
             self.expired.fetch_add(1, Ordering::Relaxed);
@@ -281,31 +282,28 @@ impl Store {
         }
     }
 
-    /// Publishes the will of a stored session, if its user still may.
+    /// Publishes the will of a stored session, if its user still may. Returns false if that must be tried again.
     pub(crate) async fn announce_stored(
         &self,
         shelf: &Shelf,
         session: &StoredMessage,
         user: &str,
         will: Will,
-    ) {
+    ) -> bool {
         let client_id = session_client_id(&session.subject);
         if let Some(will) = will.authorize(&self.access, &shelf.account, user, client_id.as_deref()) {
             // Any other node that publishes it uses the same ID.
             let id = format!("mqtt-will/{}", session.seq);
-            self.announce(shelf, &will, id.as_bytes()).await;
+            return self.announce(shelf, &will, id.as_bytes()).await;
         }
+        true
     }
 
     /// Publishes a will, as its client would have.
-    pub(crate) async fn announce(&self, shelf: &Shelf, authorized: &Authorized, msg_id: &[u8]) {
+    pub(crate) async fn announce(&self, shelf: &Shelf, authorized: &Authorized, msg_id: &[u8]) -> bool {
         let will = authorized.will();
         let subject = will.subject();
         let body = (&will.headers[..], &will.payload[..]);
-        let conditions = Conditions {
-            msg_id,
-            ..Conditions::default()
-        };
         if will.retain {
             // First: who has seen the will and subscribes then gets it as well.
             let of_retained = [RETAINED.prefix.as_bytes(), &subject].concat();
@@ -314,16 +312,6 @@ impl Store {
                 tracing::warn!("failed to retain a will message: {error}");
             }
         }
-        let mut is_new = true;
-        if will.qos != QoS::AtMostOnce {
-            let of_messages = [MESSAGES.prefix.as_bytes(), &subject].concat();
-            let stored = self
-                .publish(&shelf.messages, &of_messages, body, conditions)
-                .await;
-            is_new = !stored.is_ok_and(|stored| stored.duplicate);
-        }
-        if is_new {
-            authorized.send_live(&self.node, &shelf.account);
-        }
+        authorized.publish(&shelf.routes, msg_id).await
     }
 }

@@ -98,7 +98,8 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
     if let Some(will) = now {
         let (store, shelf) = (Arc::clone(&store), Arc::clone(shelf));
         store.runtime.clone().spawn(async move {
-            store.announce(&shelf, &will, b"").await;
+            let id = format!("mqtt-will/{:032x}", rand::random::<u128>());
+            store.announce(&shelf, &will, id.as_bytes()).await;
         });
     }
     let is_elsewhere = matches!(reason, CloseReason::Told { why, .. } if why == ELSEWHERE);

@@ -8,7 +8,6 @@
 //! Deliberate deviations:
 //! - A client of 3.x that publishes what it may not is told that all is well, as it has no word for anything else.
 
-mod captures;
 mod client;
 pub mod config;
 mod connect;
@@ -38,6 +37,7 @@ mod reading;
 mod record;
 mod requests;
 mod retained;
+mod route;
 mod saved;
 mod scram;
 mod serve;
@@ -49,7 +49,6 @@ mod subscribe;
 mod takeover;
 mod tickets;
 mod waiting;
-mod wanted;
 mod will;
 
 use async_recursion::async_recursion as boxed;

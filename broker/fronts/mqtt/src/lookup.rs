@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
+use mainstem_streams::table::{Mode, Page, Query, Scan};
 use tokio::time::Instant;
 
-use crate::elsewhere::Question;
+use crate::elsewhere::{Question, index_of};
 use crate::message::{Message, OF_RETAINED, OF_SHARED};
-use crate::reading::{Look, Piece, Which};
 use crate::record::Record;
-use crate::records::Records;
 use crate::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
 
 /// How long a session that is being written is waited for, and time between two looks.
@@ -29,7 +28,7 @@ impl Store {
         // What this node has just written for the client comes first.
         self.streams.settle(account, SESSIONS.name).await;
         let filter = String::from_utf8_lossy(&subject);
-        let Some(stored) = self.last_of_each(account, &filter).await?.pop() else {
+        let Some(stored) = self.table(account, &SESSIONS).get(&filter).await? else {
             return Ok(None);
         };
         let Some(record) = Record::decode(&stored.payload) else {
@@ -60,13 +59,13 @@ impl Store {
         let kept = if is_retained { &RETAINED } else { &MESSAGES };
         // What is not there may still be on its way to this replica: the session's record came by another group.
         for is_fresh in [false, true] {
-            let look = Look {
+            let look = Query {
                 from: seq & !(OF_RETAINED | OF_SHARED),
                 most: 1,
                 is_fresh,
-                ..Look::default()
+                ..Query::default()
             };
-            let found = self.look(account, kept, &look).await?;
+            let found = self.table(account, kept).read(&look).await?;
             let stored = found.messages.first().filter(|stored| stored.seq == look.from);
             if let Some(stored) = stored {
                 let mut message = Message::new(stored, kept.prefix, is_retained);
@@ -83,22 +82,22 @@ impl Store {
         &self,
         shelf: &Shelf,
         filters: &[Vec<u8>],
-        so_far: Option<&Piece>,
-    ) -> Result<(Vec<Message>, Piece), Error> {
+        so_far: Option<&Page>,
+    ) -> Result<(Vec<Message>, Page), Error> {
         let account = &*shelf.account.name;
         if so_far.is_none() {
             // Those of QoS 0 that came in here before are among them as well.
             self.streams.settle(account, RETAINED.name).await;
         }
-        let look = Look {
-            which: Which::Last,
+        let look = Query {
+            mode: Mode::Last,
             subjects: subjects(&RETAINED, filters),
             from: so_far.map_or(0, |piece| piece.next),
             up_to: so_far.map_or(0, |piece| piece.last_seq),
             is_fresh: so_far.is_none(),
-            ..Look::default()
+            ..Query::default()
         };
-        let mut piece = self.look(account, &RETAINED, &look).await?;
+        let mut piece = self.table(account, &RETAINED).read(&look).await?;
         if look.up_to > 0 {
             piece.last_seq = look.up_to;
         }
@@ -118,21 +117,31 @@ impl Store {
         from: u64,
         most: usize,
     ) -> Result<(Vec<Message>, u64), Error> {
-        let look = Look {
+        let look = Query {
             subjects: subjects(&MESSAGES, filters),
             from,
             most,
-            ..Look::default()
+            ..Query::default()
         };
-        let piece = self.look(&shelf.account.name, &MESSAGES, &look).await?;
+        let piece = self.table(&shelf.account.name, &MESSAGES).read(&look).await?;
         let found = piece.messages.iter();
         let found = found.map(|stored| Message::new(stored, MESSAGES.prefix, false));
         Ok((found.collect(), piece.next))
     }
 
     /// All that is in the stream of sessions: their records, and notes without a payload.
-    pub(crate) fn sessions<'a>(&'a self, account: &'a str) -> Records<'a> {
-        Records::new(self, account, Vec::new())
+    pub(crate) fn sessions<'a>(&'a self, account: &'a str) -> Scan<'a> {
+        self.table(account, &SESSIONS).scan(None)
+    }
+
+    pub(crate) async fn has_sessions(&self, account: &str) -> Result<bool, Error> {
+        let mut rows = self.sessions(account);
+        while let Some(row) = rows.next().await? {
+            if !row.payload.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// What is in the stream of sessions for a few subjects. Of one that comes twice the later one counts.
@@ -141,12 +150,7 @@ impl Store {
         account: &str,
         filter: &str,
     ) -> Result<Vec<StoredMessage>, Error> {
-        let mut records = Records::new(self, account, vec![filter.into()]);
-        let mut found = Vec::new();
-        while let Some(stored) = records.next().await? {
-            found.push(stored);
-        }
-        Ok(found)
+        self.table(account, &SESSIONS).scan(Some(filter)).collect().await
     }
 
     /// Removes a session's record, unless there is a newer one.
@@ -158,11 +162,11 @@ impl Store {
     pub(crate) async fn remove(&self, account: &str, kept: &Kept, seq: u64) {
         let question = Question::Remove {
             account: account.into(),
-            kept: kept.index(),
+            kept: index_of(kept.name),
             seq,
         };
         let removed = match self.streams.has_replica(account, kept.name) {
-            true => self.streams.delete_message(account, kept.name, seq, false).await,
+            true => self.table(account, kept).remove(seq).await.map(drop),
             false => self.ask(account, kept, &question).await.map(drop),
         };
         if let Err(error) = removed {

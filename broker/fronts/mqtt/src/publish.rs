@@ -1,13 +1,14 @@
 //! PUBLISH from a client: to whoever subscribes now, and with QoS 1 and 2, or to be retained, to the streams.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
+use mainstem_record::Origin;
+use mainstem_routing::{Authorized, Message, publish_live};
 use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::{Connection, WithClient};
@@ -15,13 +16,11 @@ use crate::error::CloseReason;
 use crate::front::count;
 use crate::inside::is_inside;
 use crate::saved::{self, After};
+use crate::store::Shelf;
 use crate::storing::{self, Accepted};
 
 /// Levels that any topic may have: the core takes no more.
 const MAX_LEVELS: usize = subject::MAX_TOKENS;
-
-/// Longer response topics are no reply subjects: clients of other protocols can not read such lines. They stay headers.
-const MAX_REPLY_BYTES: usize = 128;
 
 /// Each delivery converts a message's properties one by one.
 const MAX_PROPERTIES: usize = 4_096;
@@ -142,11 +141,6 @@ pub(crate) fn is_reserved(subject: &[u8]) -> bool {
     is_servers && !is_state
 }
 
-/// Reply subjects that would have somebody else's message acknowledged, or answer for a server.
-fn is_reserved_reply(reply: &[u8]) -> bool {
-    reply.starts_with(b"$") || reply.starts_with(b"_GR_.") || reply.starts_with(b"_R_.")
-}
-
 /// Publishes a message of any kind.
 pub(crate) fn publish(
     connection: &Connection,
@@ -158,18 +152,18 @@ pub(crate) fn publish(
         let publisher = client.uses_no_local.then(|| client.mark());
         (
             client.version,
-            client.shelf.is_some(),
+            client.shelf.clone(),
             publisher,
             client.max_payload,
         )
     });
-    let Some((version, has_streams, publisher, max_payload)) = known else {
+    let Some((version, shelf, publisher, max_payload)) = known else {
         return Ok(());
     };
-    if !has_streams && packet.qos != QoS::AtMostOnce {
+    if shelf.is_none() && packet.qos != QoS::AtMostOnce {
         return Err(CloseReason::code(ReasonCode::QOS_NOT_SUPPORTED));
     }
-    if !has_streams && packet.retain {
+    if shelf.is_none() && packet.retain {
         return Err(CloseReason::code(ReasonCode::RETAIN_NOT_SUPPORTED));
     }
     let again = match packet.qos {
@@ -199,16 +193,29 @@ pub(crate) fn publish(
         publisher,
     };
     let headers = mqtt::encode(envelope, packet.properties.iter());
-    let code = match packet.qos == QoS::AtLeastOnce && is_for_nobody(connection, &subject) {
+    let code = match packet.qos == QoS::AtLeastOnce
+        && shelf.as_ref().is_some_and(|shelf| is_for_nobody(shelf, &subject))
+    {
         true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
         false => ReasonCode::SUCCESS,
     };
-    let is_published = match again {
-        _ if is_reserved(&subject) || summary.has_reserved_reply() => false,
-        None => send_live(connection, conn, (&subject, &summary.reply), &headers, packet),
-        Some(_) => may_store_again(connection, &subject),
+    let sender = storing::sender(connection, conn, shelf.as_deref());
+    let message = Message {
+        origin: Origin::MQTT,
+        subject: &subject,
+        headers: &headers,
+        payload: packet.payload,
+        at_least_once: packet.qos != QoS::AtMostOnce,
+        ..Message::default()
     };
-    if !is_published {
+    let authorized = match again {
+        _ if is_reserved(&subject) || summary.has_reserved_reply() => None,
+        None => publish_live(sender, &message).ok(),
+        Some(_) => Authorized::check(conn, &subject)
+            .ok()
+            .filter(|_| may_store_again(connection, &subject)),
+    };
+    let Some(authorized) = authorized else {
         count(&connection.local.front.counts.denied);
         let code = match version {
             Version::V5 => ReasonCode::NOT_AUTHORIZED,
@@ -216,8 +223,9 @@ pub(crate) fn publish(
         };
         refuse(connection, conn, packet, code);
         return Ok(());
-    }
+    };
     if packet.qos == QoS::AtMostOnce {
+        authorized.store(sender, &message, None);
         if packet.retain {
             storing::keep(connection, conn, &subject, &headers, packet.payload);
         }
@@ -232,6 +240,7 @@ pub(crate) fn publish(
             msg_id = format!("mqtt/{}/{}/{number}", client.id, packet.id).into_bytes();
         }
         Box::new(Accepted {
+            authorized,
             subject,
             headers,
             payload: packet.payload.to_vec(),
@@ -261,14 +270,10 @@ fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
 }
 
 /// Nobody subscribes, and no session waits for anything.
-fn is_for_nobody(connection: &Connection, subject: &[u8]) -> bool {
-    let alone = connection.with_client(|client| {
-        let shelf = client.shelf.as_ref()?;
-        (!shelf.has_sessions.load(Ordering::Relaxed)).then(|| Arc::clone(&shelf.account))
-    });
-    alone
-        .flatten()
-        .is_some_and(|account| !account.has_interest(subject))
+fn is_for_nobody(shelf: &Shelf, subject: &[u8]) -> bool {
+    !shelf.has_sessions.load(Ordering::Relaxed)
+        && !shelf.account.has_interest(subject)
+        && !shelf.routes.has_route(subject)
 }
 
 /// The topic, also where the client has only named its number.
@@ -346,26 +351,6 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
     worker.enqueue(conn, |out| {
         connection.with_client(|client| client.inbound.answer(out, client.version));
     });
-}
-
-/// Returns false if the client may not publish the message.
-fn send_live(
-    connection: &Connection,
-    conn: &Rc<Conn>,
-    (subject, mut reply): (&[u8], &[u8]),
-    headers: &[u8],
-    packet: &Publish<'_>,
-) -> bool {
-    if is_reserved_reply(reply) || reply.len() > MAX_REPLY_BYTES {
-        reply = b"";
-    }
-    let buffer = [reply, headers, packet.payload].concat();
-    let (reply, body) = buffer.split_at(reply.len());
-    let mut publisher = Publisher::new(&connection.local.worker, conn, &buffer, None);
-    if packet.qos != QoS::AtMostOnce {
-        publisher = publisher.stored_apart();
-    }
-    publisher.publish(subject, reply, headers.len(), body).is_ok()
 }
 
 /// PUBREL: the client forgets a packet id of QoS 2, and so does the session.

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_streams::table::Page;
 use wire_mqtt::ReasonCode;
 
 use crate::client::{Client, Options};
@@ -13,7 +14,6 @@ use crate::error::{CloseReason, code_of};
 use crate::filter_index::FilterIndex;
 use crate::message::{Message, Way};
 use crate::outbox;
-use crate::reading::Piece;
 use crate::session::{Step, Then};
 
 /// With more waiting for the client, no further ones are read; and how often that is looked at.
@@ -43,12 +43,12 @@ pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
     if is_behind != Some(true) {
         return look_up(connection, wanted, None);
     }
-    connection.with_client(|client| client.retained.push((wanted, Piece::default())));
+    connection.with_client(|client| client.retained.push((wanted, Page::default())));
     connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|_, _| Ok(()))));
 }
 
 /// Sends the retained messages, a piece after the other. `so_far`: the last piece.
-fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Option<(Piece, Rc<Conn>)>) {
+fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Option<(Page, Rc<Conn>)>) {
     let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
     let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
         return;

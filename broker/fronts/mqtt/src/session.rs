@@ -279,7 +279,7 @@ pub(crate) fn pick(
     let is_fed = |entry: &Entry| {
         let is_stored = || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize]);
         let is_acknowledged =
-            |shelf: &Arc<Shelf>| shelf.captured.is_acknowledged(run.subject, run.reply(entry));
+            |shelf: &Arc<Shelf>| !entry.reply.is_empty() && shelf.routes.is_captured(run.subject);
         is_stored() || client.shelf.as_ref().is_some_and(is_acknowledged)
     };
     let is_any_fed = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_fed);

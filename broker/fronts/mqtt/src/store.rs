@@ -11,18 +11,19 @@ use mainstem_core::account::Account;
 use mainstem_core::auth::Access;
 use mainstem_front::address;
 use mainstem_record::{Native, Origin};
+use mainstem_routing::Routes;
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
 use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
 use tokio::runtime::Handle;
 
-use crate::captures::Captured;
 use crate::config::MqttConfig;
 use crate::front::Front;
 use crate::message::Message;
 use crate::operate::tidy;
 use crate::record::{Open, Record};
+use crate::route::SessionRoute;
 use crate::takeover::{self, LetGo};
 use crate::tickets::Tickets;
 use crate::{feed, groups, keeper};
@@ -71,7 +72,8 @@ pub(crate) struct Shelf {
     pub(crate) messages: StreamRef,
     pub(crate) retained: StreamRef,
     pub(crate) sessions: StreamRef,
-    pub(crate) captured: Arc<Captured>,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) route: Arc<SessionRoute>,
     /// Messages from here on come to this node's workers as they are stored.
     pub(crate) fed_from: AtomicU64,
     /// There may be sessions whose clients are away.
@@ -128,6 +130,12 @@ pub(crate) fn begin<'a>(
     match &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES {
         true => Ok(batch.to_make_room(stream, bytes)),
         false => batch.to(stream, 1, bytes),
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.tickets.routes.close();
     }
 }
 
@@ -204,7 +212,8 @@ impl Store {
             messages: self.stream(&account.name, &MESSAGES).await?,
             retained: self.stream(&account.name, &RETAINED).await?,
             sessions: self.stream(&account.name, &SESSIONS).await?,
-            captured: self.tickets.captures.of(account),
+            routes: self.tickets.routes.router.routes(&account.name),
+            route: self.tickets.routes.of(&account.name),
             fed_from: AtomicU64::new(0),
             has_sessions: AtomicBool::new(self.streams.is_clustered()),
             away: AtomicU64::new(0),
@@ -214,7 +223,7 @@ impl Store {
             Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
             Err(error) => return Err(error),
         }
-        if self.sessions(&account.name).has_any().await? {
+        if self.has_sessions(&account.name).await? {
             shelf.has_sessions.store(true, Ordering::Relaxed);
         }
         let from = self.end_when_there(&account.name).await? + 1;

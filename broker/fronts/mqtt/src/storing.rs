@@ -1,9 +1,11 @@
-//! What clients publish, on its way to the streams: those of the front, and those of users that capture it.
+//! Storing what clients publish: at its durable destinations, and as a retained message.
 
 use std::rc::Rc;
 
 use mainstem_core::Conn;
-use mainstem_streams::StreamRef;
+use mainstem_record::Origin;
+use mainstem_routing::{Ack, Authorized, Message, Sender};
+use mainstem_streams::FrontId;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use wire_mqtt::{ReasonCode, Version};
@@ -11,7 +13,7 @@ use wire_mqtt::{ReasonCode, Version};
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, code_of};
 use crate::publish;
-use crate::store::{self, MESSAGES, RETAINED};
+use crate::store::{self, RETAINED, Shelf};
 use crate::tickets::{Kind, Ticket};
 
 /// No answer waits under this number.
@@ -19,6 +21,7 @@ const NOBODY: u64 = u64::MAX;
 
 /// A message that the client may publish, on its way to the streams.
 pub(crate) struct Accepted {
+    pub(crate) authorized: Authorized,
     pub(crate) subject: Vec<u8>,
     pub(crate) headers: Vec<u8>,
     pub(crate) payload: Vec<u8>,
@@ -34,44 +37,47 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, accepted: &Accepte
     let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
     let Some(shelf) = shelf else { return };
     let ticket = ticket(connection, conn, Kind::Inbound, accepted.number);
-    let (headers, payload) = (&accepted.headers[..], &accepted.payload[..]);
-    let conditions = Conditions {
-        msg_id: &accepted.msg_id,
-        ..Conditions::default()
-    };
-    let body = (&accepted.subject[..], headers, payload);
-    let mut put = vec![push(
-        connection,
-        &shelf.messages,
-        MESSAGES.prefix,
-        body,
-        conditions,
-        &ticket.encode(),
-    )];
+    let Accepted {
+        subject,
+        headers,
+        payload,
+        msg_id,
+        ..
+    } = accepted;
     if accepted.retain {
-        let conditions = Conditions::default();
-        let of_retained = Ticket {
+        let ticket = Ticket {
             kind: kind_of_retained(payload),
             ..ticket
         };
-        let retained = push(
-            connection,
-            &shelf.retained,
-            RETAINED.prefix,
-            body,
-            conditions,
-            &of_retained.encode(),
-        );
-        put.push(retained);
+        if let Err(error) = retain(connection, &shelf, (subject, headers, payload), &ticket.encode()) {
+            told(connection, conn, accepted.number, &Err(error));
+        }
     }
-    let captured = shelf.captured.streams(&accepted.subject);
-    connection.with_client(|client| client.inbound.also(accepted.number, captured.len()));
-    for stream in &captured {
-        put.push(push(connection, stream, "", body, conditions, &ticket.encode()));
-    }
-    for error in put.into_iter().filter_map(Result::err) {
-        told(connection, conn, accepted.number, &Err(error));
-    }
+    let message = Message {
+        origin: Origin::MQTT,
+        subject,
+        headers,
+        payload,
+        id: msg_id,
+        at_least_once: true,
+        ..Message::default()
+    };
+    let ack = Ack {
+        front: FrontId::MQTT,
+        ticket: &ticket.encode(),
+    };
+    // The sessions' stream is always a destination, so there is an outcome.
+    accepted
+        .authorized
+        .store(sender(connection, conn, Some(&shelf)), &message, Some(ack));
+}
+
+pub(crate) fn sender<'a>(
+    connection: &'a Connection,
+    conn: &'a Rc<Conn>,
+    shelf: Option<&'a Shelf>,
+) -> Sender<'a> {
+    Sender::new(&connection.local.worker, conn, shelf.map(|shelf| &shelf.routes))
 }
 
 fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
@@ -100,30 +106,21 @@ pub(crate) fn keep(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], hea
             // Nobody waits for it.
             _ => b"",
         };
-        let _ = push(
-            connection,
-            &shelf.retained,
-            RETAINED.prefix,
-            body,
-            Conditions::default(),
-            ticket,
-        );
+        let _ = retain(connection, &shelf, body, ticket);
     }
 }
 
-fn push(
+fn retain(
     connection: &Connection,
-    stream: &StreamRef,
-    prefix: &str,
+    shelf: &Shelf,
     (subject, headers, payload): (&[u8], &[u8], &[u8]),
-    conditions: Conditions<'_>,
     ticket: &[u8],
 ) -> Result<(), Error> {
-    let subject = [prefix.as_bytes(), subject].concat();
+    let subject = [RETAINED.prefix.as_bytes(), subject].concat();
     let bytes = subject.len() + headers.len() + payload.len();
     let mut batch = connection.local.own.batch.borrow_mut();
-    let message = store::message(&subject, headers, payload, conditions);
-    batch.to(stream, 1, bytes)?.push(&message, ticket);
+    let message = store::message(&subject, headers, payload, Conditions::default());
+    batch.to(&shelf.retained, 1, bytes)?.push(&message, ticket);
     Ok(())
 }
 

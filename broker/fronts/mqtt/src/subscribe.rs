@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use mainstem_core::{Conn, SubscribeError, subject};
 use wire_mqtt::{Filter, QoS, ReasonCode, RetainHandling, Subscribe, Unsubscribe, encode};
@@ -55,8 +56,41 @@ pub(crate) fn subscribe(
         pending: packet.filters().map(owned).collect(),
         ..Answer::default()
     };
-    add_pending(connection, conn, answer);
+    add_when_routed(connection, conn, answer);
     Ok(())
+}
+
+/// Waits, if necessary, until all nodes route other protocols' messages for these filters to sessions.
+fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
+    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
+    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
+        return add_pending(connection, conn, answer);
+    };
+    let durable = answer
+        .pending
+        .iter()
+        .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+    let filters = durable.map(|(filter, _)| {
+        authorize(connection, filter, Options::default())?
+            .subjects(filter)?
+            .filters
+            .pop()
+    });
+    let pending = shelf.route.widen(&store, filters);
+    if pending.is_empty() {
+        return add_pending(connection, conn, answer);
+    }
+    let announced = store.runtime.spawn(Arc::clone(&shelf.route).announce(pending));
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let announced = announced.await;
+        let then: Then = Box::new(move |connection, conn| {
+            let announced = announced.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
+            announced.map_err(|error| CloseReason::told(code_of(&error), error.to_string()))?;
+            add_pending(connection, conn, answer);
+            Ok(())
+        });
+        then
+    }));
 }
 
 /// Adds the filters of a SUBSCRIBE, over several turns if they are many.

@@ -6,15 +6,16 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use mainstem_core::{Gate, Injection, Node};
+use mainstem_routing::Router;
 use mainstem_streams::error::Error;
 use mainstem_streams::{Asked, Delivery, Published, Room, Status, Stored, StreamRef, Target};
 use tokio::sync::oneshot;
 
-use crate::captures::{Captured, Captures};
 use crate::connection::Local;
 use crate::requests::request_of;
+use crate::route::SessionRoutes;
 use crate::store::Store;
-use crate::{session, shares, wanted};
+use crate::{session, shares};
 
 /// What a connection waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,19 +73,19 @@ pub struct Tickets {
     node: Arc<Node>,
     tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
     last: AtomicU64,
-    pub(crate) captures: Captures,
+    pub(crate) routes: SessionRoutes,
     /// Closed while members of groups are behind.
     gate: Arc<Gate>,
     store: OnceLock<Weak<Store>>,
 }
 
 impl Tickets {
-    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+    pub fn new(node: &Arc<Node>, router: &Arc<Router>) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
             tasks: Mutex::default(),
             last: AtomicU64::new(0),
-            captures: Captures::default(),
+            routes: SessionRoutes::new(router),
             gate: Gate::new(),
             store: OnceLock::new(),
         })
@@ -94,27 +95,12 @@ impl Tickets {
     pub(crate) fn serve(&self, store: &Arc<Store>) {
         // There is one for each start of streams.
         let _ = self.store.set(Arc::downgrade(store));
-        self.captures
-            .all()
-            .iter()
-            .for_each(|captured| self.follow(captured));
+        self.routes.open(store);
     }
 
-    fn follow(&self, captured: &Arc<Captured>) {
-        if let Some(store) = self.store.get().and_then(Weak::upgrade)
-            && captured.begin_to_follow()
-        {
-            store
-                .runtime
-                .spawn(wanted::follow(Arc::downgrade(&store), Arc::clone(captured)));
-        }
-    }
-
-    /// As [`Outlet::captures_changed`](mainstem_streams::Outlet::captures_changed).
-    pub fn captures_changed(&self, stream: &StreamRef, old: &[Box<str>], new: &[Box<str>]) {
-        let account = self.node.accounts.get_or_create(stream.account());
-        self.captures.changed(&account, stream, old, new);
-        self.follow(&self.captures.of(&account));
+    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
+        self.routes.stream_changed(stream, exists);
     }
 
     /// What other nodes ask this front.

@@ -1,17 +1,24 @@
 //! What a client wants to be said when it is gone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Access, Principal};
-use mainstem_core::{Injection, Node};
 use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
-use mainstem_record::{Reader, Truncated, Writer};
+use mainstem_record::{Origin, Reader, Truncated, Writer};
+use mainstem_routing::{Message, Routes};
+use mainstem_streams::Error;
 use wire_mqtt::QoS;
 
 use crate::publish::{API_PREFIX, is_reserved};
 use crate::record::{number, text};
+
+/// Retries while a destination of a will is unavailable.
+const RETRIES: usize = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Will {
@@ -32,12 +39,44 @@ impl Authorized {
         &self.0
     }
 
-    /// Sends it to current subscribers.
+    fn message<'a>(&'a self, subject: &'a [u8], id: &'a [u8]) -> Message<'a> {
+        Message {
+            origin: Origin::MQTT,
+            subject,
+            headers: &self.0.headers,
+            payload: &self.0.payload,
+            id,
+            at_least_once: self.0.qos != QoS::AtMostOnce,
+            ..Message::default()
+        }
+    }
+
+    /// Publishes it where there are no streams.
     pub(crate) fn send_live(&self, node: &Node, account: &Arc<Account>) {
+        mainstem_routing::inject(node, account, &self.message(&self.0.subject(), b""));
+    }
+
+    /// Publishes it once per `id`. Returns false if a destination stays unavailable.
+    pub(crate) async fn publish(&self, routes: &Arc<Routes>, id: &[u8]) -> bool {
         let subject = self.0.subject();
-        let mut injection = Injection::new(account).captured();
-        injection.push(&subject, &subject, b"", &self.0.headers, &self.0.payload);
-        node.inject(injection);
+        let message = self.message(&subject, id);
+        let is_final = |outcome| {
+            !matches!(
+                outcome,
+                Err(Error::NotAvailable | Error::OutcomeUnknown | Error::TooManyRequests)
+            )
+        };
+        let mut publication = routes.send(&message);
+        let mut is_done = !message.at_least_once || is_final(publication.stored().await);
+        publication.publish_live();
+        for _ in 0..RETRIES {
+            if is_done {
+                break;
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+            is_done = is_final(routes.send(&message).stored().await);
+        }
+        is_done
     }
 }
 

@@ -1,11 +1,13 @@
 //! A client that was let in, and what it has.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::Connected;
 use mainstem_queues::consumers::Readers;
 use mainstem_queues::{QueueError, Wish};
+use mainstem_routing::Routes;
 use mainstem_streams::StreamRef;
 use wire_stomp::Version;
 use wire_stomp::selector::Selector;
@@ -29,6 +31,7 @@ pub(crate) struct Client {
     /// Streams of queues that it has used.
     pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
     pub(crate) exchanges: exchanges::Known,
+    pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
     /// It said goodbye, and waits for this receipt.
@@ -60,6 +63,7 @@ impl Client {
             readers: Readers::default(),
             queues: HashMap::default(),
             exchanges: exchanges::Known::default(),
+            routes: None,
             receipts: Receipts::default(),
             transactions: Transactions::default(),
             leaves: None,

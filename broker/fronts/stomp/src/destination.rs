@@ -100,16 +100,7 @@ pub(crate) fn subject_of(name: &str) -> Vec<u8> {
 
 /// The destination of a live subject.
 pub(crate) fn of_subject(subject: &[u8]) -> String {
-    named(TOPIC, subject)
-}
-
-/// The destination for answers to a message with this reply subject.
-pub(crate) fn of_reply(reply: &[u8]) -> String {
-    named(REPLY, reply)
-}
-
-fn named(kind: &str, subject: &[u8]) -> String {
-    let mut name = kind.as_bytes().to_vec();
+    let mut name = TOPIC.as_bytes().to_vec();
     address::subject_to_dotted(subject, &mut name);
     match String::from_utf8(name) {
         Ok(name) => name,
@@ -221,7 +212,7 @@ mod tests {
     fn subjects_as_destinations() {
         assert_eq!(of_subject(b"a%20b.c"), "/topic/a b.c");
         assert_eq!(
-            Destination::parse(&of_reply(b"_INBOX.x")),
+            Destination::parse(&mainstem_message::reply::to_destination(b"_INBOX.x")),
             Ok(Destination::Reply("_INBOX.x".into()))
         );
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use mainstem_core::{Encoder, Entry, Run};
-use mainstem_queues::headers;
+use mainstem_message::stomp;
 use wire_stomp::{Version, encode};
 
 use crate::destination;
@@ -109,15 +109,8 @@ impl MessageEncoder {
         };
         encode::delivery(out, self.0, &delivery);
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-        let headers = headers::read(block);
-        let reply = run.reply(entry);
-        let has_reply = reply.is_empty() || headers.iter().any(|(name, _)| name == "reply-to");
-        let reply = (!has_reply).then(|| destination::of_reply(reply));
-        let reply = reply.as_deref().map(|reply| ("reply-to", reply));
-        let all = headers
-            .iter()
-            .map(|(name, value)| (&**name, &**value))
-            .chain(reply);
+        let headers = stomp::decode(block, run.reply(entry));
+        let all = headers.iter().map(|(name, value)| (&**name, &**value));
         encode::message(out, self.0, destination, all, payload.len());
     }
 

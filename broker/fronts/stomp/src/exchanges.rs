@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::headers::Header;
+use mainstem_message::stomp::Header;
 use mainstem_queues::{DELAY, Life, QueueError, Wish, owner_subject, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
@@ -30,13 +30,14 @@ pub(crate) struct Known {
     is_prepared: bool,
 }
 
-/// The queues of a message. `None`: something is being looked up, and the frame has to wait.
+/// The queues of a message, and whether it reaches `amq.topic`.
+/// `None`: something is being looked up, and the frame has to wait.
 pub(crate) fn route(
     connection: &Connection,
     frame: &Frame<'_>,
     route: &Route,
     headers: &[Header<'_>],
-) -> Result<Option<Vec<StreamRef>>, Refusal> {
+) -> Result<Option<(Vec<StreamRef>, bool)>, Refusal> {
     let (store, account) = parts(connection)?;
     let Some(topology) = topology(connection, frame, &route.exchange)? else {
         return Ok(None);
@@ -59,7 +60,7 @@ pub(crate) fn route(
         },
     };
     let (mut queues, mut lacks_some) = (Vec::new(), false);
-    topology.route(&route.exchange, &message, |name| {
+    let reaches_topic = topology.route(&route.exchange, &message, |name| {
         match store.streams.find(&account, &stream_of(name)) {
             Ok(stream) => queues.push(stream),
             Err(_) => lacks_some = true,
@@ -82,7 +83,7 @@ pub(crate) fn route(
         step(connection, frame, work, |known, ()| known.is_prepared = true)?;
         return Ok(None);
     }
-    Ok(Some(queues))
+    Ok(Some((queues, reaches_topic)))
 }
 
 /// The queue of a subscription that ends with its connection.

@@ -7,7 +7,6 @@
 //! Reference: <https://stomp.github.io/stomp-specification-1.2.html>; destinations and headers are those of RabbitMQ's adapter.
 
 mod acks;
-mod captures;
 mod client;
 pub mod config;
 mod connect;
@@ -37,4 +36,4 @@ pub use front::Front;
 pub use metrics::register;
 pub use selection::selector_of;
 pub use store::Store;
-pub use tickets::Tickets;
+pub use tickets::published;

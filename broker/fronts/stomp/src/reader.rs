@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
+use mainstem_message::stomp;
 use mainstem_queues::consumers::{
     self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
 };
-use mainstem_queues::headers::{self, Header};
 use mainstem_queues::{MAX_ASKED, Offset, Side, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
@@ -183,14 +183,14 @@ impl Reader {
     }
 
     /// Where a message was sent, for who subscribes to an exchange.
-    fn route_of(&self, headers: &[Header<'_>]) -> Option<String> {
+    fn route_of(&self, block: &[u8]) -> Option<String> {
         if !self.wanted.destination.starts_with("/exchange/") {
             return None;
         }
-        let text = |wanted| Some((&*headers.iter().rfind(|(name, _)| name == wanted)?.1).into());
+        let (exchange, key) = mainstem_message::route(block)?;
         let route = Route {
-            exchange: text(headers::EXCHANGE)?,
-            key: text(headers::ROUTING_KEY).unwrap_or_default(),
+            exchange: exchange.into(),
+            key: String::from_utf8_lossy(&key).into(),
         };
         Some(route.to_string())
     }
@@ -204,7 +204,7 @@ impl Reader {
             ack: (self.wanted.mode != AckMode::Auto).then_some(id),
         };
         encode::delivery(out, version, &delivery);
-        let headers = headers::read(message.headers);
+        let headers = stomp::decode(message.headers, b"");
         let before = delivered.saturating_sub(1).to_string();
         let again = [("redelivered", "true"), ("x-delivery-count", &*before)];
         let own = headers.iter().map(|(name, value)| (&**name, &**value));
@@ -213,7 +213,7 @@ impl Reader {
         let topic = message.subject.strip_prefix(self.topics.as_bytes());
         let came_by = topic
             .map(destination::of_subject)
-            .or_else(|| self.route_of(&headers));
+            .or_else(|| self.route_of(message.headers));
         let destination = came_by.as_deref().unwrap_or(&self.wanted.destination);
         encode::message(out, version, destination, all, payload.len());
         out.extend_from_slice(payload);

@@ -1,6 +1,6 @@
 //! Selectors: who applies them, and what becomes of the messages that they leave out.
 
-use mainstem_queues::headers;
+use mainstem_message::stomp;
 use mainstem_streams::AckKind;
 use wire_stomp::selector::Selector;
 
@@ -29,7 +29,7 @@ impl Selection {
 
 /// Whether a message with this header block is selected.
 pub(crate) fn selects(selector: &Selector, block: &[u8]) -> bool {
-    let mut headers = headers::read(block);
+    let mut headers = stomp::decode(block, b"");
     // Both the headers and the lookups can number thousands. The sort is stable, so the first of equal names counts.
     headers.sort_by(|(one, _), (other, _)| one.cmp(other));
     selector.matches(|name| {

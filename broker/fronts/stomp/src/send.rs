@@ -4,19 +4,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::{Conn, Publisher};
+use bytes::Bytes;
+use mainstem_core::Conn;
 use mainstem_front::address;
-use mainstem_queues::topics::is_reserved;
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, headers, permissions, priority_of, subject_by_priority};
-use mainstem_streams::{Level2, Published, Sharing, StreamRef};
+use mainstem_message::reply::{self, Correlated};
+use mainstem_message::{stomp, with_route};
+use mainstem_queues::topics::{is_reserved, routed_subject};
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, permissions, priority_of, subject_by_priority};
+use mainstem_record::Origin;
+use mainstem_routing::{Ack, Routes, Sender};
+use mainstem_streams::{FrontId, Level2, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
 use crate::connection::{Connection, WithClient};
 use crate::destination::{self, Destination, TEMPORARY};
 use crate::encoder::{Id, Live};
 use crate::error::Refusal;
-use crate::session::{Buffer, Step, Then, Turn, done};
-use crate::{exchanges, queue, store, transactions};
+use crate::session::{Step, Then, Turn, answered, done};
+use crate::{exchanges, queue, store, tickets, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
@@ -27,8 +32,10 @@ const STALL_CHECK: Duration = Duration::from_millis(1);
 
 /// A message with its way.
 pub(crate) struct Message {
-    pub(crate) to: To,
-    reply: Vec<u8>,
+    queues: Vec<StreamRef>,
+    /// Set if it goes to a topic.
+    subject: Option<Vec<u8>>,
+    from_exchange: bool,
     headers: Vec<u8>,
     /// It goes to several queues, and is written once for them.
     level: Option<Level2>,
@@ -36,48 +43,27 @@ pub(crate) struct Message {
     apart: usize,
 }
 
-pub(crate) enum To {
-    Live(Vec<u8>),
-    Queues(Vec<StreamRef>),
-}
-
 impl Message {
-    pub(crate) fn header_bytes(&self) -> usize {
-        self.reply.len() + self.headers.len()
+    /// How many outcomes its receipt waits for.
+    pub(crate) fn parts(&self) -> usize {
+        self.queues.len() + usize::from(self.subject.is_some())
     }
 
-    /// What it takes on its way to so many streams.
-    pub(crate) fn bytes(&self, streams: usize, payload: &[u8]) -> usize {
-        let whole = self.header_bytes() + payload.len();
+    /// The memory that it takes on its way.
+    pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
+        let (whole, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
         match self.level {
-            Some(_) => whole * streams.min(1 + self.apart) + streams * SHARE_BYTES,
-            None => whole * streams,
+            Some(_) => whole * parts.min(1 + self.apart) + parts * SHARE_BYTES,
+            None => whole * parts,
         }
     }
-
-    /// The queues that get it, each with the subject that it has there.
-    pub(crate) fn ways(&self, connection: &Connection, queues: &[StreamRef]) -> Vec<Way> {
-        let store = connection.local.front.store();
-        let streams = store.as_ref().map(|store| &*store.streams);
-        let priority = priority_of(&self.headers);
-        let way = |queue: &StreamRef| {
-            (
-                queue.clone(),
-                subject_by_priority(streams, queue, priority).into_bytes(),
-            )
-        };
-        queues.iter().map(way).collect()
-    }
 }
-
-/// A stream, and the subject that a message has there.
-type Way = (StreamRef, Vec<u8>);
 
 pub(crate) fn send(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-    buffer: Buffer<'_>,
+    buffer: Option<&Bytes>,
 ) -> Result<Turn, Refusal> {
     let Some(message) = message(connection, conn, frame)? else {
         return Ok(Turn::Again);
@@ -93,58 +79,43 @@ pub(crate) fn send(
         return Ok(done(connection, conn, frame));
     }
     let receipt = frame.receipt();
-    let ways: Vec<_> = match &message.to {
-        To::Queues(streams) => message.ways(connection, streams),
-        To::Live(subject) => {
-            // Who wants to know is told when the streams have it that capture it.
-            let streams = match &receipt {
-                Some(_) => captured(connection, subject),
-                None => Vec::new(),
-            };
-            publish(
-                connection,
-                conn,
-                &message,
-                subject,
-                (frame.body, buffer),
-                !streams.is_empty(),
-            );
-            streams
-                .into_iter()
-                .map(|stream| (stream, subject.clone()))
-                .collect()
-        }
-    };
-    if ways.is_empty() {
+    if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
+        publish(connection, conn, &message, (frame.body, buffer), None)?;
         return Ok(done(connection, conn, frame));
     }
-    let bytes = message.bytes(ways.len(), frame.body);
-    if ways.len() > 1 && bytes > MAX_COPIED_BYTES {
+    let bytes = message.bytes(frame.body);
+    if message.queues.len() > 1 && bytes > MAX_COPIED_BYTES {
         let why = format!(
             "message copies for {} queues exceed the limit of {MAX_COPIED_BYTES} bytes",
-            ways.len()
+            message.queues.len()
         );
         return Err(Refusal::session(why));
     }
     let number =
-        connection.with_client(|client| client.receipts.expect(receipt.as_deref(), ways.len(), bytes));
-    store(
+        connection.with_client(|client| client.receipts.expect(receipt.as_deref(), message.parts(), bytes));
+    dispatch(
         connection,
         conn,
-        &ways,
-        (&message, frame.body),
+        &message,
+        (frame.body, buffer),
         number.unwrap_or_default(),
     )?;
     Ok(Turn::Done)
 }
 
-/// The streams of users that capture a topic.
-fn captured(connection: &Connection, subject: &[u8]) -> Vec<StreamRef> {
-    let account = connection.with_client(|client| Arc::clone(client.principal.account()));
-    match (connection.local.front.store(), account) {
-        (Some(store), Some(account)) => store.tickets.captures.of(&account.name).streams(subject),
-        _ => Vec::new(),
-    }
+pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
+    connection.with_client(|client| {
+        Routes::cached(&mut client.routes, || {
+            Some(
+                connection
+                    .local
+                    .front
+                    .store()?
+                    .queues
+                    .routes(&client.principal.account().name),
+            )
+        })
+    })?
 }
 
 /// Parses a destination, if the client may send a payload of this size there.
@@ -154,7 +125,10 @@ pub(crate) fn authorize(
     text: &str,
     bytes: usize,
 ) -> Result<Destination, Refusal> {
-    let destination = Destination::parse(text)?;
+    let destination = match Correlated::of_destination(text) {
+        Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject))?,
+        None => Destination::parse(text)?,
+    };
     let session = connection.session.borrow();
     let forbidden = || Refusal::Forbidden(text.into());
     let who = &session.client.as_ref().ok_or_else(forbidden)?.principal;
@@ -177,76 +151,74 @@ pub(crate) fn authorize(
 /// What a frame says besides the payload. `None`: its queue is being looked up.
 fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
-    let mut place = Vec::new();
-    let to = match authorize(connection, conn, &text, frame.body.len())? {
-        Destination::Topic(name) | Destination::Reply(name) => To::Live(destination::subject_of(&name)),
+    let mut place = None;
+    let (queues, subject) = match authorize(connection, conn, &text, frame.body.len())? {
+        Destination::Topic(name) | Destination::Reply(name) => {
+            (Vec::new(), Some(destination::subject_of(&name)))
+        }
         Destination::Queue(wish) => match queue::find(connection, frame, wish)? {
-            Some(stream) => To::Queues(vec![stream]),
+            Some(stream) => (vec![stream], None),
             None => return Ok(None),
         },
         Destination::Exchange(route) => {
             let own: Vec<_> = frame.message_headers().collect();
-            let Some(streams) = exchanges::route(connection, frame, &route, &own)? else {
+            let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &own)? else {
                 return Ok(None);
             };
-            place = vec![
-                (headers::EXCHANGE, route.exchange),
-                (headers::ROUTING_KEY, route.key),
-            ];
-            To::Queues(streams)
+            let subject = reaches_topic
+                .then(|| routed_subject(route.key.as_bytes()))
+                .flatten();
+            place = Some(route);
+            (streams, subject)
         }
     };
-    if let (To::Queues(_), Some(text)) = (&to, frame.headers.get("expiration"))
+    let from_exchange = place.is_some();
+    if (from_exchange || subject.is_none())
+        && let Some(text) = frame.headers.get("expiration")
         && text.trim().parse::<u64>().is_err()
     {
         return Err(Refusal::session(format!(
             "invalid expiration {text:?}: expected a number of milliseconds"
         )));
     }
-    let reply_to = frame.headers.get("reply-to");
-    let reply = match reply_to.as_deref() {
-        Some(text) => reply_subject(connection, conn, text)?,
-        None => Vec::new(),
-    };
-    let is_temporary = reply_to.is_some_and(|text| text.starts_with(TEMPORARY));
-    let headers = frame
-        .message_headers()
-        .map(|(name, value)| match is_temporary && name == "reply-to" {
-            true => (name, destination::of_reply(&reply).into()),
-            false => (name, value),
-        });
-    let headers = headers.filter(|(name, _)| place.iter().all(|(of, _)| of != name));
-    let place = place
-        .iter()
-        .map(|(name, value)| ((*name).into(), (&**value).into()));
-    let headers = headers::to_block(headers.chain(place));
-    let (level, apart) = match (&to, connection.local.front.store()) {
-        (To::Queues(queues), Some(store)) if queues.len() > 1 => {
+    let mut headers = encode_headers(connection, conn, frame)?;
+    if let Some(correlated) = Correlated::of_destination(&text) {
+        headers = correlated.apply(&headers);
+    }
+    if let Some(route) = place {
+        headers = with_route(&headers, &route.exchange, route.key.as_bytes());
+    }
+    let (level, apart) = match (queues.len() > 1).then(|| connection.local.front.store()) {
+        Some(Some(store)) => {
             let apart = queues.iter().filter(|queue| store.queues.keeps_refused(queue));
             (store.streams.try_level_2(), apart.count())
         }
         _ => (None, 0),
     };
     Ok(Some(Message {
-        to,
-        reply,
+        queues,
+        subject,
+        from_exchange,
         headers,
         level,
         apart,
     }))
 }
 
-/// Where other protocols answer; empty: nowhere.
-fn reply_subject(connection: &Connection, conn: &Rc<Conn>, text: &str) -> Result<Vec<u8>, Refusal> {
-    if let Some(name) = text.strip_prefix(TEMPORARY) {
-        return temporary(connection, conn, text, name);
-    }
-    let subject = match Destination::parse(text) {
-        Ok(Destination::Topic(name) | Destination::Reply(name)) => destination::subject_of(&name),
-        _ => Vec::new(),
-    };
-    let is_one = subject.len() <= MAX_REPLY_BYTES && !is_reserved(&subject);
-    Ok(if is_one { subject } else { Vec::new() })
+/// The frame's header block, in which a `/temp-queue/` is replaced by an address that responders can use.
+fn encode_headers(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Vec<u8>, Refusal> {
+    let reply_to = frame.headers.get("reply-to").unwrap_or_default();
+    let inbox = reply_to
+        .strip_prefix(TEMPORARY)
+        .map(|name| temporary(connection, conn, &reply_to, name))
+        .transpose()?;
+    let headers = frame.message_headers().map(|(name, value)| match &inbox {
+        Some(inbox) if name == "reply-to" => (name, reply::to_destination(inbox).into()),
+        _ => (name, value),
+    });
+    let session = connection.session.borrow();
+    let user = session.client.as_ref().and_then(|client| client.principal.user());
+    Ok(stomp::encode(headers, user.unwrap_or("guest")))
 }
 
 /// A place for answers that lasts as long as the connection, which gets them without asking.
@@ -275,42 +247,46 @@ fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) ->
     Ok(subject)
 }
 
-/// Gives a message to those who subscribe now. `is_stored_apart`: streams that capture it get it otherwise.
-pub(crate) fn publish(
+/// A payload, and the reference-counted buffer that contains it, if there is one.
+type Payload<'a> = (&'a [u8], Option<&'a Bytes>);
+
+/// Publishes a message to its topic. Returns whether it is being stored.
+fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,
     message: &Message,
-    subject: &[u8],
-    (payload, buffer): (&[u8], Buffer<'_>),
-    is_stored_apart: bool,
-) {
-    let publisher = |buffer: Buffer<'_>, reply: &[u8], header_len: usize, body: &[u8]| {
-        let worker = &connection.local.worker;
-        let mut publisher = Publisher::new(worker, conn, buffer.data, buffer.shared);
-        if is_stored_apart {
-            publisher = publisher.stored_apart();
-        }
-        // Whether it may was asked before.
-        let _ = publisher.publish(subject, reply, header_len, body);
+    (payload, buffer): Payload<'_>,
+    ack: Option<Ack<'_>>,
+) -> Result<bool, Refusal> {
+    let Some(subject) = &message.subject else {
+        return Ok(false);
     };
-    if message.header_bytes() == 0 {
-        return publisher(buffer, b"", 0, payload);
-    }
-    let whole = [&message.reply[..], &message.headers, payload].concat();
-    let (reply, body) = whole.split_at(message.reply.len());
-    let buffer = Buffer {
-        data: &whole,
-        shared: None,
+    let routes = routes(connection);
+    let sender = Sender {
+        buffer,
+        is_delegated: message.from_exchange,
+        ..Sender::new(&connection.local.worker, conn, routes.as_ref())
     };
-    publisher(buffer, reply, message.headers.len(), body);
+    let routed = mainstem_routing::Message {
+        origin: Origin::STOMP,
+        subject,
+        headers: &message.headers,
+        payload,
+        at_least_once: ack.is_some(),
+        from_exchange: message.from_exchange,
+        exclude: &message.queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
+        ..Default::default()
+    };
+    mainstem_routing::publish(sender, &routed, ack)
+        .map_err(|_| Refusal::Forbidden(String::from_utf8_lossy(subject).into()))
 }
 
-/// Hands a message to streams, whose answers come under `number`.
-pub(crate) fn store(
+/// Sends a message to its topic and its queues, whose outcomes come under `number`.
+pub(crate) fn dispatch(
     connection: &Connection,
     conn: &Rc<Conn>,
-    ways: &[Way],
-    (message, payload): (&Message, &[u8]),
+    message: &Message,
+    payload: Payload<'_>,
     number: u64,
 ) -> Result<(), Refusal> {
     let ticket = Ticket {
@@ -318,16 +294,35 @@ pub(crate) fn store(
         conn: conn.id(),
         number,
     };
+    if message.subject.is_some() {
+        let ack = Ack {
+            front: FrontId::STOMP,
+            ticket: &ticket.encode(),
+        };
+        let ack = tickets::is_asked(connection, number).then_some(ack);
+        if !publish(connection, conn, message, payload, ack)? || ack.is_none() {
+            answered(connection, conn, number);
+        }
+    }
     let sharing = message
         .level
         .map(|level| connection.local.own.batch.borrow_mut().share(level));
-    ways.iter()
-        .try_for_each(|way| store_in(connection, way, (message, payload), sharing, ticket))
+    let (store, priority) = (connection.local.front.store(), priority_of(&message.headers));
+    message.queues.iter().try_for_each(|queue| {
+        let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
+        store_in(
+            connection,
+            (queue, subject.as_bytes()),
+            (message, payload.0),
+            sharing,
+            ticket,
+        )
+    })
 }
 
 fn store_in(
     connection: &Connection,
-    (stream, subject): &Way,
+    (stream, subject): (&StreamRef, &[u8]),
     (message, payload): (&Message, &[u8]),
     sharing: Option<Sharing>,
     ticket: Ticket,
@@ -336,8 +331,9 @@ fn store_in(
         && store.queues.keeps_refused(stream)
     {
         let message = store::message(subject, &message.headers, payload);
-        let tickets = Arc::clone(&store.tickets);
-        let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| tickets.published(outcomes);
+        let node = Arc::clone(&store.node);
+        let tell =
+            move |outcomes: &mut dyn Iterator<Item = Published<'_>>| tickets::published(&node, outcomes);
         let offer = (stream, &message, &ticket.encode()[..]);
         store.queues.offer(&store.runtime, offer, tell);
         return Ok(());

@@ -52,14 +52,6 @@ pub(crate) enum Turn {
     Again,
 }
 
-/// A buffer that frames came in.
-#[derive(Clone, Copy)]
-pub(crate) struct Buffer<'a> {
-    pub(crate) data: &'a [u8],
-    /// The same where it is reference-counted.
-    pub(crate) shared: Option<&'a Bytes>,
-}
-
 impl Session {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
@@ -94,16 +86,21 @@ pub(crate) fn process(
     data: &[u8],
     shared: Option<&Bytes>,
 ) -> Result<Progress, CloseReason> {
-    let result = frames(connection, conn, Buffer { data, shared });
+    let result = frames(connection, conn, data, shared);
     connection.local.own.batch.borrow_mut().send();
     connection.session.borrow_mut().last_inbound = Instant::now();
     result
 }
 
-fn frames(connection: &Connection, conn: &Rc<Conn>, buffer: Buffer<'_>) -> Result<Progress, CloseReason> {
+fn frames(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    data: &[u8],
+    buffer: Option<&Bytes>,
+) -> Result<Progress, CloseReason> {
     let (mut used, mut needs) = (0, 0);
-    while used < buffer.data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
-        let parsed = connection.session.borrow_mut().parser.parse(&buffer.data[used..]);
+    while used < data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
+        let parsed = connection.session.borrow_mut().parser.parse(&data[used..]);
         match parsed? {
             Parsed::Blank(len) => used += len,
             Parsed::Incomplete { total } => {
@@ -123,7 +120,7 @@ fn one(
     connection: &Connection,
     conn: &Rc<Conn>,
     frame: &Frame<'_>,
-    buffer: Buffer<'_>,
+    buffer: Option<&Bytes>,
 ) -> Result<Turn, CloseReason> {
     let turn = match frame.command {
         Command::Connect | Command::Stomp => {

@@ -11,11 +11,8 @@ use mainstem_streams::command::{Conditions, Publish};
 use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
-use crate::tickets::Tickets;
-
 pub struct Store {
     backend: Backend,
-    pub(crate) tickets: Arc<Tickets>,
 }
 
 impl Deref for Store {
@@ -31,7 +28,6 @@ impl Store {
     pub fn new(
         node: &Arc<Node>,
         (streams, queues, topologies): (Arc<Streams>, Arc<Queues>, Arc<Topologies>),
-        tickets: Arc<Tickets>,
         runtime: Handle,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -42,7 +38,6 @@ impl Store {
                 topologies,
                 runtime,
             },
-            tickets,
         })
     }
 }

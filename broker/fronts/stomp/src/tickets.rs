@@ -1,47 +1,17 @@
-//! What streams have to say of publishes, and what they capture.
-
-use std::sync::Arc;
+//! What streams have to say of publishes.
 
 use mainstem_core::Node;
-use mainstem_queues::{Outcome, Queues, tell_workers};
+use mainstem_queues::{Outcome, tell_workers};
+use mainstem_streams::Published;
 use mainstem_streams::error::Error;
-use mainstem_streams::{Published, StreamRef};
 
-use crate::captures::Captures;
 use crate::connection::{Connection, Local, WithClient};
 use crate::error::{CloseReason, Kind};
 use crate::session;
 
-/// Takes what streams say to whoever waits for it.
-pub struct Tickets {
-    node: Arc<Node>,
-    pub(crate) captures: Captures,
-}
-
-impl Tickets {
-    pub fn new(node: &Arc<Node>) -> Arc<Self> {
-        Arc::new(Self {
-            node: Arc::clone(node),
-            captures: Captures::default(),
-        })
-    }
-
-    /// As [`Outlet::captures_changed`](mainstem_streams::Outlet::captures_changed).
-    pub fn captures_changed(
-        &self,
-        queues: &Arc<Queues>,
-        stream: &StreamRef,
-        old: &[Box<str>],
-        new: &[Box<str>],
-    ) {
-        let account = self.node.accounts.get_or_create(stream.account());
-        self.captures.changed(&account, queues, stream, old, new);
-    }
-
-    /// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
-    pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        tell_workers(&self.node, outcomes, tell);
-    }
+/// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
+pub fn published(node: &Node, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+    tell_workers(node, outcomes, tell);
 }
 
 fn tell(told: Vec<Outcome>) {
@@ -61,7 +31,7 @@ fn tell(told: Vec<Outcome>) {
     }
 }
 
-fn is_asked(connection: &Connection, number: u64) -> bool {
+pub(crate) fn is_asked(connection: &Connection, number: u64) -> bool {
     let is_asked = connection.with_client(|client| client.receipts.is_asked(number));
     is_asked.unwrap_or(false)
 }

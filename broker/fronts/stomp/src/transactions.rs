@@ -10,8 +10,8 @@ use wire_stomp::Frame;
 use crate::acks::{self, Answer};
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
-use crate::send::{self, Message, To};
-use crate::session::{Buffer, Turn, done};
+use crate::send::{self, Message};
+use crate::session::{Turn, done};
 
 /// Open transactions of a connection.
 const MAX_OPEN: usize = 256;
@@ -34,7 +34,7 @@ impl Act {
     fn bytes(&self) -> usize {
         match self {
             Self::Send(message, payload, destination) => {
-                ACT_BYTES + destination.len() + message.bytes(self.parts().max(1), payload)
+                ACT_BYTES + destination.len() + message.bytes(payload)
             }
             Self::Answer(_) => ACT_BYTES,
         }
@@ -43,14 +43,7 @@ impl Act {
     /// Answers of streams that it is done with.
     fn parts(&self) -> usize {
         match self {
-            Self::Send(Message { to: To::Live(_), .. }, ..) => 0,
-            Self::Send(
-                Message {
-                    to: To::Queues(streams),
-                    ..
-                },
-                ..,
-            ) => streams.len(),
+            Self::Send(message, ..) => message.parts(),
             Self::Answer(_) => 1,
         }
     }
@@ -147,20 +140,9 @@ pub(crate) fn commit(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
 fn run(connection: &Connection, conn: &Rc<Conn>, act: Act, number: u64) -> Result<(), Refusal> {
     match act {
         Act::Answer(answer) => acks::apply(connection, conn, answer, Some(number)),
-        Act::Send(message, payload, _) => match &message.to {
-            To::Queues(streams) => {
-                let ways = message.ways(connection, streams);
-                send::store(connection, conn, &ways, (&message, &payload), number)
-            }
-            To::Live(subject) => {
-                let buffer = Buffer {
-                    data: &payload,
-                    shared: None,
-                };
-                send::publish(connection, conn, &message, subject, (&payload, buffer), false);
-                Ok(())
-            }
-        },
+        Act::Send(message, payload, _) => {
+            send::dispatch(connection, conn, &message, (&payload, None), number)
+        }
     }
 }
 

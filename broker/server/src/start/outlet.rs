@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_amqp::Exchanges;
 use front_nats::jetstream::JetStream;
 use mainstem_core::Node;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
@@ -23,12 +22,11 @@ pub(super) struct Fronts {
     pub(super) router: Arc<Router>,
     pub(super) jetstream: Arc<JetStream>,
     pub(super) mqtt: Arc<front_mqtt::Tickets>,
-    pub(super) stomp: Arc<front_stomp::Tickets>,
     pub(super) kafka: Arc<front_kafka::Front>,
+    pub(super) topics: Arc<front_kafka::TopicRoutes>,
     pub(super) queues: Arc<Queues>,
     /// Of those who read queues, by whatever front.
     pub(super) inboxes: Inboxes,
-    pub(super) exchanges: Arc<Exchanges>,
 }
 
 impl Outlet for Fronts {
@@ -69,7 +67,7 @@ impl Outlet for Fronts {
             FrontId::ROUTER => self.router.published(account, outcomes),
             FrontId::MQTT => self.mqtt.published(outcomes),
             FrontId::AMQP => front_amqp::published(&self.node, outcomes),
-            FrontId::STOMP => self.stomp.published(outcomes),
+            FrontId::STOMP => front_stomp::published(&self.node, outcomes),
             FrontId::QUEUES => self.queues.published(outcomes),
             FrontId::KAFKA => self.kafka.published(outcomes),
             _ => self.jetstream.published(front, account, outcomes),
@@ -89,12 +87,10 @@ impl Outlet for Fronts {
     }
 
     fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
-        let (old, new) = (&[], config.map_or(&[][..], |config| &config.subjects));
-        self.queues.stream_changed(stream, config.is_some());
+        self.queues.stream_changed(stream, config.map(Arc::as_ref));
         self.router.stream_changed(stream, config);
-        self.mqtt.captures_changed(stream, old, new);
-        self.stomp.captures_changed(&self.queues, stream, old, new);
-        self.exchanges.captures_changed(stream, old, new);
+        self.topics.stream_changed(stream, config);
+        self.mqtt.stream_changed(stream, config.is_some());
     }
 
     fn advisory(&self, account: &str, advisory: Advisory) {
@@ -127,7 +123,6 @@ impl Outlet for Fronts {
 
     fn unused(&self, queue: &ConsumerRef) {
         self.queues.unused(queue.stream());
-        self.exchanges.forget(queue.stream());
     }
 
     fn dead_letters(&self, letters: DeadLetters) {

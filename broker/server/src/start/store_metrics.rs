@@ -11,11 +11,23 @@ use super::streams::{Live, Shown};
 impl MetricSource for Shown {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
         Box::pin(async {
-            let Some(Live { store, streams }) = self.now() else {
+            let Some(Live {
+                store,
+                streams,
+                router,
+            }) = self.now()
+            else {
                 return Vec::new();
             };
             let mut families = of_store(&store.metrics(), store.read_only().is_some());
             families.extend(of_groups(&streams));
+            let failures = Family::counter(
+                "mainstem_routing_failures_total",
+                "Routed copies of messages that a destination did not store, by reason.",
+            );
+            families.push(router.failures().fold(failures, |family, (reason, count)| {
+                family.with(&[("reason", reason)], count)
+            }));
             families.extend(of_replication(&streams));
             families
         })

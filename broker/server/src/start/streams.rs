@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use front_amqp::Exchanges;
 use front_nats::Front;
 use front_nats::jetstream::{GuestFront, JetStream};
 use mainstem_admin::{HealthCheck, Unhealthy};
@@ -177,24 +176,18 @@ pub(super) async fn start(
         cluster.is_some(),
         Handle::current(),
     );
-    let tickets = front_mqtt::Tickets::new(&front.node);
-    let of_stomp = front_stomp::Tickets::new(&front.node);
-    let exchanges = Arc::new(Exchanges::default());
-    let queues = Arc::new(Queues::new(
-        Arc::<Exchanges>::clone(&exchanges),
-        &front.node,
-        Arc::clone(&front.access),
-    ));
+    let tickets = front_mqtt::Tickets::new(&front.node, &router);
+    let queues = Arc::new(Queues::new(&router, &front.node, Arc::clone(&front.access)));
+    let topics = front_kafka::TopicRoutes::new(&router, &front.node, &front.access);
     let outlet = Arc::new(Fronts {
+        topics: Arc::clone(&topics),
         node: Arc::clone(&front.node),
         router: Arc::clone(&router),
         jetstream: Arc::clone(&jetstream),
         mqtt: Arc::clone(&tickets),
-        stomp: Arc::clone(&of_stomp),
         kafka: Arc::clone(kafka),
         queues: Arc::clone(&queues),
         inboxes: Inboxes::new(&front.node),
-        exchanges: Arc::clone(&exchanges),
     });
     let starting = Streams::start(Parts {
         log: Arc::clone(&store.log),
@@ -229,20 +222,18 @@ pub(super) async fn start(
     let of_mqtt = front_mqtt::Store::new(&mqtt, Arc::clone(&streams), tickets, Handle::current());
     mqtt.set_store(Some(of_mqtt));
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
-    streams.serve(Service::Topology, &topologies, Topologies::answer);
     queues.open(&streams, &topologies);
-    exchanges.open(&topologies, &streams);
+    streams.serve(Service::Topology, &topologies, Topologies::answer);
     let of_amqp = front_amqp::Store::new(
         &front.node,
         (Arc::clone(&streams), Arc::clone(&queues), Arc::clone(&topologies)),
-        &exchanges,
         Handle::current(),
     );
     amqp.set_store(Some(of_amqp));
     let ways = (Arc::clone(&streams), Arc::clone(&queues), topologies);
-    let of_stomp = front_stomp::Store::new(&front.node, ways, of_stomp, Handle::current());
+    let of_stomp = front_stomp::Store::new(&front.node, ways, Handle::current());
     stomp.set_store(Some(of_stomp));
-    kafka.set_streams(Some(Arc::clone(&streams)));
+    kafka.set_streams(Some((Arc::clone(&streams), topics)));
     tracing::info!("Took {:.3} s to start JetStream", began.elapsed().as_secs_f64());
     Ok(Some(Running {
         store: Arc::new(store),

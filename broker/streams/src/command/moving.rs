@@ -49,6 +49,8 @@ pub enum Step {
     Writer { writer: u64, row: Box<[u8]> },
     /// The ledger, as its row has it. Level 2.
     Ledger { row: Box<[u8]> },
+    /// A forwarding mark. Format 4.
+    Mark { source: StreamId, seq: u64 },
     /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
     Settle { summary: Summary, config: StreamConfig },
     /// It is in this group from now on.
@@ -73,6 +75,7 @@ const THAW: u8 = 9;
 const FORGET: u8 = 10;
 const WRITER: u8 = 11;
 const LEDGER: u8 = 12;
+const MARK: u8 = 13;
 
 /// A message that another group stored, to be kept with its sequence and its time. Ignored where it is there already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,6 +166,11 @@ impl Step {
                 out.put_u8(LEDGER);
                 out.put_bytes(row);
             }
+            Self::Mark { source, seq } => {
+                out.put_u8(MARK);
+                out.put_varint(source.0);
+                out.put_varint(*seq);
+            }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
             Self::Thaw => out.put_u8(THAW),
@@ -207,6 +215,10 @@ impl Step {
             },
             LEDGER => Self::Ledger {
                 row: reader.bytes()?.into(),
+            },
+            MARK => Self::Mark {
+                source: StreamId(reader.varint()?),
+                seq: reader.varint()?,
             },
             CUT_OVER => Self::CutOver,
             FREEZE => Self::Freeze,

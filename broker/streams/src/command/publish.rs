@@ -31,6 +31,18 @@ pub struct Conditions<'a> {
     /// The subject for that, if it is not the message's own. May have wildcards.
     pub expected_subject: Option<&'a [u8]>,
     pub rollup: Rollup,
+    /// Format 4.
+    pub link: Option<Link>,
+}
+
+/// Identifies a forwarded message. The destination keeps the last `seq` of each source as a mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Link {
+    pub source: StreamId,
+    /// The mark must have reached this: the last sequence in flight to the same destination, or 0.
+    pub previous: u64,
+    /// At or below the mark, the message is a duplicate.
+    pub seq: u64,
 }
 
 /// A message to store, under conditions.
@@ -48,6 +60,8 @@ const LAST_SUBJECT_SEQ: u8 = 1 << 4;
 const SUBJECT: u8 = 1 << 5;
 const ROLLUP_SUBJECT: u8 = 1 << 6;
 const ROLLUP_ALL: u8 = 1 << 7;
+/// An otherwise invalid combination. The link follows, and then the real flags.
+const LINK: u8 = ROLLUP_SUBJECT | ROLLUP_ALL;
 
 impl Storable for Publish<'_> {
     #[inline]
@@ -93,7 +107,7 @@ impl<'a> Conditions<'a> {
     /// Nothing has to hold, and nothing is removed.
     #[inline]
     pub fn is_none(&self) -> bool {
-        self.flags() == 0
+        self.flags() == 0 && self.link.is_none()
     }
 
     fn flags(&self) -> u8 {
@@ -112,7 +126,13 @@ impl<'a> Conditions<'a> {
             | flag(self.expected_subject.is_some(), SUBJECT)
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(link) = self.link {
+            out.put_u8(LINK);
+            out.put_varint(link.source.0);
+            out.put_varint(link.previous);
+            out.put_varint(link.seq);
+        }
         out.put_u8(self.flags());
         if !self.msg_id.is_empty() {
             out.put_bytes(self.msg_id);
@@ -135,13 +155,23 @@ impl<'a> Conditions<'a> {
     }
 
     #[inline]
-    fn decode(reader: &mut Reader<'a>) -> Result<Self, InvalidCommand> {
-        let flags = reader.u8()?;
+    pub(super) fn decode(reader: &mut Reader<'a>) -> Result<Self, InvalidCommand> {
+        let mut flags = reader.u8()?;
         if flags == 0 {
             return Ok(Self::default());
         }
+        let mut link = None;
+        if flags == LINK {
+            link = Some(Link {
+                source: StreamId(reader.varint()?),
+                previous: reader.varint()?,
+                seq: reader.varint()?,
+            });
+            flags = reader.u8()?;
+        }
         let is_set = |flag: u8| flags & flag != 0;
         Ok(Self {
+            link,
             msg_id: if is_set(MSG_ID) { reader.bytes()? } else { &[] },
             expected_stream: is_set(STREAM).then(|| reader.bytes()).transpose()?,
             expected_last_seq: is_set(LAST_SEQ).then(|| reader.varint()).transpose()?,

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use mainstem_record::{Native, Reader, Record, Writer};
 
-use super::{Conditions, InvalidCommand, PUBLISH, Publish, SHARE, StreamId, begin};
+use super::{CONDITIONAL_SHARE, Conditions, InvalidCommand, PUBLISH, Publish, SHARE, StreamId, begin};
 
 /// The message of another command, under another subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,31 +15,45 @@ pub struct Share<'a> {
     /// Commands from that one to this one.
     pub distance: usize,
     pub subject: &'a [u8],
+    /// Its own [`Conditions`], encoded. Empty before format 4.
+    pub conditions: &'a [u8],
 }
 
 pub(crate) fn is_share(command: &[u8]) -> bool {
-    command.first() == Some(&SHARE)
+    matches!(command, [SHARE | CONDITIONAL_SHARE, ..])
 }
 
 impl<'a> Share<'a> {
     pub(crate) fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
-        begin(out, SHARE, stream);
+        if self.conditions.is_empty() {
+            begin(out, SHARE, stream);
+        } else {
+            begin(out, CONDITIONAL_SHARE, stream);
+            out.put_bytes(self.conditions);
+        }
         out.put_varint(self.distance as u64);
         out.extend_from_slice(self.subject);
     }
 
-    /// Reads the command's body, behind its kind.
-    pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
-        let mut reader = Reader::new(body);
-        let stream = StreamId(reader.varint()?);
+    pub(super) fn decode(command: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
+        let mut reader = Reader::new(command);
+        let (kind, stream) = (reader.u8()?, StreamId(reader.varint()?));
+        let conditions = if kind == SHARE { &[][..] } else { reader.bytes()? };
         let distance = reader.varint()?.try_into().map_err(|_| InvalidCommand::Value)?;
         let subject = reader.rest();
-        Ok((stream, Self { distance, subject }))
+        Ok((
+            stream,
+            Self {
+                distance,
+                subject,
+                conditions,
+            },
+        ))
     }
 
     /// `None`: the command is no share.
     pub(crate) fn of(command: &'a [u8]) -> Option<(StreamId, Self)> {
-        Self::decode(command.strip_prefix(&[SHARE])?).ok()
+        is_share(command).then(|| Self::decode(command).ok())?
     }
 
     /// What it stands for, where it is number `ordinal` of these commands.
@@ -55,7 +69,10 @@ impl<'a> Share<'a> {
             return Err(InvalidCommand::Value);
         };
         Ok(Publish {
-            conditions: Conditions::default(),
+            conditions: match self.conditions {
+                [] => Conditions::default(),
+                encoded => Conditions::decode(&mut Reader::new(encoded))?,
+            },
             record: Record::Native(Native {
                 subject: self.subject,
                 ..native
@@ -120,17 +137,22 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_selection_says_what_its_commands_said(steps: Vec<(bool, bool)>) {
+        fn any_selection_says_what_its_commands_said(steps: Vec<(bool, bool, Option<u64>)>) {
             let (mut commands, mut ends, mut wanted, mut first) = (Vec::new(), Vec::new(), Vec::new(), 0);
-            for (ordinal, (shares, is_wanted)) in steps.into_iter().enumerate() {
+            for (ordinal, (shares, is_wanted, seq)) in steps.into_iter().enumerate() {
                 first = if shares { first } else { ordinal };
                 let (stream, subject, payload) = (StreamId(ordinal as u64), &[ordinal as u8], &[first as u8; 9]);
                 let record = Record::Native(Native { subject, payload, ..Native::default() });
                 let mut whole = Vec::new();
-                Publish { conditions: Conditions::default(), record }.encode(stream, &mut whole);
+                let link = seq.map(|seq| crate::command::Link { source: stream, previous: seq / 2, seq });
+                let (conditions, mut encoded) = (Conditions { link, ..Conditions::default() }, Vec::new());
+                if link.is_some() {
+                    conditions.encode(&mut encoded);
+                }
+                Publish { conditions, record }.encode(stream, &mut whole);
                 match ordinal - first {
                     0 => commands.extend_from_slice(&whole),
-                    distance => Share { distance, subject }.encode(stream, &mut commands),
+                    distance => Share { distance, subject, conditions: &encoded }.encode(stream, &mut commands),
                 }
                 ends.push(commands.len() as u32);
                 wanted.extend(is_wanted.then_some((ordinal, whole)));

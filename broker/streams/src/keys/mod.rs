@@ -8,6 +8,7 @@ pub(crate) mod consumer;
 pub(crate) mod deleted;
 pub(crate) mod group;
 pub(crate) mod ledger;
+pub(crate) mod mark;
 pub(crate) mod msg_id;
 pub(crate) mod passage;
 pub(crate) mod posting;
@@ -41,10 +42,11 @@ pub(crate) enum Kind {
     Passage = 11,
     Ledger = 12,
     Writer = 13,
+    Mark = 14,
 }
 
 /// Kinds whose rows are a stream's.
-pub(crate) const OF_STREAMS: [Kind; 11] = [
+pub(crate) const OF_STREAMS: [Kind; 12] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -56,6 +58,7 @@ pub(crate) const OF_STREAMS: [Kind; 11] = [
     Kind::Passage,
     Kind::Ledger,
     Kind::Writer,
+    Kind::Mark,
 ];
 
 /// Why a row can not be read.

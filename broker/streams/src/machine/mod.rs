@@ -18,6 +18,7 @@ mod interest;
 mod ledger;
 mod live;
 mod liveness;
+mod marks;
 mod matcher;
 mod mend;
 mod message;

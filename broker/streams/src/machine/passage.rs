@@ -78,6 +78,13 @@ impl View {
                 Some((stream, cx)) => Ok(stream.take_row(cx, None, &row)),
                 None => Ok(REFUSED),
             },
+            Step::Mark { source, seq } => match self.arriving(id, number) {
+                Some((stream, cx)) => {
+                    stream.set_mark(cx, source, seq);
+                    Ok(Outcome::Done { removed: 0 })
+                }
+                None => Ok(REFUSED),
+            },
             Step::Settle { summary, config } => self.settle(id, number, &summary, config),
         }
     }

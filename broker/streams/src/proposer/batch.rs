@@ -12,7 +12,7 @@ use crate::entrance::Moment;
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::outlet::FrontId;
-use crate::service::Level2;
+use crate::{Level2, Level4};
 
 /// About what a command has besides its message.
 const OVERHEAD_BYTES: usize = 32;
@@ -41,13 +41,28 @@ struct Begun {
 
 /// One message that goes to several streams.
 #[derive(Clone, Copy, Debug)]
-pub struct Sharing(u64);
+pub struct Sharing {
+    number: u64,
+    allows_conditions: bool,
+}
 
 impl PublishBatch {
     /// Begins a message that is [written once](Publishing::push_shared) for all of its streams that are in one group.
     pub fn share(&mut self, _: Level2) -> Sharing {
         self.shared += 1;
-        Sharing(self.shared)
+        Sharing {
+            number: self.shared,
+            allows_conditions: false,
+        }
+    }
+
+    /// Like [`share`](Self::share), but each stream's copy may have its own conditions.
+    pub fn share_conditional(&mut self, _: Level4) -> Sharing {
+        self.shared += 1;
+        Sharing {
+            number: self.shared,
+            allows_conditions: true,
+        }
     }
 
     /// What this front publishes, which is told what becomes of it.
@@ -155,13 +170,20 @@ impl Publishing<'_> {
 
     /// The same. All messages of one `sharing` are equal but for their subjects.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
-        let (Some(Sharing(number)), Record::Native(native)) = (sharing, &message.record) else {
+        let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };
         let ordinal = self.begun.ends.len();
         match self.begun.shared {
-            Some((last, first)) if last == number && message.conditions.is_none() => {
+            Some((last, first))
+                if last == sharing.number && (sharing.allows_conditions || message.conditions.is_none()) =>
+            {
+                let mut conditions = Vec::new();
+                if !message.conditions.is_none() {
+                    message.conditions.encode(&mut conditions);
+                }
                 let share = Share {
+                    conditions: &conditions,
                     distance: ordinal - first,
                     subject: native.subject,
                 };
@@ -170,7 +192,7 @@ impl Publishing<'_> {
             }
             _ => {
                 self.push(message, ticket);
-                self.begun.shared = Some((number, ordinal));
+                self.begun.shared = Some((sharing.number, ordinal));
             }
         }
     }

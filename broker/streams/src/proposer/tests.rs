@@ -10,7 +10,7 @@ use super::door::Door;
 use super::tickets::{Publishers, Tickets};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
-use crate::handle::{ConsumerRef, StreamRef};
+use crate::handle::ConsumerRef;
 use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
 use crate::registry::Registry;
 use crate::service::Options;
@@ -55,8 +55,6 @@ impl Outlet for Ear {
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
     fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
-
-    fn captures_changed(&self, _stream: &StreamRef, _old: &[Box<str>], _new: &[Box<str>]) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }

@@ -233,6 +233,10 @@ impl Streams {
         }
     }
 
+    pub fn outlet(&self) -> &Arc<dyn crate::Outlet> {
+        &self.outlet
+    }
+
     /// The number of this node; 0: it is alone.
     pub fn node_id(&self) -> u64 {
         self.peers.as_ref().map_or(0, |peers| peers.node_id())

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::reconcile::captured;
 use super::{HANDED_OVER, Streams};
 use crate::command::StreamId;
 use crate::handle::{Seat, StreamRef};
@@ -64,7 +63,7 @@ impl Streams {
         let one = |placed: &Arc<Placed>| Captured {
             stream: placed.id,
             account: Box::from(&*placed.account),
-            subjects: captured(placed).to_vec(),
+            subjects: placed.config.subjects.clone(),
         };
         let streams = self
             .meta
@@ -98,10 +97,10 @@ impl Streams {
             (Some(placed), Some(stream)) => {
                 stream.reconfigure(&placed.config);
                 self.reseat(&stream, &placed);
-                self.outlet.captures_changed(&stream, &[], captured(&placed));
+                self.outlet.stream_changed(&stream, Some(&placed.config));
             }
             (None, Some(stream)) => {
-                self.outlet.captures_changed(&stream, &[], &[]);
+                self.outlet.stream_changed(&stream, None);
                 self.registry.remove(&stream);
             }
             (None, None) => {}
@@ -120,6 +119,7 @@ impl Streams {
                 door: Arc::clone(&entrance.door),
                 desk: entrance.desk.clone(),
             });
+            self.leads_changed.send_replace(());
             if let Some(lane) = self.lanes.get(before.group) {
                 lane.heights.end(stream.id());
             }

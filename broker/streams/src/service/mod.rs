@@ -6,6 +6,7 @@ mod cleaner;
 mod cluster;
 mod consumers;
 mod create;
+pub mod enforce;
 mod epoch;
 pub mod fetch;
 mod follow;
@@ -101,6 +102,7 @@ pub struct Streams {
     held: steward::groups::Held,
     /// Told when a stream begins or ends to move.
     moves_changed: Notify,
+    leads_changed: watch::Sender<()>,
     /// One change of a stream or consumer at a time, by name.
     turns: Turns,
     /// One at a time takes over what changed about names.

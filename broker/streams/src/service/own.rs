@@ -98,6 +98,11 @@ impl Streams {
         role.leads.then_some(Lead { group, term })
     }
 
+    /// Signals that the set of streams which this node leads may have changed, by an election or a move.
+    pub fn lead_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.leads_changed.subscribe()
+    }
+
     /// The time that a message gets which is stored now, nanoseconds since the Unix epoch.
     pub fn wall_ns(&self) -> u64 {
         self.clock.wall_ns()

@@ -171,6 +171,15 @@ impl Streams {
                 self.await_group(placed.group).await;
                 self.follow_now(placed.id);
             }
+            if let Some(stream) = self.registry.by_id(placed.id)
+                && let Err(error) = self
+                    .outlet
+                    .catch_up(&stream)
+                    .await
+                    .and(self.check_registered(&placed.account))
+            {
+                return Answered::Refused(error);
+            }
         }
         Answered::Done(named.iter().map(|placed| placed.id).collect())
     }
@@ -245,7 +254,12 @@ impl Streams {
         if let Some(stream) = self.registry.by_id(placed.id) {
             return Some(stream);
         }
-        let entrance = self.lanes.entrance(placed.group)?;
+        let Some(entrance) = self.lanes.entrance(placed.group) else {
+            self.registry
+                .deferred()
+                .extend(self.is_clustered().then_some(placed.id));
+            return None;
+        };
         if self.peers.is_none() && !self.has_data(placed) {
             return None;
         }
@@ -257,7 +271,8 @@ impl Streams {
             entrance.desk.clone(),
         );
         self.registry.insert(&stream);
-        self.outlet.captures_changed(&stream, &[], captured(placed));
+        self.outlet.stream_changed(&stream, Some(&placed.config));
+        self.registry.deferred().remove(&placed.id);
         // The group may have been led here before its names were known: then its consumers were left out.
         let id = placed.id;
         entrance.desk.run(move |engine| engine.stream_came(id));
@@ -297,11 +312,6 @@ async fn forget_memory_consumers(lane: &Lane) {
             tracing::warn!(stream = stream.0, consumer = consumer.0, %error, "failed to remove memory consumer");
         }
     }
-}
-
-/// What the stream captures. A sealed stream takes nothing, but refuses what is published to it.
-pub(super) fn captured(placed: &Placed) -> &[Box<str>] {
-    &placed.config.subjects
 }
 
 pub(super) fn done(outcome: Outcome) -> Result<(), Error> {

@@ -223,6 +223,7 @@ impl Streams {
             recovers,
             held: super::steward::groups::Held::default(),
             moves_changed: Notify::new(),
+            leads_changed: tokio::sync::watch::Sender::default(),
             turns: Turns::new(),
             following: Mutex::default(),
             gate: Default::default(),

@@ -6,7 +6,7 @@ use super::Streams;
 use super::consumers::check_consumers;
 use super::inquiries::consumers_of;
 use super::lane::Lane;
-use super::reconcile::{captured, done};
+use super::reconcile::done;
 use crate::command::{Command, StreamId};
 use crate::config::{Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
 use crate::engine::Engine;
@@ -73,8 +73,7 @@ impl Streams {
         if let Some(stream) = self.registry.by_id(placed.id) {
             if self.peers.is_none() {
                 stream.reconfigure(&placed.config);
-                self.outlet
-                    .captures_changed(&stream, captured(&before), captured(&placed));
+                self.outlet.stream_changed(&stream, Some(&placed.config));
             }
             let name = Arc::clone(stream.name());
             self.outlet
@@ -108,7 +107,7 @@ impl Streams {
         let stream = self.registry.by_id(placed.id);
         let consumers = lane.as_ref().map(|lane| consumers_of(lane, placed.id));
         if let Some(stream) = &stream {
-            self.outlet.captures_changed(stream, captured(&placed), &[]);
+            self.outlet.stream_changed(stream, None);
         }
         let deleted = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
         if let Err(error) = &deleted {
@@ -116,7 +115,7 @@ impl Streams {
             match (&stream, &self.peers) {
                 // Whether it is gone is known from the names.
                 (Some(_), Some(_)) => self.follow_now(placed.id),
-                (Some(stream), None) => self.outlet.captures_changed(stream, &[], captured(&placed)),
+                (Some(stream), None) => self.outlet.stream_changed(stream, Some(&placed.config)),
                 (None, _) => {}
             }
             return Err(error);

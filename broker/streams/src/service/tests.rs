@@ -13,7 +13,7 @@ use crate::clock::SystemClock;
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use crate::error::Error;
-use crate::handle::{ConsumerRef, StreamRef};
+use crate::handle::ConsumerRef;
 use crate::meta::{MetaCommand, Placed};
 use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
 use crate::types::{Action, InfoOptions, Said};
@@ -45,8 +45,6 @@ impl Outlet for Nobody {
     fn confirmed(&self, _account: &str, _reply: Bytes) {}
 
     fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
-
-    fn captures_changed(&self, _stream: &StreamRef, _old: &[Box<str>], _new: &[Box<str>]) {}
 
     fn advisory(&self, _account: &str, _advisory: Advisory) {}
 }

@@ -76,27 +76,36 @@ impl Table<'_> {
         Ok(self.scan(Some(key)).collect().await?.pop())
     }
 
-    /// Writes a row and returns its version.
+    /// Writes a row, with an optional header block, and returns its version.
     ///
     /// # Errors
     /// [`Error::WrongLastSequence`] on a conflict; otherwise as [`Streams::store`].
-    pub async fn compare_and_set(self, key: &str, value: &[u8], expected: Expected) -> Result<u64, Error> {
+    pub async fn compare_and_set(
+        self,
+        key: &str,
+        headers: &[u8],
+        value: &[u8],
+        expected: Expected,
+    ) -> Result<u64, Error> {
         let stream = self.streams.find(self.account, self.schema.stream)?;
-        let row = self.schema.row(key, value, expected);
+        let mut row = self.schema.row(key, value, expected);
+        if let Record::Native(native) = &mut row.record {
+            native.headers = headers;
+        }
         Ok(self.streams.store(&stream, &row).await?.seq)
     }
 
-    /// Removes the row with this version, unless it was replaced or removed. Needs a local replica.
-    pub async fn remove(self, version: u64) -> Result<(), Error> {
+    /// Removes the row with this version; `false`: it was already replaced or removed. Needs a local replica.
+    pub async fn remove(self, version: u64) -> Result<bool, Error> {
         match self
             .streams
             .delete_message(self.account, self.schema.stream, version, false)
             .await
         {
-            Err(Error::SequenceNotFound { .. }) => Ok(()),
+            Err(Error::SequenceNotFound { .. }) => Ok(false),
             // A sequence below the first one.
-            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(()),
-            removed => removed,
+            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(false),
+            removed => removed.map(|()| true),
         }
     }
 

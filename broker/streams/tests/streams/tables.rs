@@ -21,16 +21,22 @@ async fn writes_are_conditional_and_watched() {
     let table = SCHEMA.of(&bench.streams, ACCOUNT);
     let mut watch = SCHEMA.watch(&bench.streams, ACCOUNT, 0).unwrap();
     assert_eq!(watch.next(10).await, Ok(vec![]));
-    assert_eq!(table.compare_and_set("T.a", b"1", Expected::Row(0)).await, Ok(1));
+    assert_eq!(
+        table.compare_and_set("T.a", b"", b"1", Expected::Row(0)).await,
+        Ok(1)
+    );
     assert_eq!(watch.next(10).await.unwrap()[0].payload, "1");
     for (key, stale) in [("T.a", Expected::Row(0)), ("T.b", Expected::Table(0))] {
         assert_eq!(
-            table.compare_and_set(key, b"2", stale).await,
+            table.compare_and_set(key, b"", b"2", stale).await,
             Err(Error::WrongLastSequence { last: 1 })
         );
     }
-    assert_eq!(table.compare_and_set("T.a", b"2", Expected::Row(1)).await, Ok(2));
-    table.remove(1).await.unwrap();
+    assert_eq!(
+        table.compare_and_set("T.a", b"", b"2", Expected::Row(1)).await,
+        Ok(2)
+    );
+    assert_eq!(table.remove(1).await, Ok(false));
     assert_eq!(table.get("T.a").await.unwrap().unwrap().payload, "2");
     assert_eq!(table.purge("T.*").await, Ok(1));
     assert_eq!(table.get("T.a").await, Ok(None));
@@ -45,7 +51,7 @@ async fn a_scan_finds_a_row_that_is_replaced_meanwhile() {
     let table = SCHEMA.of(&bench.streams, ACCOUNT);
     let put = async |key: u32| {
         table
-            .compare_and_set(&format!("T.{key}"), b"old", Expected::Row(0))
+            .compare_and_set(&format!("T.{key}"), b"", b"old", Expected::Row(0))
             .await
     };
     let versions = futures_util::future::try_join_all((0..600).map(put))
@@ -55,7 +61,7 @@ async fn a_scan_finds_a_row_that_is_replaced_meanwhile() {
     while let Some(row) = scan.next().await.unwrap() {
         if rows.is_empty() {
             table
-                .compare_and_set("T.400", b"new", Expected::Row(versions[400]))
+                .compare_and_set("T.400", b"", b"new", Expected::Row(versions[400]))
                 .await
                 .unwrap();
         }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mainstem_core::Node;
 use mainstem_core::account::{Account, AccountId};
+use mainstem_streams::Place;
 use mainstem_streams::error::Error;
-use mainstem_streams::{GetMessage, Place};
 use tokio::time::Instant;
 use wire_mqtt::ReasonCode;
 
@@ -58,14 +58,12 @@ pub(super) async fn forget(
     }
     let subject: Box<str> = String::from_utf8_lossy(&session_subject(client_id)).into();
     let until = Instant::now() + PATIENCE;
+    let sessions = store.table(&account.name, &SESSIONS);
     let mut first = None;
     loop {
         store.streams.settle(&account.name, SESSIONS.name).await;
-        let get = GetMessage::LastBySubject(subject.clone());
-        let stored = match store.streams.get_message(&account.name, SESSIONS.name, get).await {
-            Ok(stored) => stored,
-            Err(Error::NoMessageFound) => return Ok(first.is_some()),
-            Err(error) => return Err(error),
+        let Some(stored) = sessions.get(&subject).await? else {
+            return Ok(first.is_some());
         };
         let record = Record::decode(&stored.payload).unwrap_or_default();
         let of = (record.attached, record.conn);
@@ -77,12 +75,8 @@ pub(super) async fn forget(
             tokio::time::sleep(LOOK).await;
             continue;
         }
-        let removed = store
-            .streams
-            .delete_message(&account.name, SESSIONS.name, stored.seq, false);
-        match removed.await {
-            Err(Error::SequenceNotFound { .. }) => continue,
-            removed => removed?,
+        if !sessions.remove(stored.seq).await? {
+            continue;
         }
         if let Some(will) = record.will {
             let shelf = store.shelf(account).await?;

@@ -159,6 +159,12 @@ fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
         let (topic, mut subject) = (stream.name.split(':').next().unwrap_or_default(), Vec::new());
         address::dotted_to_subject(topic.replace('=', ".").as_bytes(), &mut subject);
         subjects.push(subject);
+        let captured = stream
+            .metadata
+            .get("mainstem.from")
+            .into_iter()
+            .flat_map(|filters| filters.split(','));
+        subjects.extend(captured.map(|filter| filter.trim().replace("{key}", "*").into_bytes()));
     } else if subjects.is_empty() {
         subjects.push(stream.name.as_bytes().to_vec());
     }

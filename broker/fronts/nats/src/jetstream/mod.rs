@@ -23,7 +23,6 @@ mod ack;
 mod advisory;
 mod api;
 mod asker;
-mod captures;
 mod config;
 mod direct;
 mod duration;
@@ -55,7 +54,6 @@ use tokio::runtime::Handle;
 use crate::front::Front;
 use api::{Api, Counts};
 use asker::Asker;
-use captures::Captures;
 use hold::Hold;
 use json::info::ApiStats;
 use tap::{AckTap, HandedOver};
@@ -79,7 +77,6 @@ pub struct JetStream {
     bounds: [AtomicU64; 2],
     /// `None` before [`JetStream::open`] and after [`JetStream::close`].
     streams: ArcSwapOption<Streams>,
-    captures: Captures,
     api: Api,
     hold: Hold,
     /// Accounts that have their taps.
@@ -116,7 +113,6 @@ impl JetStream {
             bounds,
             config,
             streams: ArcSwapOption::empty(),
-            captures: Captures::default(),
             api: Api::default(),
             hold: Hold::default(),
             tapped: Mutex::default(),
@@ -198,7 +194,7 @@ impl JetStream {
         self.api.close();
     }
 
-    /// The front has no JetStream any more: requests find nobody, and no message is taken for a stream.
+    /// The front has no JetStream any more: requests find nobody.
     pub async fn retire(&self) {
         self.close();
         self.front.forget_jetstream();
@@ -207,7 +203,6 @@ impl JetStream {
             let account = self.account(&account);
             ids.iter().for_each(|id| account.remove_tap(id));
         }
-        self.captures.clear();
         // Remembered routes still lead to streams.
         self.front.node.ask_all(|worker| worker.invalidate_routes()).await;
     }

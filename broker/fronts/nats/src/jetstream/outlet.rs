@@ -7,8 +7,7 @@ use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::{Gate, Injection, Node};
 use mainstem_streams::{
-    Advisory, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored, StreamRef,
-    Target,
+    Advisory, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored, Target,
 };
 
 use super::asker::Asker;
@@ -110,11 +109,6 @@ impl Outlet for JetStream {
         let subject = subject.as_bytes();
         injection.push(subject, subject, &reply, b"", payload.as_bytes());
         self.front.node.inject(injection);
-    }
-
-    fn captures_changed(&self, stream: &StreamRef, _old: &[Box<str>], new: &[Box<str>]) {
-        let account = self.account(stream.account());
-        self.captures.set(&self.front.node, &account, stream, new);
     }
 
     fn advisory(&self, account: &str, advisory: Advisory) {

@@ -1,41 +1,39 @@
 //! What the headers of a publish ask of the stream that stores it.
 
-use mainstem_record::{Native, Origin, Record};
-use mainstem_streams::command::{Conditions, Publish, Rollup};
+use mainstem_routing::Admission;
+use mainstem_streams::StreamRef;
+use mainstem_streams::command::{Conditions, Rollup};
 use mainstem_streams::error::Error;
 
 use super::duration;
 use super::error::{ApiError, MessageFeature};
-use super::headers;
+use super::outlet::Answers;
+use super::{JetStream, headers};
 
 /// Ends the reply subject of a publish that belongs to a fast batch.
 const FAST_BATCH: &[u8] = b".$FI";
 
-/// A message as a stream gets it. The headers are a block without a status line, or empty.
-///
-/// # Errors
-/// The headers ask for what no stream does, or make no sense.
-pub(crate) fn message<'a>(
-    subject: &'a [u8],
-    reply: &[u8],
-    headers: &'a [u8],
-    payload: &'a [u8],
-) -> Result<Publish<'a>, ApiError> {
-    if reply.ends_with(FAST_BATCH) {
-        return Err(ApiError::message_feature(MessageFeature::FastBatch));
+impl Admission for JetStream {
+    fn admit<'a>(&self, stream: &StreamRef, reply: &[u8], headers: &'a [u8]) -> Option<Conditions<'a>> {
+        let refuse = |error: &ApiError| {
+            if !reply.is_empty() && !stream.is_silent() {
+                let mut answers = Answers::new(&self.account(stream.account()));
+                answers.refused(reply, stream.name(), error);
+                answers.send(&self.front.node);
+            }
+        };
+        parse(reply, headers).inspect_err(refuse).ok()
     }
-    let conditions = match headers {
-        [] => Conditions::default(),
-        headers => conditions(headers)?,
-    };
-    let record = Record::Native(Native {
-        origin: Origin::NATS,
-        subject,
-        headers,
-        properties: b"",
-        payload,
-    });
-    Ok(Publish { conditions, record })
+}
+
+/// Fails if the publish asks for something invalid or unsupported.
+#[inline]
+fn parse<'a>(reply: &[u8], headers: &'a [u8]) -> Result<Conditions<'a>, ApiError> {
+    match headers {
+        _ if reply.ends_with(FAST_BATCH) => Err(ApiError::message_feature(MessageFeature::FastBatch)),
+        [] => Ok(Conditions::default()),
+        headers => conditions(headers),
+    }
 }
 
 /// Reads all headers once; of several with one name the first counts.
@@ -150,9 +148,8 @@ mod tests {
 
     fn read(lines: &str) -> Result<String, u16> {
         let block = format!("NATS/1.0\r\n{lines}\r\n\r\n");
-        let message = message(b"s", b"r", block.as_bytes(), b"payload");
-        message
-            .map(|message| format!("{:?}", message.conditions))
+        parse(b"r", block.as_bytes())
+            .map(|conditions| format!("{conditions:?}"))
             .map_err(|error| error.err_code)
     }
 
@@ -169,6 +166,7 @@ mod tests {
             expected_last_subject_seq: Some(3),
             expected_subject: Some(b"a.*"),
             rollup: Rollup::All,
+            link: None,
         };
         assert_eq!(read(lines), Ok(format!("{expected:?}")));
         assert_eq!(read("Other: x"), Ok(format!("{:?}", Conditions::default())));
@@ -191,7 +189,7 @@ mod tests {
         assert_eq!(read("Nats-Schedule: @at 2040-01-01T00:00:00Z"), Err(10188));
         assert_eq!(read("Nats-Rollup: half"), Err(10111));
         assert_eq!(read("Nats-Expected-Last-Subject-Sequence-Subject: a"), Err(10193));
-        let fast = message(b"s", b"_INBOX.x.id.10.ok.1.0.$FI", b"", b"");
+        let fast = parse(b"_INBOX.x.id.10.ok.1.0.$FI", b"");
         assert_eq!(fast.map_err(|error| error.err_code).err(), Some(10205));
     }
 

@@ -1,5 +1,6 @@
 //! The machine against a naive model of it.
 
+mod marks;
 mod model;
 mod moving;
 mod store;

@@ -165,6 +165,7 @@ impl Move {
             .with(|view| leaving.consumers(view))
             .into_iter()
             .chain(writers)
+            .chain(self.source.machine.with(|view| leaving.marks(view)).unwrap())
         {
             assert_eq!(tell(&mut self.target, &command), DONE);
         }

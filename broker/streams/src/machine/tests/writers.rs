@@ -195,7 +195,7 @@ proptest! {
         let record = Record::Native(Native { subject: b"0", payload: b"shared", ..Native::default() });
         entry.push_with(|out| Publish { conditions: Conditions::default(), record }.encode(STREAM, out));
         for distance in 1..4 {
-            entry.push_with(|out| Share { distance, subject: distance.to_string().as_bytes() }.encode(StreamId(distance as u64), out));
+            entry.push_with(|out| Share { distance, subject: distance.to_string().as_bytes(), conditions: b"" }.encode(StreamId(distance as u64), out));
         }
         prop_assert_eq!(bench.apply(entry), vec![Outcome::Stored { seq: 1 }; 4]);
         let (index, mut left) = (bench.index, BTreeSet::from_iter(order.clone()));

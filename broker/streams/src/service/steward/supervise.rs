@@ -40,9 +40,12 @@ impl Streams {
                     .store(streams.clock.wall_ns(), Ordering::Relaxed);
                 let keepers = [streams.keep_right(&lane, term), streams.keep_moving(&lane)];
                 let engine = streams.engine(&lane, term);
+                let leads_changed = streams.leads_changed.clone();
+                leads_changed.send_replace(());
                 // The task outlives the service's last user.
                 drop(streams);
                 engine.run(lane.way.lost(term)).await;
+                leads_changed.send_replace(());
                 for keeper in keepers.into_iter().flatten() {
                     keeper.abort();
                 }

@@ -239,7 +239,8 @@ impl Outlet for Recorder {
         self.change(|state| state.passed_on.push((name, said)));
     }
 
-    fn captures_changed(&self, stream: &StreamRef, _old: &[Box<str>], new: &[Box<str>]) {
+    fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        let new = config.map_or(&[][..], |config| &config.subjects);
         self.change(|state| {
             let subjects = new.iter().map(ToString::to_string).collect();
             state.captures.insert(stream.name().to_string(), subjects);

@@ -240,6 +240,8 @@ impl Drive {
             self.give(door, writers).await?;
             next = then;
         }
+        let marks = self.lane.look(|view| Ok(leaving.marks(view)?)).await?;
+        self.give(door, marks).await?;
         let settle = self
             .look(|view, leaving| leaving.settle(view))
             .ok_or(Error::StreamNotFound)?;

@@ -1,0 +1,81 @@
+//! Whether a stored session really subscribes to a subject. Only AMQP's `mandatory` asks, so the index is built on first use.
+
+use std::collections::BTreeSet;
+
+use mainstem_core::interest::{Trie, Value};
+use mainstem_streams::Error;
+use mainstem_streams::table::{Query, Table};
+
+use super::filters_of;
+
+#[derive(Default)]
+pub(super) struct Index {
+    /// May contain subscriptions that have ended.
+    trie: Trie<Subscriptions>,
+    next_seq: u64,
+    inserted: usize,
+    /// Rebuilding drops the ended subscriptions that nobody asked about.
+    rebuild_at: Option<usize>,
+}
+
+/// Each with its session's key and its filter.
+#[derive(Clone, Default)]
+struct Subscriptions(BTreeSet<(String, Vec<u8>)>);
+
+impl Value for Subscriptions {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Index {
+    pub(super) async fn matches(&mut self, sessions: Table<'_>, subject: &[u8]) -> Result<bool, Error> {
+        self.refresh(sessions).await?;
+        loop {
+            let mut found = None;
+            self.trie.visit(subject, &mut |subscriptions| {
+                found = found.or(subscriptions.0.first())
+            });
+            let Some(subscription) = found.cloned() else {
+                return Ok(false);
+            };
+            let (session, filter) = &subscription;
+            if sessions
+                .get(session)
+                .await?
+                .is_some_and(|row| filters_of(&row).contains(filter))
+            {
+                return Ok(true);
+            }
+            self.trie
+                .update(filter, |subscriptions| subscriptions.0.remove(&subscription));
+        }
+    }
+
+    async fn refresh(&mut self, sessions: Table<'_>) -> Result<(), Error> {
+        if self.rebuild_at.is_some_and(|limit| self.inserted > limit) {
+            *self = Self::default();
+        }
+        loop {
+            let page = sessions
+                .read(&Query {
+                    from: self.next_seq,
+                    is_fresh: true,
+                    ..Query::default()
+                })
+                .await?;
+            for row in &page.messages {
+                for filter in filters_of(row) {
+                    let subscription = (String::from_utf8_lossy(&row.subject).into_owned(), filter.clone());
+                    self.inserted += usize::from(self.trie.update(&filter, |all| all.0.insert(subscription)));
+                }
+            }
+            self.next_seq = page.next;
+            if !page.is_cut {
+                self.rebuild_at.get_or_insert(2 * self.inserted + 4096);
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+}

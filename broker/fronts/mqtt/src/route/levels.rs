@@ -1,0 +1,120 @@
+//! The first topic levels that sessions subscribe to with QoS 1 or 2: a million sessions must not be a million routes.
+
+use std::time::Duration;
+
+use mainstem_core::interest::{Trie, Value};
+use mainstem_core::subject;
+use tokio::time::Instant;
+
+/// Stands for all levels that do not start with `$`.
+pub(super) const ANY: &[u8] = b"*";
+/// Stands for all levels that do.
+const ANY_SYSTEM: &[u8] = b"$";
+/// Further or longer levels are not told apart.
+const MAX_LEVELS: usize = 10_000;
+const MAX_LEVEL_BYTES: usize = 256;
+/// How long an announced level is routed without a stored session or a live subscriber.
+pub(super) const ANNOUNCED_FOR: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Default)]
+pub(super) struct Levels {
+    trie: Trie<Level>,
+    count: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Level {
+    /// A stored session has subscribed to it since this node started.
+    pub(super) is_stored: bool,
+    /// When its last announcement ends.
+    pub(super) until: Option<Instant>,
+    /// When this node saw an announcement being committed.
+    pub(super) witnessed: Option<Instant>,
+}
+
+impl Value for Level {
+    fn is_empty(&self) -> bool {
+        !self.is_stored && self.until.is_none()
+    }
+}
+
+/// The first level, and the catch-all that covers it.
+fn keys(subject: &[u8]) -> [&[u8]; 2] {
+    let any = if subject.starts_with(b"$") {
+        ANY_SYSTEM
+    } else {
+        ANY
+    };
+    [subject::tokens(subject).next().unwrap_or(any), any]
+}
+
+impl Levels {
+    pub(super) const ALL: [&'static [u8]; 2] = [ANY, ANY_SYSTEM];
+
+    /// The key under which a filter is routed.
+    pub(super) fn key<'a>(&self, filter: &'a [u8]) -> &'a [u8] {
+        let [level, any] = keys(filter);
+        let fits = (1..=MAX_LEVEL_BYTES).contains(&level.len())
+            && (self.count < MAX_LEVELS || !self.get(level).is_empty());
+        if fits && level != b">" { level } else { any }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Level {
+        self.trie.get(key).copied().unwrap_or_default()
+    }
+
+    pub(super) fn update(&mut self, key: &[u8], change: impl FnOnce(&mut Level)) {
+        self.count += usize::from(self.get(key).is_empty());
+        self.trie.update(key, change);
+    }
+
+    pub(super) fn may_match(&self, subject: &[u8], has_subscriber: impl Fn() -> bool) -> bool {
+        let is_routed = |level: Level| {
+            level.is_stored
+                || level
+                    .until
+                    .is_some_and(|until| Instant::now() < until || has_subscriber())
+        };
+        self.count > 0 && keys(subject).into_iter().any(|key| is_routed(self.get(key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(levels: &mut Levels, filter: &str) {
+        levels.update(levels.key(filter.as_bytes()), |level| level.is_stored = true);
+    }
+
+    #[test]
+    fn only_the_first_level_counts() {
+        let levels = &mut Levels::default();
+        store(levels, "a.>");
+        store(levels, "b");
+        for (subject, matches) in [("a", true), ("a.x.y", true), ("b.c", true), ("c", false)] {
+            assert_eq!(
+                levels.may_match(subject.as_bytes(), || true),
+                matches,
+                "{subject}"
+            );
+        }
+        store(levels, ">");
+        assert!(levels.may_match(b"c", || false) && !levels.may_match(b"$KV.c", || true));
+    }
+
+    #[test]
+    fn too_many_levels_match_everything() {
+        let levels = &mut Levels::default();
+        (0..=MAX_LEVELS).for_each(|level| store(levels, &format!("{level}.x")));
+        store(levels, "$KV.>");
+        assert!(levels.may_match(b"other", || false) && levels.may_match(b"$KV.a", || false));
+    }
+
+    #[test]
+    fn an_expired_announcement_needs_a_live_subscriber() {
+        let mut levels = Levels::default();
+        levels.update(b"a", |level| level.until = Some(Instant::now()));
+        assert!(levels.may_match(b"a", || true) && !levels.may_match(b"a", || false));
+    }
+}

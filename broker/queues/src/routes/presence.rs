@@ -1,0 +1,63 @@
+//! Whether a queue has a consumer on any node. Only then can a request that is routed to it get a response.
+
+use std::sync::Arc;
+
+use mainstem_core::account::Account;
+use mainstem_core::interest::Value;
+use mainstem_core::{Run, Source, Tap, TapId};
+use mainstem_streams::StreamRef;
+
+use super::lock;
+use crate::queues::Queues;
+
+/// Interest in a subject that nobody publishes to. A node's consumers of a queue share one.
+pub(crate) struct Presence {
+    account: Arc<Account>,
+    tap: Option<TapId>,
+}
+
+struct Marker;
+
+impl Tap for Marker {
+    fn take(&self, _: Source, _: &Run<'_>) {}
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+}
+
+fn subject(queue: &StreamRef) -> Vec<u8> {
+    format!("$MAINSTEM.consumed.{}", queue.id().0).into_bytes()
+}
+
+pub(super) fn has_consumer(account: &Account, queue: &StreamRef) -> bool {
+    let mut found = false;
+    account
+        .interest
+        .visit(&subject(queue), |interest| found |= !interest.is_empty());
+    found
+}
+
+impl Queues {
+    pub(crate) fn presence(&self, queue: &StreamRef) -> Arc<Presence> {
+        let mut consumed = lock(&self.routes.consumed);
+        let known = consumed.entry(queue.id()).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let account = Arc::clone(self.routes(queue.account()).account());
+            let presence = Arc::new(Presence {
+                tap: account.add_tap(&subject(queue), Arc::new(Marker)),
+                account,
+            });
+            *known = Arc::downgrade(&presence);
+            presence
+        })
+    }
+}
+
+impl Drop for Presence {
+    fn drop(&mut self) {
+        if let Some(tap) = &self.tap {
+            self.account.remove_tap(tap);
+        }
+    }
+}

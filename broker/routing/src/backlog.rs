@@ -1,0 +1,119 @@
+//! Messages that cannot be dispatched on their publisher's thread. They stay in order.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use mainstem_streams::Error;
+
+use crate::dispatch::flush;
+use crate::message::OwnedMessage;
+use crate::outcomes::Waiter;
+use crate::{Message, Routes, lock};
+
+/// Buffered bytes of an account above which its publishers are paused, and above which messages are refused.
+const PAUSE_BYTES: usize = 16 << 20;
+const REFUSE_BYTES: usize = 64 << 20;
+const OVERHEAD_BYTES: usize = 256;
+/// Messages that are dispatched before other tasks get a turn.
+const TURN: usize = 1024;
+
+/// A message that counts against its account's buffer.
+pub(crate) struct Buffered {
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) message: OwnedMessage,
+    is_early: bool,
+}
+
+impl Drop for Buffered {
+    fn drop(&mut self) {
+        self.routes
+            .buffered_bytes
+            .fetch_sub(self.message.get().bytes() + OVERHEAD_BYTES, Ordering::Relaxed);
+        self.routes
+            .early
+            .fetch_sub(self.is_early.into(), Ordering::Relaxed);
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Backlog {
+    queue: Mutex<VecDeque<(Buffered, Waiter<'static>)>>,
+    /// A task is draining the queue. Changes only under its lock.
+    is_active: AtomicBool,
+}
+
+impl Backlog {
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+}
+
+type Select = fn(&Routes) -> &Backlog;
+
+impl Buffered {
+    pub(crate) fn enqueue(self, select: Select, waiter: Waiter<'static>) {
+        let routes = Arc::clone(&self.routes);
+        let backlog = select(&routes);
+        let mut queue = lock(&backlog.queue);
+        queue.push_back((self, waiter));
+        if !backlog.is_active.swap(true, Ordering::AcqRel) {
+            routes.shared.runtime.spawn(Arc::clone(&routes).drain(select));
+        }
+    }
+}
+
+impl Routes {
+    /// `is_early`: it counts in [`Routes::early`].
+    pub(crate) fn buffer(self: &Arc<Self>, message: &Message<'_>, is_early: bool) -> Result<Buffered, Error> {
+        if self.buffered_bytes.load(Ordering::Relaxed) >= REFUSE_BYTES {
+            return Err(Error::TooManyRequests);
+        }
+        self.buffered_bytes
+            .fetch_add(message.bytes() + OVERHEAD_BYTES, Ordering::Relaxed);
+        self.early.fetch_add(is_early.into(), Ordering::Relaxed);
+        Ok(Buffered {
+            routes: Arc::clone(self),
+            message: OwnedMessage::new(message),
+            is_early,
+        })
+    }
+
+    /// Whether publishers of routed messages should pause.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.buffered_bytes.load(Ordering::Relaxed) >= PAUSE_BYTES
+            || self
+                .congested
+                .load()
+                .as_ref()
+                .is_some_and(|stream| stream.is_full())
+    }
+
+    async fn drain(self: Arc<Self>, select: Select) {
+        let backlog = select(&self);
+        loop {
+            // Taken first: the table must be current at some time after a message arrived.
+            let mut taken = {
+                let mut queue = lock(&backlog.queue);
+                if queue.is_empty() {
+                    return backlog.is_active.store(false, Ordering::Release);
+                }
+                std::mem::take(&mut *queue)
+            };
+            let ready = match taken.iter().any(|(_, waiter)| waiter.is_some()) {
+                true => self.ready().await,
+                false => Ok(()),
+            };
+            while !taken.is_empty() {
+                for (buffered, waiter) in taken.drain(..taken.len().min(TURN)) {
+                    match &ready {
+                        Err(error) if waiter.is_some() => self.refuse(waiter, error.clone()),
+                        _ => self.dispatch_or_complete(&buffered.message.get(), waiter, None),
+                    }
+                }
+                flush();
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! What the layers above register in a routing table.
+
+use bytes::Bytes;
+pub use futures_util::future::BoxFuture;
+use mainstem_core::account::Account;
+use mainstem_streams::{Error, StreamRef};
+
+use crate::Message;
+
+/// One copy of a message.
+pub struct Target {
+    pub stream: StreamRef,
+    /// The subject that the copy is stored under.
+    pub subject: Vec<u8>,
+    /// Replaces the message's header block.
+    pub headers: Option<Bytes>,
+}
+
+/// Where a route leads. Called on the publisher's thread, so it must not block.
+pub trait Destination: Send + Sync + 'static {
+    /// Appends the copies of a message. Called once per message, however many of its filters match.
+    ///
+    /// # Errors
+    /// The message is refused.
+    fn resolve(&self, message: &Message<'_>, targets: &mut Vec<Target>) -> Result<(), Error>;
+
+    /// Whether a connected client would receive this request, and might answer it.
+    fn has_responder(&self, _account: &Account, _request: &Message<'_>) -> bool {
+        false
+    }
+}
+
+/// An account's MQTT sessions. They share one stream, and one coarse route.
+pub trait Sessions: Send + Sync + 'static {
+    /// True for at least every subject that a session subscribes to with QoS 1 or 2.
+    fn may_match(&self, subject: &[u8]) -> bool;
+
+    /// The exact answer for stored sessions. It reads from disk.
+    fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>>;
+
+    /// `None` if their stream does not exist.
+    fn target(&self, subject: &[u8]) -> Option<Target>;
+}
+
+/// Routes that are kept in a stream's messages instead of its configuration.
+pub trait Source: Send + Sync + 'static {
+    /// False while routes may be missing for a reason other than an expired lease, such as loading.
+    fn is_loaded(&self) -> bool {
+        true
+    }
+
+    /// Returns once all routes that were confirmed before the call apply on this node.
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>>;
+}

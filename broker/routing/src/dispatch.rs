@@ -1,0 +1,179 @@
+//! Turning a message into one command per destination. A thread's commands are submitted together, one chunk per Raft group.
+
+use std::cell::RefCell;
+use std::sync::{Arc, LazyLock};
+
+use mainstem_core::Collector;
+use mainstem_record::{Native, Origin, Record};
+use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::{Error, FrontId, PublishBatch, Published};
+
+use crate::forward::Chains;
+use crate::outcomes::{NEW, Waiter};
+use crate::{Message, Routes, Target};
+
+/// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
+const MAX_COPIED_BYTES: usize = 64 << 20;
+
+thread_local! {
+    static BATCH: RefCell<PublishBatch> = RefCell::new(PublishBatch::of(FrontId::ROUTER));
+}
+
+/// Outcomes may be reported from within, so whatever handles them must not publish.
+pub(crate) fn with_batch<R>(publish: impl FnOnce(&mut PublishBatch) -> R) -> R {
+    BATCH.with_borrow_mut(publish)
+}
+
+pub(crate) fn flush() {
+    with_batch(PublishBatch::send);
+}
+
+struct Flush;
+
+impl Collector for Flush {
+    fn hand_on(&self) {
+        flush();
+    }
+}
+
+/// Flushes a worker's batch at the end of a read.
+pub(crate) fn collector() -> &'static Arc<dyn Collector> {
+    static COLLECTOR: LazyLock<Arc<dyn Collector>> = LazyLock::new(|| Arc::new(Flush));
+    &COLLECTOR
+}
+
+impl Routes {
+    /// Adds the message's copies to this thread's batch. Gives the waiter back if there are none.
+    pub(crate) fn dispatch<'w>(
+        &self,
+        message: &Message<'_>,
+        waiter: Waiter<'w>,
+        chains: Option<&mut Chains>,
+    ) -> Option<Waiter<'w>> {
+        let (targets, resolved) = self.table.load().resolve(message);
+        if let Err(error) = resolved {
+            if waiter.is_some() {
+                self.refuse(waiter, error);
+                return None;
+            }
+            // Nobody will send it again, so the other destinations still get it.
+            self.refuse(Waiter::None, error);
+        }
+        if targets.is_empty() {
+            return Some(waiter);
+        }
+        self.append(message, &targets, waiter, chains);
+        if let Some(full) = targets.into_iter().find(|target| target.stream.is_full()) {
+            self.congested.store(Some(Arc::new(full.stream)));
+        }
+        None
+    }
+
+    pub(crate) fn dispatch_or_complete(
+        &self,
+        message: &Message<'_>,
+        waiter: Waiter<'_>,
+        chains: Option<&mut Chains>,
+    ) {
+        if let Some(waiter) = self.dispatch(message, waiter, chains) {
+            self.shared.complete(&self.account.name, waiter, Ok(NEW));
+        }
+    }
+
+    /// Fails a message that was sent to no destination.
+    pub(crate) fn refuse(&self, waiter: Waiter<'_>, error: Error) {
+        self.shared.failures.record(&self.account.name, None, &error);
+        self.shared.complete(&self.account.name, waiter, Err(error));
+    }
+
+    fn append(
+        &self,
+        message: &Message<'_>,
+        targets: &[Target],
+        waiter: Waiter<'_>,
+        mut chains: Option<&mut Chains>,
+    ) {
+        let groups = || targets.chunk_by(|one, other| one.headers == other.headers);
+        let streams = groups()
+            .any(|group| group.len() > 1)
+            .then(|| self.shared.streams())
+            .flatten();
+        let (level_2, level_4) = match streams {
+            Some(streams) if message.id.is_empty() && chains.is_none() => (streams.try_level_2(), None),
+            // One saved copy is not worth activating a format, which ends rollback.
+            Some(streams) if targets.len() > 2 || chains.is_some() => (None, streams.try_level_4()),
+            _ => (None, None),
+        };
+        let unshared = if level_2.is_some() || level_4.is_some() {
+            0
+        } else {
+            targets.len() - groups().count()
+        };
+        if unshared * message.bytes() > MAX_COPIED_BYTES {
+            return self.refuse(waiter, Error::TooManyRequests);
+        }
+        let ticket = self.shared.ticket(waiter, targets.len());
+        with_batch(|batch| {
+            for group in groups() {
+                let sharing = match level_4 {
+                    Some(level) => Some(batch.share_conditional(level)),
+                    None => level_2.map(|level| batch.share(level)),
+                };
+                for target in group {
+                    let native = self.record(message, target);
+                    let link = chains
+                        .as_mut()
+                        .and_then(|chains| chains.link(message, &target.stream));
+                    let publish = Publish {
+                        conditions: Conditions {
+                            msg_id: message.id,
+                            link,
+                            ..Conditions::default()
+                        },
+                        record: Record::Native(native),
+                    };
+                    match batch.to(
+                        &target.stream,
+                        1,
+                        native.subject.len() + native.headers.len() + native.payload.len(),
+                    ) {
+                        Ok(mut publishing) => publishing.push_shared(sharing, &publish, &ticket),
+                        Err(error) => self.fail(&ticket, target.stream.name(), error),
+                    }
+                }
+            }
+        });
+    }
+
+    /// Reports a copy that was not submitted as if its stream had refused it.
+    pub(crate) fn fail(&self, ticket: &[u8], stream: &str, error: Error) {
+        let outcome = Published {
+            ticket,
+            stream,
+            result: Err(error),
+        };
+        self.shared
+            .published(&self.account.name, &mut std::iter::once(outcome));
+    }
+
+    fn record<'a>(&self, message: &Message<'a>, target: &'a Target) -> Native<'a> {
+        let headers = target.headers.as_deref().unwrap_or(message.headers);
+        let has_long_headers = headers.len() > usize::from(u16::MAX)
+            && message.origin == Origin::AMQP
+            && self
+                .shared
+                .streams()
+                .is_some_and(|streams| streams.try_level_4().is_some());
+        Native {
+            origin: message.origin,
+            subject: &target.subject,
+            headers,
+            properties: if has_long_headers {
+                Native::LONG_HEADERS
+            } else {
+                b""
+            },
+            payload: message.payload,
+        }
+    }
+}

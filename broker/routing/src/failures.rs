@@ -1,0 +1,61 @@
+//! Counting and logging copies that were not stored.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use mainstem_streams::Error;
+
+use crate::lock;
+
+/// Each reason is logged at most this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+const LABELS: [&str; 4] = ["unavailable", "full", "too_large", "refused"];
+
+/// In the order of [`LABELS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Unavailable,
+    Full,
+    TooLarge,
+    Refused,
+}
+
+impl Reason {
+    pub(crate) fn of(error: &Error) -> Self {
+        match error {
+            Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests => {
+                Self::Unavailable
+            }
+            Error::StoreFailed(_) | Error::InsufficientResources | Error::AccountResourcesExceeded => {
+                Self::Full
+            }
+            Error::MessageTooLarge | Error::HeaderTooLarge => Self::TooLarge,
+            _ => Self::Refused,
+        }
+    }
+}
+
+/// For each reason, the count and the time of the last log line.
+#[derive(Default)]
+pub(crate) struct Failures(Mutex<[(u64, Option<Instant>); LABELS.len()]>);
+
+impl Failures {
+    /// `stream` is `None` if the message failed before it had destinations.
+    pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
+        let (total, logged) = &mut lock(&self.0)[Reason::of(error) as usize];
+        *total += 1;
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::warn!(
+                account,
+                stream,
+                total = *total,
+                "failed to store a routed message: {error}"
+            );
+        }
+    }
+
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        LABELS.into_iter().zip(lock(&self.0).map(|(total, _)| total))
+    }
+}

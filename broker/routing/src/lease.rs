@@ -1,0 +1,140 @@
+//! Whether this node's table is recent enough to acknowledge by.
+//!
+//! A node that has caught up may use its table for [`ROUTE_LEASE`], and whoever adds a route waits that long for a node that does
+//! not confirm it. Only publishing renews the lease, so an idle account costs nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use mainstem_streams::{Error, ROUTE_LEASE, StreamRef};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Routes;
+use crate::table::Table;
+
+/// Early enough for the rest of the lease to outlast an election.
+const RENEW_AFTER: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
+/// A standalone node only ever waits for its routes to load.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) struct Lease {
+    epoch: Instant,
+    /// Since `epoch`.
+    expiry_ms: AtomicU64,
+    is_renewing: AtomicBool,
+    attempted: Notify,
+}
+
+impl Lease {
+    pub(crate) fn new() -> Self {
+        Self {
+            epoch: Instant::now(),
+            expiry_ms: AtomicU64::new(0),
+            is_renewing: AtomicBool::new(false),
+            attempted: Notify::new(),
+        }
+    }
+
+    fn remaining(&self, now: Instant) -> Duration {
+        Duration::from_millis(self.expiry_ms.load(Ordering::Acquire)).saturating_sub(now - self.epoch)
+    }
+
+    fn extend(&self, requested: Instant) {
+        let expiry = requested + ROUTE_LEASE - self.epoch;
+        self.expiry_ms.store(expiry.as_millis() as u64, Ordering::Release);
+    }
+}
+
+impl Routes {
+    /// Whether the table has every route that was confirmed to a client. Load the table after this call.
+    pub(crate) fn is_current(self: &Arc<Self>) -> bool {
+        let remaining = match self.shared.is_clustered {
+            true => self.lease.remaining(Instant::now()),
+            false => ROUTE_LEASE,
+        };
+        let is_loaded = self
+            .table
+            .load()
+            .sources
+            .iter()
+            .all(|(_, source)| source.is_loaded());
+        if (!is_loaded || remaining < ROUTE_LEASE - RENEW_AFTER)
+            && !self.lease.is_renewing.swap(true, Ordering::AcqRel)
+        {
+            self.shared.runtime.spawn(Arc::clone(self).renew());
+        }
+        is_loaded && !remaining.is_zero()
+    }
+
+    /// Waits until the table has every route that was confirmed to a client.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`]: there is no quorum.
+    pub async fn ready(self: &Arc<Self>) -> Result<(), Error> {
+        let current = async {
+            loop {
+                let attempted = self.lease.attempted.notified();
+                if self.is_current() {
+                    return;
+                }
+                attempted.await;
+            }
+        };
+        let limit = if self.shared.is_clustered {
+            QUORUM_TIMEOUT
+        } else {
+            LOAD_TIMEOUT
+        };
+        timeout(limit, current).await.map_err(|_| Error::NotAvailable)
+    }
+
+    /// In an account that uses only JetStream, an unreplicated stream stays writable on a node that has lost the majority.
+    pub(crate) fn is_exempt(&self, table: &Table, stream: &StreamRef) -> bool {
+        table.has_only_streams()
+            && self.shared.streams().is_some_and(|streams| {
+                streams.replicas_of(stream).0.len() == 1
+                    && streams.others().len() < streams.node_ids().len() / 2
+            })
+    }
+
+    async fn renew(self: Arc<Self>) {
+        let requested = Instant::now();
+        match timeout(ROUTE_LEASE, self.catch_up()).await {
+            Ok(Ok(())) => self.lease.extend(requested),
+            _ => sleep(RETRY_DELAY).await,
+        }
+        self.lease.is_renewing.store(false, Ordering::Release);
+        self.lease.attempted.notify_waiters();
+    }
+
+    async fn catch_up(&self) -> Result<(), Error> {
+        let streams = self.shared.streams().ok_or(Error::NotAvailable)?;
+        streams.refresh_account(&self.account.name).await?;
+        for (_, source) in &self.table.load_full().sources {
+            source.catch_up().await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lease_counts_from_its_request() {
+        let lease = Lease::new();
+        assert!(lease.remaining(lease.epoch).is_zero());
+        let requested = lease.epoch + Duration::from_secs(10);
+        lease.extend(requested);
+        assert_eq!(
+            lease.remaining(requested + RENEW_AFTER),
+            ROUTE_LEASE - RENEW_AFTER
+        );
+        assert!(lease.remaining(requested + ROUTE_LEASE).is_zero());
+    }
+}

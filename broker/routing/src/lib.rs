@@ -1,0 +1,32 @@
+//! Durable routing: which streams store a subject, and when its publisher may be acknowledged.
+//!
+//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, and the [`Forwarder`]. It must not
+//! know a protocol's frames, nor what a queue, a session or a topic is: those register a [`Destination`].
+
+mod backlog;
+mod capture;
+mod destination;
+mod dispatch;
+mod failures;
+mod forward;
+mod lease;
+mod message;
+mod outcomes;
+mod publish;
+mod router;
+mod routes;
+mod table;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use capture::Admission;
+pub use destination::{BoxFuture, Destination, Sessions, Source, Target};
+pub use forward::{ForwardError, Forwarded, Forwarder};
+pub use message::Message;
+pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};
+pub use router::Router;
+pub use routes::Routes;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,69 @@
+//! A message on its way to its destinations.
+
+use mainstem_record::Origin;
+use mainstem_streams::command::StreamId;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Message<'a> {
+    pub origin: Origin,
+    pub subject: &'a [u8],
+    /// A header block of `mainstem-message`, or empty.
+    pub headers: &'a [u8],
+    pub payload: &'a [u8],
+    /// Unless empty, each destination stores one message with this ID within its duplicate window.
+    pub id: &'a [u8],
+    /// QoS 1 or an equivalent: MQTT sessions keep the message.
+    pub at_least_once: bool,
+    /// Its stream and sequence, if a [`Forwarder`](crate::Forwarder) sends it.
+    pub forwarded: Option<(StreamId, u64)>,
+    /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
+    pub from_exchange: bool,
+    /// Streams that must not get a copy.
+    pub exclude: &'a [StreamId],
+}
+
+/// A message that outlives its publisher's read buffer.
+pub(crate) struct OwnedMessage {
+    scalars: Message<'static>,
+    subject: Box<[u8]>,
+    headers: Box<[u8]>,
+    payload: Box<[u8]>,
+    pub(crate) id: Box<[u8]>,
+    exclude: Box<[StreamId]>,
+}
+
+impl Message<'_> {
+    pub(crate) fn bytes(&self) -> usize {
+        self.subject.len() + self.headers.len() + self.payload.len()
+    }
+}
+
+impl OwnedMessage {
+    pub(crate) fn new(message: &Message<'_>) -> Self {
+        Self {
+            scalars: Message {
+                origin: message.origin,
+                at_least_once: message.at_least_once,
+                forwarded: message.forwarded,
+                from_exchange: message.from_exchange,
+                ..Message::default()
+            },
+            subject: message.subject.into(),
+            headers: message.headers.into(),
+            payload: message.payload.into(),
+            id: message.id.into(),
+            exclude: message.exclude.into(),
+        }
+    }
+
+    pub(crate) fn get(&self) -> Message<'_> {
+        Message {
+            subject: &self.subject,
+            headers: &self.headers,
+            payload: &self.payload,
+            id: &self.id,
+            exclude: &self.exclude,
+            ..self.scalars
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! Joining the outcomes of a message's copies into one for its publisher.
+
+use std::borrow::Cow;
+
+use foldhash::HashMap;
+use mainstem_streams::{Error, FrontId, Published, Stored, StreamRef};
+use tokio::sync::oneshot;
+
+use crate::backlog::Buffered;
+use crate::failures::Reason;
+use crate::lock;
+use crate::router::Shared;
+
+pub(crate) type Outcome = Result<Stored, Error>;
+
+/// Success. A message has no single sequence across its destinations.
+pub(crate) const NEW: Stored = Stored {
+    seq: 0,
+    duplicate: false,
+};
+
+/// Who gets a message's outcome.
+pub(crate) enum Waiter<'a> {
+    None,
+    Front(FrontId, Cow<'a, [u8]>),
+    /// A task that retries until it succeeds, and so must skip destinations that the message can never fit.
+    Task(oneshot::Sender<Outcome>),
+    /// A JetStream publisher whose own stream has the message.
+    PubAck {
+        reply: Vec<u8>,
+        stream: StreamRef,
+        stored: Stored,
+    },
+}
+
+impl Waiter<'_> {
+    pub(crate) fn is_some(&self) -> bool {
+        !matches!(self, Self::None)
+    }
+
+    pub(crate) fn into_owned(self) -> Waiter<'static> {
+        match self {
+            Self::None => Waiter::None,
+            Self::Front(front, ticket) => Waiter::Front(front, ticket.into_owned().into()),
+            Self::Task(task) => Waiter::Task(task),
+            Self::PubAck {
+                reply,
+                stream,
+                stored,
+            } => Waiter::PubAck {
+                reply,
+                stream,
+                stored,
+            },
+        }
+    }
+}
+
+/// The ticket of a plain JetStream publish is its reply subject. All others start with a byte that subjects cannot contain.
+const ESCAPE: u8 = b' ';
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ticket<'a> {
+    Unawaited,
+    /// The only copy of a message needs no state.
+    Single(FrontId, &'a [u8]),
+    Joined(u64),
+    Staged(u64),
+}
+
+impl<'a> Ticket<'a> {
+    fn encode(self) -> Vec<u8> {
+        match self {
+            Self::Unawaited => vec![ESCAPE, 0],
+            Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
+            Self::Joined(id) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
+            Self::Staged(id) => [&[ESCAPE, 3][..], &id.to_le_bytes()].concat(),
+        }
+    }
+
+    /// `None` for a reply subject.
+    fn decode(bytes: &'a [u8]) -> Option<Self> {
+        Some(match bytes.strip_prefix(&[ESCAPE])? {
+            [1, front, ticket @ ..] => Self::Single(FrontId(*front), ticket),
+            [2, id @ ..] => Self::Joined(u64::from_le_bytes(id.try_into().ok()?)),
+            [3, id @ ..] => Self::Staged(u64::from_le_bytes(id.try_into().ok()?)),
+            _ => Self::Unawaited,
+        })
+    }
+}
+
+/// Every ticket comes back exactly once, so the proposers' queues bound these maps.
+#[derive(Default)]
+pub(crate) struct InFlight {
+    last_id: u64,
+    joined: HashMap<u64, Join>,
+    staged: HashMap<u64, Staged>,
+}
+
+struct Join {
+    waiter: Waiter<'static>,
+    remaining: usize,
+    outcome: Outcome,
+}
+
+/// A JetStream publish that waits for its own stream before it goes anywhere else.
+pub(crate) struct Staged {
+    pub(crate) buffered: Buffered,
+    pub(crate) stream: StreamRef,
+    pub(crate) reply: Vec<u8>,
+    /// It has a message ID, so a retry gets the same sequence.
+    pub(crate) may_repeat: bool,
+}
+
+impl InFlight {
+    fn join(&mut self, waiter: Waiter<'static>, copies: usize) -> u64 {
+        self.last_id += 1;
+        let outcome = Ok(Stored {
+            duplicate: true,
+            ..NEW
+        });
+        self.joined.insert(
+            self.last_id,
+            Join {
+                waiter,
+                remaining: copies,
+                outcome,
+            },
+        );
+        self.last_id
+    }
+
+    /// Returns the join after its last copy: with the first error, or as a duplicate if all copies were.
+    fn settle(&mut self, id: u64, outcome: Outcome) -> Option<Join> {
+        let join = self.joined.get_mut(&id)?;
+        let outcome = match (&join.waiter, outcome) {
+            (Waiter::Task(_), Err(error)) if Reason::of(&error) == Reason::TooLarge => Ok(NEW),
+            (_, outcome) => outcome,
+        };
+        if let Ok(before) = join.outcome {
+            join.outcome = outcome.map(|stored| Stored {
+                duplicate: before.duplicate && stored.duplicate,
+                ..NEW
+            });
+        }
+        join.remaining -= 1;
+        if join.remaining > 0 {
+            return None;
+        }
+        self.joined.remove(&id)
+    }
+}
+
+impl Shared {
+    /// The ticket for all copies of a message.
+    pub(crate) fn ticket(&self, waiter: Waiter<'_>, copies: usize) -> Vec<u8> {
+        match waiter {
+            Waiter::None => Ticket::Unawaited.encode(),
+            Waiter::Front(front, ticket) if copies == 1 => Ticket::Single(front, &ticket).encode(),
+            waiter => {
+                let waiter = waiter.into_owned();
+                let id = lock(&self.in_flight).join(waiter, copies);
+                Ticket::Joined(id).encode()
+            }
+        }
+    }
+
+    /// The ticket for the first step of a JetStream publish.
+    pub(crate) fn stage(&self, staged: Staged) -> Vec<u8> {
+        let mut in_flight = lock(&self.in_flight);
+        in_flight.last_id += 1;
+        let id = in_flight.last_id;
+        in_flight.staged.insert(id, staged);
+        Ticket::Staged(id).encode()
+    }
+
+    pub(crate) fn complete(&self, account: &str, waiter: Waiter<'_>, outcome: Outcome) {
+        self.send(account, answer(waiter, outcome).as_slice());
+    }
+
+    pub(crate) fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        let mut outcomes = outcomes.peekable();
+        let is_plain = |published: &Published<'_>| published.ticket.first() != Some(&ESCAPE);
+        while let Some(next) = outcomes.peek() {
+            if is_plain(next) {
+                let plain = std::iter::from_fn(|| outcomes.next_if(is_plain));
+                // NATS clients get no answer for an unknown outcome.
+                let mut known =
+                    plain.filter(|published| !matches!(published.result, Err(Error::OutcomeUnknown)));
+                match self.outlet() {
+                    Some(outlet) => outlet.published(FrontId::NATS, account, &mut known),
+                    None => known.for_each(drop),
+                }
+            } else {
+                let routed = std::iter::from_fn(|| outcomes.next_if(|published| !is_plain(published)));
+                let answers: Vec<_> = routed
+                    .filter_map(|published| self.settle(account, published))
+                    .collect();
+                self.send(account, &answers);
+            }
+        }
+    }
+
+    fn settle<'a>(&self, account: &str, published: Published<'a>) -> Option<Answer<'a>> {
+        let Published {
+            ticket,
+            stream,
+            result,
+        } = published;
+        match Ticket::decode(ticket)? {
+            Ticket::Unawaited => answer(Waiter::None, self.review(account, stream, result)),
+            Ticket::Single(front, ticket) => answer(
+                Waiter::Front(front, ticket.into()),
+                self.review(account, stream, result),
+            ),
+            Ticket::Joined(id) => {
+                let outcome = self.review(account, stream, result);
+                let join = lock(&self.in_flight).settle(id, outcome)?;
+                answer(join.waiter, join.outcome)
+            }
+            Ticket::Staged(id) => {
+                let staged = lock(&self.in_flight).staged.remove(&id)?;
+                staged.resume(result)
+            }
+        }
+    }
+
+    /// Records a failed copy. A destination that was deleted meanwhile misses nothing.
+    fn review(&self, account: &str, stream: &str, outcome: Outcome) -> Outcome {
+        let is_deleted = || {
+            self.streams()
+                .is_some_and(|streams| streams.config(account, stream).is_none())
+        };
+        match &outcome {
+            Err(Error::StreamNotFound) if is_deleted() => return Ok(NEW),
+            // A forwarded copy behind one that failed, which was recorded.
+            Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
+            Err(error) => self.failures.record(account, Some(stream), error),
+        }
+        outcome
+    }
+
+    fn send(&self, account: &str, answers: &[Answer<'_>]) {
+        for answers in answers.chunk_by(|one, other| one.front == other.front) {
+            let Some(outlet) = self.outlet() else { return };
+            let mut published = answers.iter().map(|answer| Published {
+                ticket: &answer.ticket,
+                stream: answer.stream.as_ref().map_or("", |stream| stream.name()),
+                result: answer.outcome.clone(),
+            });
+            outlet.published(answers[0].front, account, &mut published);
+        }
+    }
+}
+
+impl Staged {
+    /// Sends the message on if its stream has it. That includes a duplicate: the first attempt may have ended between the two steps.
+    fn resume(self, outcome: Outcome) -> Option<Answer<'static>> {
+        let Self {
+            mut buffered,
+            stream,
+            reply,
+            may_repeat,
+        } = self;
+        let routes = &buffered.routes;
+        let is_done = || {
+            !routes.committed.is_active()
+                && routes.is_current()
+                && !routes.table.load().has_others(buffered.message.get().subject)
+        };
+        match outcome {
+            Ok(stored) if !is_done() => {
+                if may_repeat {
+                    buffered.message.id = format!("stream/{}/{}", stream.id().0, stored.seq)
+                        .into_bytes()
+                        .into();
+                }
+                buffered.enqueue(
+                    |routes| &routes.committed,
+                    Waiter::PubAck {
+                        reply,
+                        stream,
+                        stored,
+                    },
+                );
+                None
+            }
+            outcome => pub_ack(reply, stream, outcome),
+        }
+    }
+}
+
+/// An outcome for a frontend.
+struct Answer<'a> {
+    front: FrontId,
+    ticket: Cow<'a, [u8]>,
+    stream: Option<StreamRef>,
+    outcome: Outcome,
+}
+
+/// Wakes a task, or returns what a frontend is to be told.
+fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
+    match waiter {
+        Waiter::None => None,
+        Waiter::Front(front, ticket) => Some(Answer {
+            front,
+            ticket,
+            stream: None,
+            outcome,
+        }),
+        Waiter::Task(task) => {
+            // The task may have been cancelled.
+            let _ = task.send(outcome);
+            None
+        }
+        Waiter::PubAck {
+            reply,
+            stream,
+            stored,
+        } => {
+            // A plain refusal would promise that nothing was stored.
+            let partial = |error| match Reason::of(&error) {
+                Reason::Unavailable => Error::OutcomeUnknown,
+                _ => Error::StoreBroken(
+                    format!(
+                        "stored as sequence {}, but another destination refused it: {error}",
+                        stored.seq
+                    )
+                    .into(),
+                ),
+            };
+            pub_ack(reply, stream, outcome.map(|_| stored).map_err(partial))
+        }
+    }
+}
+
+fn pub_ack(reply: Vec<u8>, stream: StreamRef, outcome: Outcome) -> Option<Answer<'static>> {
+    let is_answered = !stream.is_silent() && outcome != Err(Error::OutcomeUnknown);
+    is_answered.then(|| Answer {
+        front: FrontId::NATS,
+        ticket: reply.into(),
+        stream: Some(stream),
+        outcome,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DUPLICATE: Outcome = Ok(Stored {
+        duplicate: true,
+        ..NEW
+    });
+
+    fn joined(waiter: Waiter<'static>, [first, second]: [Outcome; 2]) -> Outcome {
+        let mut in_flight = InFlight::default();
+        let id = in_flight.join(waiter, 2);
+        assert!(in_flight.settle(id, first).is_none());
+        let join = in_flight.settle(id, second).unwrap();
+        assert!(in_flight.joined.is_empty());
+        join.outcome
+    }
+
+    #[test]
+    fn tickets_round_trip_and_differ_from_reply_subjects() {
+        for ticket in [
+            Ticket::Unawaited,
+            Ticket::Single(FrontId::AMQP, b" x"),
+            Ticket::Joined(u64::MAX),
+            Ticket::Staged(7),
+        ] {
+            assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));
+        }
+        assert_eq!(Ticket::decode(b"_INBOX.1"), None);
+    }
+
+    #[test]
+    fn a_message_succeeds_only_if_every_copy_does() {
+        let failed = || Err(Error::NotAvailable);
+        assert_eq!(joined(Waiter::None, [failed(), Ok(NEW)]), failed());
+        assert_eq!(joined(Waiter::None, [Ok(NEW), failed()]), failed());
+        assert_eq!(joined(Waiter::None, [Ok(NEW), DUPLICATE]), Ok(NEW));
+        assert_eq!(joined(Waiter::None, [DUPLICATE, DUPLICATE]), DUPLICATE);
+    }
+
+    #[test]
+    fn only_a_task_skips_what_never_fits() {
+        let (large, retrying) = (
+            || Err(Error::MessageTooLarge),
+            || Waiter::Task(oneshot::channel().0),
+        );
+        assert_eq!(joined(Waiter::None, [large(), Ok(NEW)]), large());
+        assert_eq!(joined(retrying(), [large(), Ok(NEW)]), Ok(NEW));
+        assert_eq!(
+            joined(retrying(), [large(), Err(Error::Moving)]),
+            Err(Error::Moving)
+        );
+    }
+}

@@ -1,0 +1,253 @@
+//! The publish call: to live subscribers, and to every durable destination.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_core::account::Account;
+use mainstem_core::{Conn, Forbidden, Injection, Node, Publisher, Worker};
+use mainstem_streams::{Error, FrontId};
+use tokio::sync::oneshot;
+
+use crate::capture::RouteTap;
+use crate::dispatch::{collector, flush};
+use crate::outcomes::{NEW, Outcome, Waiter};
+use crate::table::marked;
+use crate::{Message, Routes};
+
+/// A publishing client.
+#[derive(Clone, Copy)]
+pub struct Sender<'a> {
+    pub worker: &'a Worker,
+    /// Carries the principal whose permissions are checked.
+    pub conn: &'a Rc<Conn>,
+    /// `None` on a node without streams.
+    pub routes: Option<&'a Arc<Routes>>,
+    /// The reference-counted buffer that contains the payload, if there is one.
+    pub buffer: Option<&'a Bytes>,
+    /// A binding led the message to its subject, so the rights of the binding's owner apply instead of the client's.
+    pub is_delegated: bool,
+}
+
+impl<'a> Sender<'a> {
+    pub fn new(worker: &'a Worker, conn: &'a Rc<Conn>, routes: Option<&'a Arc<Routes>>) -> Self {
+        Self {
+            worker,
+            conn,
+            routes,
+            buffer: None,
+            is_delegated: false,
+        }
+    }
+}
+
+/// Asks for one outcome through [`Outlet::published`](mainstem_streams::Outlet::published), once all destinations have theirs.
+#[derive(Clone, Copy)]
+pub struct Ack<'a> {
+    pub front: FrontId,
+    pub ticket: &'a [u8],
+}
+
+/// Proof that a client may publish a message.
+pub struct Authorized {
+    /// MQTT subscribers take its live copy for a JetStream publish, and expect it from their stream.
+    is_for_sessions: bool,
+}
+
+/// Publishes a client's message. Returns false if no destination stores it, in which case `ack` gets no outcome.
+///
+/// # Errors
+/// The client may not publish to the subject.
+pub fn publish(sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) -> Result<bool, Forbidden> {
+    Ok(publish_live(sender, message)?.store(sender, message, ack))
+}
+
+/// The first half of [`publish`], for a caller that must persist something before it [stores](Authorized::store) the message.
+///
+/// # Errors
+/// The client may not publish to the subject.
+pub fn publish_live(sender: Sender<'_>, message: &Message<'_>) -> Result<Authorized, Forbidden> {
+    let live = Live::new(sender.routes, message);
+    let headers = live.headers.as_deref().unwrap_or(message.headers);
+    let joined;
+    let (buffer, shared, (reply, body)) = if headers.is_empty() {
+        let buffer = sender.buffer.map_or(message.payload, |buffer| &buffer[..]);
+        (buffer, sender.buffer, (&b""[..], message.payload))
+    } else {
+        joined = [&live.reply[..], headers, message.payload].concat();
+        (&joined[..], None, joined.split_at(live.reply.len()))
+    };
+    let mut publisher = Publisher::new(sender.worker, sender.conn, buffer, shared)
+        .stored_apart()
+        .delegated(sender.is_delegated);
+    publisher.publish(message.subject, reply, headers.len(), body)?;
+    Ok(Authorized {
+        is_for_sessions: live.is_captured_request,
+    })
+}
+
+impl Authorized {
+    /// For a retransmission, which live subscribers have already received.
+    ///
+    /// # Errors
+    /// The client may not publish to the subject.
+    pub fn check(conn: &Conn, subject: &[u8]) -> Result<Self, Forbidden> {
+        conn.may_publish(subject)
+            .then_some(Self {
+                is_for_sessions: false,
+            })
+            .ok_or(Forbidden)
+    }
+
+    /// The second half of [`publish`], with the same result.
+    pub fn store(&self, sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) -> bool {
+        let Some(routes) = sender.routes else { return false };
+        let message = Message {
+            at_least_once: message.at_least_once || self.is_for_sessions,
+            ..*message
+        };
+        let waiter = ack.map_or(Waiter::None, |ack| Waiter::Front(ack.front, ack.ticket.into()));
+        if routes.submit(&message, waiter).is_some() {
+            return false;
+        }
+        sender.worker.collect_with(Some(collector()));
+        if routes.is_congested() {
+            sender
+                .conn
+                .pause_while_full(Arc::new(RouteTap(Arc::clone(routes))));
+        }
+        true
+    }
+}
+
+/// How a message's live copy differs from it.
+struct Live {
+    reply: Vec<u8>,
+    headers: Option<Vec<u8>>,
+    is_captured_request: bool,
+}
+
+impl Live {
+    fn new(routes: Option<&Arc<Routes>>, message: &Message<'_>) -> Self {
+        let Message { subject, headers, .. } = *message;
+        let reply = mainstem_message::reply::subject(headers).unwrap_or_default();
+        let mut live = Self {
+            reply,
+            headers: None,
+            is_captured_request: false,
+        };
+        if (message.at_least_once || !live.reply.is_empty())
+            && !mainstem_message::is_stored(headers)
+            && let Some(table) = routes.map(|routes| routes.table.load())
+            && table.sessions_may_match(subject)
+        {
+            match message.at_least_once {
+                true => live.headers = marked(headers),
+                false => live.is_captured_request = table.is_captured(subject),
+            }
+        }
+        live
+    }
+
+    fn push(&self, injection: &mut Injection, message: &Message<'_>) {
+        let headers = self.headers.as_deref().unwrap_or(message.headers);
+        injection.push(
+            message.subject,
+            message.subject,
+            &self.reply,
+            headers,
+            message.payload,
+        );
+    }
+}
+
+/// Publishes a message of the broker's own on a node without streams.
+pub fn inject(node: &Node, account: &Arc<Account>, message: &Message<'_>) {
+    let mut injection = Injection::new(account).captured();
+    Live::new(None, message).push(&mut injection, message);
+    node.inject(injection);
+}
+
+/// A message that the broker has [sent](Routes::send) to its durable destinations.
+pub struct Publication {
+    node: Arc<Node>,
+    live: Injection,
+    outcome: oneshot::Receiver<Outcome>,
+    is_duplicate: bool,
+}
+
+impl Publication {
+    /// Waits for all destinations. One that the message can never fit is skipped, counted and logged. Call it once.
+    ///
+    /// # Errors
+    /// A destination may lack the message.
+    pub async fn stored(&mut self) -> Result<(), Error> {
+        self.is_duplicate = (&mut self.outcome)
+            .await
+            .unwrap_or(Err(Error::OutcomeUnknown))?
+            .duplicate;
+        Ok(())
+    }
+
+    /// Publishes to live subscribers, unless the message had been stored before.
+    pub fn publish_live(self) {
+        if !self.is_duplicate {
+            self.node.inject(self.live);
+        }
+    }
+}
+
+impl Routes {
+    /// Publishes for a client that is not connected, such as a will or a dead letter. The caller checks its owner's rights.
+    pub fn send(self: &Arc<Self>, message: &Message<'_>) -> Publication {
+        let mut live = Injection::new(&self.account);
+        let message = self.push_live(&mut live, message);
+        let (task, outcome) = oneshot::channel();
+        if let Some(waiter) = self.submit(&message, Waiter::Task(task)) {
+            self.shared.complete(&self.account.name, waiter, Ok(NEW));
+        }
+        flush();
+        Publication {
+            node: Arc::clone(&self.shared.node),
+            live,
+            outcome,
+            is_duplicate: false,
+        }
+    }
+
+    /// Adds the live copy, and returns the message as it must then be stored.
+    pub(crate) fn push_live<'a>(
+        self: &Arc<Self>,
+        injection: &mut Injection,
+        message: &Message<'a>,
+    ) -> Message<'a> {
+        let live = Live::new(Some(self), message);
+        live.push(injection, message);
+        Message {
+            at_least_once: message.at_least_once || live.is_captured_request,
+            ..*message
+        }
+    }
+
+    /// Dispatches a message, now or once the table is current. Gives the waiter back if nothing stores the message.
+    pub(crate) fn submit<'w>(
+        self: &Arc<Self>,
+        message: &Message<'_>,
+        waiter: Waiter<'w>,
+    ) -> Option<Waiter<'w>> {
+        if !self.held.is_active() && (!waiter.is_some() || self.is_current()) {
+            return self.dispatch(message, waiter, None);
+        }
+        // Live-only traffic must not depend on a quorum.
+        if !waiter.is_some() && self.table.load().resolve(message).0.is_empty() {
+            return Some(waiter);
+        }
+        // This thread's earlier messages go first.
+        flush();
+        match self.buffer(message, false) {
+            Ok(buffered) => buffered.enqueue(|routes| &routes.held, waiter.into_owned()),
+            Err(error) => self.refuse(waiter, error),
+        }
+        None
+    }
+}

@@ -1,0 +1,122 @@
+//! The routing tables of a node, and their connection to the stream service.
+
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use foldhash::HashMap;
+use mainstem_core::Node;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{Error, Outlet, Published, ROUTE_LEASE, StreamRef, Streams};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+use crate::failures::Failures;
+use crate::outcomes::InFlight;
+use crate::{Admission, BoxFuture, Routes, lock};
+
+/// There is one for each start of the stream service. It is created first, to learn of the existing streams.
+pub struct Router {
+    shared: Arc<Shared>,
+    accounts: Mutex<HashMap<Box<str>, Arc<Routes>>>,
+}
+
+pub(crate) struct Shared {
+    pub(crate) node: Arc<Node>,
+    pub(crate) runtime: Handle,
+    pub(crate) admission: Arc<dyn Admission>,
+    pub(crate) is_clustered: bool,
+    pub(crate) in_flight: Mutex<InFlight>,
+    pub(crate) failures: Failures,
+    service: OnceLock<(Weak<Streams>, Weak<dyn Outlet>)>,
+}
+
+impl Shared {
+    pub(crate) fn streams(&self) -> Option<Arc<Streams>> {
+        self.service.get()?.0.upgrade()
+    }
+
+    pub(crate) fn outlet(&self) -> Option<Arc<dyn Outlet>> {
+        self.service.get()?.1.upgrade()
+    }
+}
+
+impl Router {
+    pub fn new(
+        node: &Arc<Node>,
+        admission: Arc<dyn Admission>,
+        is_clustered: bool,
+        runtime: Handle,
+    ) -> Arc<Self> {
+        let shared = Arc::new(Shared {
+            node: Arc::clone(node),
+            runtime,
+            admission,
+            is_clustered,
+            in_flight: Mutex::default(),
+            failures: Failures::default(),
+            service: OnceLock::new(),
+        });
+        Arc::new(Self {
+            shared,
+            accounts: Mutex::default(),
+        })
+    }
+
+    /// The stream service has started.
+    pub fn open(&self, streams: &Arc<Streams>) {
+        self.shared
+            .service
+            .get_or_init(|| (Arc::downgrade(streams), Arc::downgrade(streams.outlet())));
+    }
+
+    /// Streams were turned off while the broker keeps running.
+    pub fn close(&self) {
+        let accounts = std::mem::take(&mut *lock(&self.accounts));
+        accounts.values().for_each(|routes| routes.close());
+    }
+
+    /// An account's table. This takes a lock, so publishers keep the result.
+    pub fn routes(&self, account: &str) -> Arc<Routes> {
+        let new = || {
+            Arc::new(Routes::new(
+                &self.shared,
+                self.shared.node.accounts.get_or_create(account),
+            ))
+        };
+        Arc::clone(lock(&self.accounts).entry(account.into()).or_insert_with(new))
+    }
+
+    /// Where tasks that maintain routes run.
+    pub fn runtime(&self) -> &Handle {
+        &self.shared.runtime
+    }
+
+    /// See [`Outlet::stream_changed`].
+    pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        self.routes(stream.account())
+            .capture(stream, config.map(|config| &config.subjects[..]));
+    }
+
+    /// See [`Outlet::catch_up`].
+    pub fn catch_up(&self, stream: &StreamRef) -> BoxFuture<'static, Result<(), Error>> {
+        let table = self.routes(stream.account()).table.load_full();
+        let source = table.sources.iter().find(|(id, _)| *id == stream.id()).cloned();
+        Box::pin(async move {
+            match source {
+                Some((_, source)) => timeout(ROUTE_LEASE, source.catch_up())
+                    .await
+                    .unwrap_or(Err(Error::NotAvailable)),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// See [`Outlet::published`]. Publishers get their outcomes through the outlet, under their own frontend's ID.
+    pub fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        self.shared.published(account, outcomes);
+    }
+
+    /// Copies that were not stored since the start, by reason.
+    pub fn failures(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        self.shared.failures.counts()
+    }
+}

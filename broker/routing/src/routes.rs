@@ -1,0 +1,264 @@
+//! An account's routing table: changing it, and keeping the core's taps in step.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use foldhash::HashMap;
+use mainstem_core::account::Account;
+use mainstem_core::{Tap, TapId, subject};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, StreamRef};
+
+use crate::backlog::Backlog;
+use crate::capture::{RouteTap, StreamTap};
+use crate::lease::Lease;
+use crate::router::Shared;
+use crate::table::Table;
+use crate::{Destination, Message, Sessions, Source, lock};
+
+/// The durable routes of one account on this node. Matching takes no lock.
+pub struct Routes {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) account: Arc<Account>,
+    pub(crate) table: ArcSwap<Table>,
+    pub(crate) lease: Lease,
+    /// Messages that wait for the table to be current.
+    pub(crate) held: Backlog,
+    /// JetStream publishes that their stream has committed.
+    pub(crate) committed: Backlog,
+    pub(crate) buffered_bytes: AtomicUsize,
+    /// JetStream publishes in flight that arrived while the table was not current.
+    pub(crate) early: AtomicUsize,
+    /// The destination that last asked for backpressure.
+    pub(crate) congested: ArcSwapOption<StreamRef>,
+    registry: Mutex<Registry>,
+    is_closed: AtomicBool,
+}
+
+type Named = (Vec<Vec<u8>>, Arc<dyn Destination>);
+
+/// What is needed to undo the table's entries.
+#[derive(Default)]
+struct Registry {
+    captures: HashMap<StreamId, Capture>,
+    named: HashMap<Box<str>, Named>,
+    /// One for all filters, so that it takes each message once.
+    tap: Option<Arc<dyn Tap>>,
+    taps: HashMap<Vec<u8>, TapId>,
+}
+
+struct Capture {
+    tap: Arc<dyn Tap>,
+    filters: HashMap<Box<str>, TapId>,
+}
+
+impl Routes {
+    pub(crate) fn new(shared: &Arc<Shared>, account: Arc<Account>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            account,
+            table: ArcSwap::default(),
+            lease: Lease::new(),
+            held: Backlog::default(),
+            committed: Backlog::default(),
+            buffered_bytes: AtomicUsize::new(0),
+            early: AtomicUsize::new(0),
+            congested: ArcSwapOption::empty(),
+            registry: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+        }
+    }
+
+    /// A connection's table. It is looked up again after a reload has restarted the stream service.
+    pub fn cached(
+        cache: &mut Option<Arc<Self>>,
+        look_up: impl FnOnce() -> Option<Arc<Self>>,
+    ) -> Option<Arc<Self>> {
+        if cache
+            .as_ref()
+            .is_none_or(|routes| routes.is_closed.load(Ordering::Relaxed))
+        {
+            *cache = look_up();
+        }
+        cache.clone()
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Whether a stream captures the subject, so that a NATS reply subject on it is a PubAck inbox.
+    pub fn is_captured(&self, subject: &[u8]) -> bool {
+        self.table.load().is_captured(subject)
+    }
+
+    /// Whether a queue or a topic may take the subject.
+    pub fn has_route(&self, subject: &[u8]) -> bool {
+        !self.table.load().destinations(subject).is_empty()
+    }
+
+    /// Whether the message has a live subscriber, or a durable destination other than sessions.
+    pub fn has_receiver(&self, message: &Message<'_>) -> bool {
+        let message = Message {
+            at_least_once: false,
+            ..*message
+        };
+        self.account.has_interest(message.subject) || !self.table.load().resolve(&message).0.is_empty()
+    }
+
+    /// Like [`has_receiver`](Self::has_receiver), but by the current table, and including stored sessions whose filters match.
+    ///
+    /// # Errors
+    /// The routes or the sessions cannot be read.
+    pub async fn find_receiver(self: &Arc<Self>, message: &Message<'_>) -> Result<bool, Error> {
+        self.ready().await?;
+        if self.has_receiver(message) {
+            return Ok(true);
+        }
+        let subject = message.subject;
+        let sessions = self.table.load().sessions.clone();
+        match sessions.filter(|sessions| sessions.may_match(subject)) {
+            Some(sessions) => sessions.matches(subject).await,
+            None => Ok(false),
+        }
+    }
+
+    /// Routes `filters` to a destination, atomically replacing what was set under `key`.
+    pub fn set(self: &Arc<Self>, key: &str, filters: Vec<Vec<u8>>, destination: Arc<dyn Destination>) {
+        self.change(|registry, table| {
+            self.link(registry, table, &filters, &destination);
+            if let Some((filters, destination)) = registry.named.insert(key.into(), (filters, destination)) {
+                self.unlink(registry, table, &filters, &destination);
+            }
+        });
+    }
+
+    pub fn unset(&self, key: &str) {
+        self.change(|registry, table| {
+            if let Some((filters, destination)) = registry.named.remove(key) {
+                self.unlink(registry, table, &filters, &destination);
+            }
+        });
+    }
+
+    /// Adds and then removes filters of a destination that has too many to [`set`](Self::set) each time.
+    pub fn update(
+        self: &Arc<Self>,
+        destination: &Arc<dyn Destination>,
+        added: &[Vec<u8>],
+        removed: &[Vec<u8>],
+    ) {
+        self.change(|registry, table| {
+            self.link(registry, table, added, destination);
+            self.unlink(registry, table, removed, destination);
+        });
+    }
+
+    pub fn set_sessions(&self, sessions: Arc<dyn Sessions>) {
+        self.change(|_, table| table.sessions = Some(sessions));
+    }
+
+    /// Makes acknowledgements depend on the routes in `stream`, until it is deleted.
+    pub fn set_source(&self, stream: &StreamRef, source: Arc<dyn Source>) {
+        self.change(|_, table| {
+            table.sources.retain(|(id, _)| *id != stream.id());
+            table.sources.push((stream.id(), source));
+        });
+    }
+
+    /// Sets the subjects that a stream captures; `None` if it was deleted.
+    pub(crate) fn capture(self: &Arc<Self>, stream: &StreamRef, subjects: Option<&[Box<str>]>) {
+        self.change(|registry, table| {
+            table
+                .sources
+                .retain(|(id, _)| subjects.is_some() || *id != stream.id());
+            let subjects = subjects.unwrap_or_default();
+            let mut capture = registry.captures.remove(&stream.id()).unwrap_or_else(|| Capture {
+                tap: Arc::new(StreamTap::new(self, stream)),
+                filters: HashMap::default(),
+            });
+            for filter in subjects {
+                if !capture.filters.contains_key(filter)
+                    && let Some(id) = self.account.add_tap(filter.as_bytes(), Arc::clone(&capture.tap))
+                {
+                    table
+                        .streams
+                        .update(filter.as_bytes(), |streams| streams.0.push(stream.clone()));
+                    capture.filters.insert(filter.clone(), id);
+                }
+            }
+            for (filter, id) in capture.filters.extract_if(|filter, _| !subjects.contains(filter)) {
+                self.account.remove_tap(&id);
+                table.streams.update(filter.as_bytes(), |streams| {
+                    streams.0.retain(|other| other.id() != stream.id())
+                });
+            }
+            if !capture.filters.is_empty() {
+                registry.captures.insert(stream.id(), capture);
+            }
+        });
+    }
+
+    /// Removes all routes for good, which releases the streams.
+    pub(crate) fn close(&self) {
+        self.change(|registry, table| {
+            let captures = registry
+                .captures
+                .values()
+                .flat_map(|capture| capture.filters.values());
+            captures
+                .chain(registry.taps.values())
+                .for_each(|id| self.account.remove_tap(id));
+            self.is_closed.store(true, Ordering::Relaxed);
+            *registry = Registry::default();
+            *table = Table::default();
+        });
+        self.congested.store(None);
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Registry, &mut Table)) {
+        let mut registry = lock(&self.registry);
+        if !self.is_closed.load(Ordering::Relaxed) {
+            let mut table = Table::clone(&self.table.load());
+            change(&mut registry, &mut table);
+            self.table.store(Arc::new(table));
+        }
+    }
+
+    fn link(
+        self: &Arc<Self>,
+        registry: &mut Registry,
+        table: &mut Table,
+        filters: &[Vec<u8>],
+        to: &Arc<dyn Destination>,
+    ) {
+        let tap = registry
+            .tap
+            .get_or_insert_with(|| Arc::new(RouteTap(Arc::clone(self))));
+        for filter in filters.iter().filter(|filter| subject::is_insertable(filter)) {
+            table.add(filter, to);
+            if !registry.taps.contains_key(filter) {
+                let id = self.account.add_tap(filter, Arc::clone(tap));
+                registry.taps.extend(id.map(|id| (filter.clone(), id)));
+            }
+        }
+    }
+
+    fn unlink(
+        &self,
+        registry: &mut Registry,
+        table: &mut Table,
+        filters: &[Vec<u8>],
+        to: &Arc<dyn Destination>,
+    ) {
+        for filter in filters.iter().filter(|filter| subject::is_insertable(filter)) {
+            table.remove(filter, to);
+            if !table.has_filter(filter)
+                && let Some(id) = registry.taps.remove(filter)
+            {
+                self.account.remove_tap(&id);
+            }
+        }
+    }
+}

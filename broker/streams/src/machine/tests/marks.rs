@@ -1,0 +1,126 @@
+//! Forwarding marks, and shared messages with conditions.
+
+use super::moving::{move_over, tell};
+use super::*;
+use crate::command::{Link, Share};
+use crate::config::Discard;
+use crate::error::{Error, StoreRefusal};
+
+const STREAM: StreamId = StreamId(0);
+
+/// Two streams with room for two small messages each.
+fn bench() -> Bench {
+    let mut bench = Bench::new();
+    for stream in [STREAM, StreamId(1)] {
+        let config = StreamConfig {
+            max_msgs: 2,
+            max_bytes: 500,
+            discard: Discard::New,
+            duplicate_window_ns: i64::MAX,
+            ..config(0, STREAM)
+        };
+        bench.command(&Command::CreateStream {
+            stream,
+            account: "A".into(),
+            config,
+        });
+    }
+    bench
+}
+
+fn entry(bench: &Bench, conditions: Conditions<'_>, payload: &[u8]) -> EntryBuilder {
+    let mut entry = EntryBuilder::new(bench.now_ns);
+    let record = Record::Native(Native {
+        subject: b"a",
+        payload,
+        ..Native::default()
+    });
+    entry.push_with(|out| Publish { conditions, record }.encode(STREAM, out));
+    entry
+}
+
+fn forward(bench: &mut Bench, previous: u64, seq: u64, payload: &[u8]) -> Outcome {
+    let link = Some(Link {
+        source: StreamId(9),
+        previous,
+        seq,
+    });
+    bench
+        .apply(entry(
+            bench,
+            Conditions {
+                link,
+                ..Conditions::default()
+            },
+            payload,
+        ))
+        .remove(0)
+}
+
+#[test]
+fn a_message_does_not_overtake_a_refused_one() {
+    let bench = &mut bench();
+    assert_eq!(forward(bench, 0, 10, b""), Outcome::Stored { seq: 1 });
+    assert_eq!(forward(bench, 10, 20, b""), Outcome::Stored { seq: 2 });
+    assert_eq!(
+        forward(bench, 20, 30, b""),
+        Outcome::Refused(Error::StoreFailed(StoreRefusal::MaxMsgs))
+    );
+    tell(
+        bench,
+        &Command::DeleteMessage {
+            stream: STREAM,
+            seq: 1,
+        },
+    );
+    assert_eq!(
+        forward(bench, 30, 40, b""),
+        Outcome::Refused(Error::WrongLastSequence { last: 20 })
+    );
+    assert_eq!(forward(bench, 0, 20, b""), Outcome::Duplicate { seq: 2 });
+    assert_eq!(forward(bench, 20, 30, b""), Outcome::Stored { seq: 3 });
+}
+
+#[test]
+fn a_message_that_never_fits_blocks_nothing() {
+    let bench = &mut bench();
+    assert_eq!(
+        forward(bench, 0, 1, &[0; 501]),
+        Outcome::Refused(Error::MessageTooLarge)
+    );
+    assert_eq!(forward(bench, 1, 2, b""), Outcome::Stored { seq: 1 });
+}
+
+#[test]
+fn marks_survive_a_restart_and_a_move() {
+    let mut bench = bench();
+    forward(&mut bench, 0, 5, b"");
+    bench.clean();
+    bench.reopen();
+    let bench = &mut move_over(bench, STREAM, 1);
+    assert_eq!(forward(bench, 0, 5, b""), Outcome::Duplicate { seq: 1 });
+    assert_eq!(forward(bench, 5, 6, b""), Outcome::Stored { seq: 2 });
+}
+
+#[test]
+fn each_stream_of_a_shared_message_deduplicates_by_itself() {
+    let (mut bench, mut encoded) = (bench(), Vec::new());
+    let conditions = Conditions {
+        msg_id: b"id",
+        ..Conditions::default()
+    };
+    conditions.encode(&mut encoded);
+    bench.apply(entry(&bench, conditions, b"x"));
+    for second in [Outcome::Stored { seq: 1 }, Outcome::Duplicate { seq: 1 }] {
+        let mut entry = entry(&bench, conditions, b"x");
+        entry.push_with(|out| {
+            Share {
+                distance: 1,
+                subject: b"b",
+                conditions: &encoded,
+            }
+            .encode(StreamId(1), out)
+        });
+        assert_eq!(bench.apply(entry), [Outcome::Duplicate { seq: 1 }, second]);
+    }
+}

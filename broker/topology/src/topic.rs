@@ -1,0 +1,62 @@
+//! Reporting the bindings of `amq.topic`, whose keys other protocols publish to.
+
+use crate::row::{self, To};
+use crate::topology::Topology;
+use crate::view::{Change, Writer};
+
+pub(crate) const NAME: &str = "amq.topic";
+/// Its number among the [predeclared](crate::exchange::PREDECLARED) exchanges.
+pub(crate) const NUMBER: u64 = 3;
+
+/// A suspended binding counts as unbound.
+pub enum TopicChange {
+    /// All bindings are about to be read again.
+    Reset,
+    Bound {
+        key: Vec<u8>,
+        to_exchange: bool,
+    },
+    Unbound {
+        key: Vec<u8>,
+    },
+}
+
+/// Gets an account's changes, in order, before they are confirmed.
+pub type TopicObserver = Box<dyn Fn(&str, &[TopicChange]) + Send + Sync>;
+
+impl TopicChange {
+    fn of(change: &Change) -> Option<Self> {
+        match change {
+            Change::Bind { exchange, row } if &**exchange == NAME => {
+                let binding = row::binding(row)?;
+                Some(Self::Bound {
+                    key: binding.key.into(),
+                    to_exchange: matches!(binding.to, To::Exchange(_)),
+                })
+            }
+            Change::Unbind { exchange, row } if &**exchange == NAME => Some(Self::Unbound {
+                key: row::binding(row)?.key.into(),
+            }),
+            _ => None,
+        }
+    }
+}
+
+impl Topology {
+    /// Routes by these changes from now on.
+    pub(crate) async fn apply(&self, writer: &mut Writer, changes: Vec<Change>) {
+        if changes.iter().any(|change| matches!(change, Change::Name { .. })) {
+            // Publishers skip a queue that they do not know. If this fails, their own lease on the routes has expired.
+            let _ = self.hub.streams.refresh_account(&self.account).await;
+        }
+        let of_topic: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();
+        writer.apply(changes).await;
+        self.report(&of_topic);
+    }
+
+    pub(crate) fn report(&self, changes: &[TopicChange]) {
+        if let Some(observer) = self.hub.observer.get().filter(|_| !changes.is_empty()) {
+            observer(&self.account, changes);
+        }
+    }
+}
