@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use wire_kafka::ErrorCode;
 
 use crate::error::{Refused, refused};
 use crate::orders::{Change, Order};
+use crate::routes::rules;
 use crate::scope::Scope;
-use crate::settings;
 use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
 /// Partitions that are created or deleted concurrently.
@@ -107,7 +107,15 @@ impl Scope<'_> {
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {}
             Err(refused) => return Err(refused),
         }
-        let (partitions, config) = self.plan(spec)?;
+        let planned = self.plan(spec)?;
+        let mut change = Change {
+            settings: spec.settings.clone(),
+            ..Change::default()
+        };
+        let (partitions, config) = (
+            planned.partitions,
+            self.check_change(&planned, &mut change, validate_only).await?,
+        );
         if validate_only {
             return Ok((partitions, config));
         }
@@ -124,6 +132,7 @@ impl Scope<'_> {
             self.roll_back(&topic, 0, refused.0).await;
             return Err(refused);
         }
+        self.enforce(&topic, &topic.config).await;
         Ok((partitions, (*topic.config).clone()))
     }
 
@@ -136,12 +145,12 @@ impl Scope<'_> {
         validate_only: bool,
     ) -> Result<(), Refused> {
         let topic = self.administered(name, Operation::Update).await?;
-        let change = Change {
+        let mut change = Change {
             is_whole: replace,
             settings,
             partitions: 0,
         };
-        change.apply(&topic.config)?;
+        let config = self.check_change(&topic, &mut change, validate_only).await?;
         if validate_only {
             return Ok(());
         }
@@ -152,6 +161,7 @@ impl Scope<'_> {
                 order.give(self.store, &stream, topic.mark()).await?;
             }
         }
+        self.enforce(&topic, &config).await;
         Ok(())
     }
 
@@ -184,6 +194,7 @@ impl Scope<'_> {
         Order::Change(change)
             .give(self.store, &first, topic.mark())
             .await?;
+        self.enforce(&topic, &topic.config).await;
         self.store.streams.refresh().await.map_err(refused)
     }
 
@@ -194,6 +205,16 @@ impl Scope<'_> {
                 self.delete_streams(&self.existing(name, 0)).await
             }
             Err(refused) => Err(refused),
+        }
+    }
+
+    /// Waits until all nodes route by a topic's new configuration.
+    async fn enforce(&self, before: &Topic, after: &StreamConfig) {
+        if rules::is_routed(&before.config) || rules::is_routed(after) {
+            self.store
+                .streams
+                .enforce(topic::first_of(&before.id), Instant::now())
+                .await;
         }
     }
 
@@ -219,8 +240,8 @@ impl Scope<'_> {
         self.look_up(name).await
     }
 
-    /// The partition count of a new topic, and the configuration of partition 0.
-    fn plan(&self, spec: &TopicSpec<'_>) -> Result<(u32, StreamConfig), Refused> {
+    /// A new topic with default settings and no ID yet.
+    fn plan(&self, spec: &TopicSpec<'_>) -> Result<Topic, Refused> {
         let partitions = check_count(
             spec.partitions
                 .unwrap_or(self.store.options.load().partitions as i32),
@@ -236,7 +257,7 @@ impl Scope<'_> {
             (PARTITIONS_KEY, partitions.to_string()),
             (MARK_KEY, format!("{:016x}", rand::random::<u64>())),
         ];
-        let mut config = StreamConfig {
+        let config = StreamConfig {
             name: topic::stream_of(spec.name, 0).into(),
             num_replicas: spec
                 .replicas
@@ -244,12 +265,13 @@ impl Scope<'_> {
             metadata: metadata.map(|(key, value)| (key.into(), value.into())).into(),
             ..StreamConfig::default()
         };
-        for (name, value) in &spec.settings {
-            settings::take(&mut config, name, value.as_deref())
-                .map_err(|why| (ErrorCode::INVALID_CONFIG, why))?;
-        }
         self.check_quota(spec.name, 0..partitions)?;
-        Ok((partitions, config))
+        Ok(Topic {
+            name: spec.name.to_owned(),
+            id: [0; 16],
+            partitions,
+            config: config.into(),
+        })
     }
 
     /// Rejects partitions that would exceed the account's `max_streams` partway.

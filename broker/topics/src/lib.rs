@@ -14,6 +14,7 @@ pub mod error;
 pub mod groups;
 mod orders;
 pub mod records;
+pub mod routes;
 mod scope;
 mod service;
 pub mod settings;

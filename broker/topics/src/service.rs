@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::orders::Turns;
 use crate::records::{compaction, tickets::Tickets};
+use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
 use crate::{groups, transactions};
 
@@ -49,6 +50,7 @@ pub fn count(counter: &AtomicU64, more: u64) {
 /// The topics of all accounts.
 pub struct Topics {
     pub(crate) streams: Arc<Streams>,
+    pub(crate) routes: Arc<TopicRoutes>,
     pub(crate) options: ArcSwap<Options>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) groups: groups::Coordinator,
@@ -58,9 +60,16 @@ pub struct Topics {
 }
 
 impl Topics {
-    pub fn new(streams: Arc<Streams>, options: Options, counts: Arc<Counts>) -> Arc<Self> {
+    pub fn new(
+        streams: Arc<Streams>,
+        routes: Arc<TopicRoutes>,
+        options: Options,
+        counts: Arc<Counts>,
+    ) -> Arc<Self> {
+        routes.open(&streams);
         Arc::new(Self {
             streams,
+            routes,
             options: ArcSwap::from_pointee(options),
             counts,
             groups: groups::Coordinator::default(),
@@ -85,6 +94,8 @@ impl Topics {
                 compaction::tend(&other).await;
             }
         });
+        self.streams.serve_call(self, position::serve);
+        tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }
 
@@ -97,8 +108,14 @@ impl Topics {
         }
     }
 
-    pub fn set_options(&self, options: Options) {
+    /// Applies new options, and the current permissions of route owners.
+    pub fn reload(&self, options: Options) {
         self.options.store(Arc::new(options));
+        self.routes.reauthorize();
+    }
+
+    pub fn routes(&self) -> &TopicRoutes {
+        &self.routes
     }
 
     pub fn streams(&self) -> &Streams {

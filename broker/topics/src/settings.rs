@@ -3,6 +3,8 @@
 use mainstem_streams::config::StreamConfig;
 use wire_kafka::messages::{ConfigSynonym, DescribedConfig};
 
+use crate::routes::rules;
+
 const SWITCH: i8 = 1;
 const TEXT: i8 = 2;
 const INT: i8 = 3;
@@ -232,6 +234,9 @@ fn if_any(limit: i64) -> i64 {
 /// # Errors
 /// Why it can not be had.
 pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
+    if rules::is_stored(name) {
+        return rules::take(config, name, value);
+    }
     let setting = SETTINGS.iter().find(|setting| setting.name == name);
     let setting = setting.ok_or_else(|| format!("unknown topic config {name:.100}"))?;
     let value = value.map_or_else(|| (setting.show)(&by_default(config)), str::to_owned);
@@ -245,6 +250,7 @@ pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -
 pub(crate) fn reset(config: &mut StreamConfig) {
     unpark_limits(config);
     SETTINGS.iter().for_each(|setting| setting.reset(config));
+    config.metadata.retain(|key, _| !rules::is_stored(key));
 }
 
 impl Setting {
@@ -281,7 +287,16 @@ pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfi
             if is_own { OF_TOPIC } else { DEFAULT },
         )
     };
-    SETTINGS.iter().map(one).collect()
+    // Shown only when set: tools send back what they are shown, possibly to a node that does not know these.
+    let routing = rules::SETTINGS.into_iter().filter_map(|name| {
+        Some(described(
+            name,
+            config.metadata.get(name)?.to_string(),
+            TEXT,
+            OF_TOPIC,
+        ))
+    });
+    SETTINGS.iter().map(one).chain(routing).collect()
 }
 
 /// A setting of the broker's own, which its configuration file has.

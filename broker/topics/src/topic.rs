@@ -15,6 +15,8 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{CAPTURES_KEY, StreamRef, Streams};
 
+use crate::routes::rules::{self, FROM};
+
 /// Says in the metadata of partition 0 how many there are.
 pub(crate) const PARTITIONS_KEY: &str = "mainstem.partitions";
 /// The mark in the metadata of all partitions of one topic.
@@ -74,6 +76,16 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// The topic whose partition 0 is `stream`.
+    pub(crate) fn of(stream: &StreamRef, config: &Arc<StreamConfig>) -> Option<Self> {
+        Some(Self {
+            name: topic_of(stream.name())?,
+            id: id_of(stream.id()),
+            partitions: partitions_of(config),
+            config: Arc::clone(config),
+        })
+    }
+
     /// A topic, as far as this node has heard.
     pub(crate) fn find(streams: &Streams, account: &str, name: &str) -> Option<Self> {
         let config = match is_valid(name) {
@@ -109,7 +121,7 @@ impl Topic {
         mark(&self.config)
     }
 
-    /// It was made as a topic, and nothing but topics comes into it.
+    /// It was created as a topic, not as a stream.
     pub(crate) fn is_own(&self) -> bool {
         self.config.metadata.contains_key(CAPTURES_KEY)
     }
@@ -143,6 +155,9 @@ impl Topic {
             || (subjects
                 .iter()
                 .all(|filter| principal.may_receive_all(filter.as_bytes(), Reach::All))
+                && !rules::patterns(&self.config, FROM)
+                    .iter()
+                    .any(|from| principal.denies_any(&from.filter, Reach::Topics))
                 && (!has_own_subject || principal.may_receive(&subject_of(&self.name))))
     }
 }

@@ -14,6 +14,16 @@ pub mod cluster {
     tonic::include_proto!("mainstem.cluster.v1");
 }
 
+/// Calls of the topic service: `proto/topics.proto`.
+pub mod topics {
+    tonic::include_proto!("mainstem.topics.v1");
+
+    impl crate::Call for PositionRequest {
+        const NUMBER: u8 = 144;
+        type Response = PositionResponse;
+    }
+}
+
 /// The request of a node-to-node call.
 pub trait Call: Message + Default + 'static {
     /// Identifies the call on the wire. Numbers start at 128 and are never reused.

@@ -12,6 +12,7 @@ use mainstem_front::desk::Desk;
 use mainstem_front::ports::Listening;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
+use mainstem_topics::routes::TopicRoutes;
 use mainstem_topics::{Topics, calls, count, records};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -64,9 +65,10 @@ impl Front {
     }
 
     /// There are streams now; `None`: not any more, and there are no topics. Call it on the runtime that serves connections.
-    pub fn set_streams(&self, streams: Option<Arc<Streams>>) {
+    pub fn set_streams(&self, streams: Option<(Arc<Streams>, Arc<TopicRoutes>)>) {
         let options = self.config.load().topic_options();
-        let store = streams.map(|streams| Topics::new(streams, options, Arc::clone(&self.counts.topics)));
+        let store = streams
+            .map(|(streams, routes)| Topics::new(streams, routes, options, Arc::clone(&self.counts.topics)));
         *self.tasks.lock().unwrap_or_else(PoisonError::into_inner) =
             store.as_ref().map(Topics::start).unwrap_or_default();
         self.store.store(store);

@@ -16,3 +16,4 @@ mod session;
 pub use admin::metrics::register;
 pub use front::Front;
 pub use mainstem_topics::records::thin;
+pub use mainstem_topics::routes::TopicRoutes;

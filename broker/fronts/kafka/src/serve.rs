@@ -33,7 +33,7 @@ impl Served for Front {
     /// Each connection looks at its own user.
     async fn reload(&self, config: KafkaConfig) {
         if let Some(store) = self.store() {
-            store.set_options(config.topic_options());
+            store.reload(config.topic_options());
         }
         self.config.store(Arc::new(config));
         if let Some(operators) = self.operators.get() {

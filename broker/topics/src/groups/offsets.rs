@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 
 use mainstem_core::address;
 use mainstem_core::subject;
-use mainstem_record::{Native, Origin, Reader, Record, Truncated, Writer};
-use mainstem_streams::command::{Conditions, Publish};
+use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{
-    CAPTURES_KEY, Chain, Error, GetBatch, PurgeOptions, StoredMessage, StreamRef, Streams,
-};
+use mainstem_streams::table::{Expected, Schema};
+use mainstem_streams::{CAPTURES_KEY, Chain, Error, StreamRef, Streams};
 use wire_kafka::ErrorCode;
 
 use super::Entry;
@@ -19,8 +17,11 @@ use crate::service::Topics;
 
 pub(crate) const STREAM: &str = "$KAFKA_offsets";
 const VERSION: u8 = 1;
-/// How often it is looked for what changes while it is read.
-const LOOKS: usize = 3;
+pub(crate) const TABLE: Schema = Schema {
+    stream: STREAM,
+    origin: Origin::KAFKA,
+    remote: None,
+};
 
 /// A topic, and the number of one of its partitions.
 pub(crate) type Partition = (String, i32);
@@ -93,36 +94,6 @@ pub(crate) async fn stream(streams: &Streams, account: &str) -> Result<StreamRef
     streams.provide(account, &config).await
 }
 
-/// Shows the last message of each subject that matches, as far as it was acknowledged.
-pub(crate) async fn each_last(
-    streams: &Streams,
-    account: &str,
-    filter: &str,
-    mut show: impl FnMut(StoredMessage),
-) -> Result<(), Error> {
-    streams.catch_up(account, STREAM).await?;
-    let mut get = GetBatch {
-        subjects: vec![filter.into()],
-        multi_last: true,
-        ..GetBatch::default()
-    };
-    // One that is replaced while the others are read is left out, and found behind them.
-    for _ in 0..LOOKS {
-        let mut batch = streams.get_batch(account, STREAM, &get).await?;
-        loop {
-            match batch.read().await? {
-                messages if messages.is_empty() => break,
-                messages => messages.into_iter().for_each(&mut show),
-            }
-        }
-        get.seq = batch.end().await?.up_to_seq + 1;
-        if streams.ends(account, STREAM)?.last_seq < get.seq {
-            break;
-        }
-    }
-    Ok(())
-}
-
 /// Shows what one group has committed, or all, with the sequence of each. Of one that comes twice the later one counts.
 pub(crate) async fn each(
     streams: &Streams,
@@ -131,7 +102,8 @@ pub(crate) async fn each(
     mut show: impl FnMut(String, Partition, u64, Committed),
 ) -> Result<(), Error> {
     let filter = format!("{}.>", group.map_or_else(|| "*".to_owned(), token));
-    let read = each_last(streams, account, &filter, |message| {
+    let mut rows = TABLE.of(streams, account).scan(Some(&filter));
+    while let Some(message) = rows.next().await? {
         let group = subject::tokens(&message.subject)
             .next()
             .and_then(name)
@@ -140,24 +112,8 @@ pub(crate) async fn each(
             (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
             _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
         }
-    });
-    read.await
-}
-
-/// A message that is stored only in the place of the one with that sequence; 0: of none.
-pub(crate) fn successor<'a>(seq: u64, subject: &'a str, payload: &'a [u8]) -> Publish<'a> {
-    Publish {
-        conditions: Conditions {
-            expected_last_subject_seq: Some(seq),
-            ..Conditions::default()
-        },
-        record: Record::Native(Native {
-            origin: Origin::KAFKA,
-            subject: subject.as_bytes(),
-            payload,
-            ..Native::default()
-        }),
     }
+    Ok(())
 }
 
 /// Forgets what a group has committed for a partition of a topic, or all of it.
@@ -171,16 +127,12 @@ pub(crate) async fn forget(
         Some((topic, partition)) => format!("{}.{}.{partition}", token(group), token(topic)),
         None => format!("{}.>", token(group)),
     };
-    let purge = PurgeOptions {
-        filter: Some(filter.into()),
-        ..PurgeOptions::default()
-    };
-    streams.purge(account, STREAM, purge).await
+    TABLE.of(streams, account).purge(&filter).await
 }
 
 impl Entry {
     /// All that the group has committed, unless that is known.
-    pub(super) async fn loaded(&self, store: &Topics, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
+    pub(crate) async fn loaded(&self, store: &Topics, known: Option<Offsets>) -> Result<Offsets, ErrorCode> {
         if let Some(known) = known {
             return Ok(known);
         }
@@ -216,7 +168,7 @@ impl Entry {
                 let stored = store.streams.store_next(
                     &chain,
                     &self.stream,
-                    &successor(before, &subject, &committed.encode()),
+                    &TABLE.row(&subject, &committed.encode(), Expected::Row(before)),
                 );
                 under_way.push((place, committed, stored));
             }

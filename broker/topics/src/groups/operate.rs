@@ -103,6 +103,7 @@ impl Scope<'_> {
         if !self.may_delete_groups() {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
+        self.check_forwarder_group(group)?;
         let entry = self.entry(group)?;
         // Nobody commits meanwhile.
         let mut offsets = entry.offsets.lock().await;
@@ -121,7 +122,10 @@ impl Scope<'_> {
 
     /// Forgets what a group has committed for partitions that no member reads.
     pub async fn forget_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
-        let entry = match self.entry(&request.group) {
+        let entry = match self
+            .check_forwarder_group(&request.group)
+            .and_then(|()| self.entry(&request.group))
+        {
             Ok(entry) => entry,
             Err(error) => {
                 return OffsetDeleteResponse {

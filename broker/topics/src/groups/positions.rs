@@ -54,10 +54,12 @@ impl Scope<'_> {
         group: &str,
         topics: Vec<CommitTopic>,
     ) -> (Vec<CommittedTopic>, BTreeMap<Partition, Committed>) {
+        let allowed = self.check_forwarder_group(group);
         let (mut answers, mut commits) = (Vec::new(), BTreeMap::new());
         for CommitTopic { name, partitions } in topics {
             let topic = self.topic(&name);
             let mut take = |of: CommitPartition| {
+                allowed?;
                 let stream = self
                     .partition(topic.as_ref(), of.partition, Topic::may_read)?
                     .id()

@@ -11,6 +11,9 @@ use wire_kafka::{Batch, BatchBuilder, Compression, Entry, InvalidRecords, Record
 
 use super::decode::{INLINE_BYTES, MAX_RECORD_BYTES, STORED_BYTES, read};
 
+/// The record header for a subject that is not the key.
+const SUBJECT: &[u8] = b"Mainstem-Subject";
+
 /// Shows the records of a batch as messages, from number `from` on. Returns how many were passed over, because they can not be read.
 pub fn unpack(stored: &Stored<'_>, from: u32, show: Show<'_>) -> u64 {
     unpack_within(stored, from, STORED_BYTES, show).unwrap_or_default()
@@ -70,11 +73,12 @@ pub(crate) fn block(record: &Record<'_>) -> Vec<u8> {
 /// Adds a message to a batch, at its offset.
 pub(crate) fn pack(builder: &mut BatchBuilder, of: &Fetched, subject: &[u8], block: &[u8], payload: &[u8]) {
     let decoded = kafka::decode(block);
-    let headers: Vec<_> = decoded
+    let mut headers: Vec<_> = decoded
         .headers
         .iter()
         .map(|(name, value)| (&**name, Some(&**value)))
         .collect();
+    headers.extend(decoded.key.is_some().then_some((SUBJECT, Some(subject))));
     let entry = Entry {
         timestamp_ms: (of.timestamp_ns / 1_000_000) as i64,
         key: Some(decoded.key.as_deref().unwrap_or(subject)),

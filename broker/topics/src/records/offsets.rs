@@ -8,6 +8,7 @@ use super::fetch::Isolation;
 use super::times::Times;
 use crate::admin::Operation;
 use crate::error::code;
+use crate::routes::rules::FROM;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
@@ -71,7 +72,7 @@ impl Scope<'_> {
             Times::new(
                 &self.store.streams,
                 &stream,
-                topic.is_some_and(Topic::is_own),
+                topic.is_some_and(|topic| topic.is_own() && !topic.config.metadata.contains_key(FROM)),
                 last,
             )
             .map_err(|error| code(&error))

@@ -126,12 +126,16 @@ impl Coordinator {
 impl Book {
     /// Reads what is stored of the ids that match.
     async fn load(&self, store: &Topics, filter: &str) -> Result<(), ErrorCode> {
-        let loaded = offsets::each_last(&store.streams, self.stream.account(), filter, |message| {
+        let mut rows = offsets::TABLE
+            .of(&store.streams, self.stream.account())
+            .scan(Some(filter));
+        while let Some(message) = rows.next().await.map_err(|error| of_coordinator(&error))? {
             let (Some(id), Ok(read)) = (
                 offsets::name(&message.subject),
                 Transaction::decode(&message.payload),
             ) else {
-                return tracing::warn!(seq = message.seq, "cannot decode stored transaction state");
+                tracing::warn!(seq = message.seq, "cannot decode stored transaction state");
+                continue;
             };
             let slot = Arc::clone(lock(&self.slots).entry(id).or_default());
             *lock(&slot.known) = Known {
@@ -139,8 +143,8 @@ impl Book {
                 seq: message.seq,
                 ..Known::default()
             };
-        });
-        loaded.await.map_err(|error| of_coordinator(&error))
+        }
+        Ok(())
     }
 
     fn slot(&self, id: &str) -> Result<Arc<Slot>, ErrorCode> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_streams::command::{MarkerKind, StreamId};
+use mainstem_streams::table::Expected;
 use mainstem_streams::{Chain, Error, Level2, PurgeOptions};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
@@ -95,7 +96,7 @@ impl<'a> Turn<'a> {
         if payload.len() > MAX_RECORD_BYTES && transaction.state == State::Ongoing {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
-        let message = offsets::successor(self.known().seq, &subject, &payload);
+        let message = offsets::TABLE.row(&subject, &payload, Expected::Row(self.known().seq));
         lock(&self.slot.known).is_doubtful = true;
         let stored =
             self.store

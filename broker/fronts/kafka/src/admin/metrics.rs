@@ -96,11 +96,43 @@ impl MetricSource for Metrics {
         Box::pin(async move {
             if let Some(store) = self.0.store() {
                 families.extend(coordinated(&store));
+                families.extend(routed(&store));
                 families.extend(tokio::time::timeout(PATIENCE, lags(&store)).await);
             }
             families
         })
     }
+}
+
+fn routed(store: &Topics) -> [Family; 4] {
+    let report = store.routes().report();
+    let skipped = Family::counter(
+        "mainstem_kafka_skipped_records_total",
+        "Records that mainstem.from or mainstem.to left out, by reason.",
+    );
+    [
+        Family::counter(
+            "mainstem_kafka_forwarded_records_total",
+            "Records that this node forwarded for mainstem.to.",
+        )
+        .with(&[], report.forwarded),
+        report
+            .skipped
+            .into_iter()
+            .fold(skipped, |family, (reason, count)| {
+                family.with(&[("reason", reason)], count)
+            }),
+        Family::gauge(
+            "mainstem_kafka_stalled_forwarders",
+            "Partitions whose last attempt to forward failed.",
+        )
+        .with(&[], report.stalled),
+        Family::gauge(
+            "mainstem_kafka_suspended_routes",
+            "Topic settings mainstem.from and mainstem.to that are suspended.",
+        )
+        .with(&[], report.suspended),
+    ]
 }
 
 fn coordinated(store: &Topics) -> [Family; 4] {

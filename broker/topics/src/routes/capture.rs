@@ -1,0 +1,101 @@
+//! `mainstem.from`: choosing the key and the partition of a message.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use mainstem_routing::{Destination, Message, Target};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, StreamRef};
+
+use super::rules::{PARTITIONER, Route};
+use super::stats::Skip;
+use super::{Partitioner, Shared};
+use crate::topic;
+
+pub(super) struct Capture {
+    shared: Arc<Shared>,
+    account: Box<str>,
+    route: Arc<Route>,
+    partitioner: Partitioner,
+    /// Caches each partition's stream ID. IDs are never reused.
+    partitions: Vec<AtomicU64>,
+}
+
+impl Capture {
+    pub(super) fn new(shared: &Arc<Shared>, account: &str, route: &Arc<Route>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            account: account.into(),
+            route: Arc::clone(route),
+            partitioner: route
+                .topic
+                .config
+                .metadata
+                .get(PARTITIONER)
+                .and_then(|name| Partitioner::parse(name))
+                .unwrap_or_default(),
+            partitions: (0..route.topic.partitions)
+                .map(|_| AtomicU64::new(u64::MAX))
+                .collect(),
+        }
+    }
+
+    /// `None` if the topic is still being created, or the partition's stream was deleted.
+    fn stream_for(&self, key: &[u8]) -> Result<Option<StreamRef>, Error> {
+        let streams = self
+            .shared
+            .streams
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or(Error::NotAvailable)?;
+        let topic = &self.route.topic;
+        let partition = self.partitioner.partition(key, topic.partitions);
+        let cached = &self.partitions[partition as usize];
+        if let Some(stream) = streams.by_id(StreamId(cached.load(Relaxed))) {
+            return Ok(Some(stream));
+        }
+        let name = topic::stream_of(&topic.name, partition);
+        if streams
+            .config(&self.account, &name)
+            .is_none_or(|config| topic::mark(&config) != topic.mark())
+        {
+            self.shared
+                .stats
+                .skip(&self.account, &name, None, Skip::MissingPartition, 1);
+            return Ok(None);
+        }
+        let stream = streams
+            .find(&self.account, &name)
+            .map_err(|_| Error::NotAvailable)?;
+        cached.store(stream.id().0, Relaxed);
+        Ok(Some(stream))
+    }
+}
+
+impl Destination for Capture {
+    fn resolve(&self, message: &Message<'_>, targets: &mut Vec<Target>) -> Result<(), Error> {
+        let Message { subject, headers, .. } = *message;
+        let key = self
+            .route
+            .from
+            .iter()
+            .find(|from| from.overlaps(subject))
+            .and_then(|from| from.key_of(subject));
+        let stream = match &key {
+            Some(key) => self.stream_for(key)?,
+            None => self.stream_for(
+                mainstem_message::kafka::decode(headers)
+                    .key
+                    .as_deref()
+                    .unwrap_or(subject),
+            )?,
+        };
+        let headers = key.map(|key| mainstem_message::with_key(headers, &key).into());
+        targets.extend(stream.map(|stream| Target {
+            stream,
+            subject: subject.to_vec(),
+            headers,
+        }));
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! Reading a partition's next committed records as messages.
+
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_core::auth::Reach;
+use mainstem_record::Origin;
+use mainstem_routing::Forwarded;
+use mainstem_streams::{Error, Fetched, Kept, StreamRef, Streams};
+use wire_kafka::{InvalidRecords, Seen};
+
+use super::Outbound;
+use super::stats::Skip;
+use crate::records::{convert, decode};
+
+/// A chunk ends with the record that reaches this size.
+const CHUNK_BYTES: usize = 512 << 10;
+/// Largest message that is forwarded, with its headers.
+const MAX_MESSAGE_BYTES: usize = 16 << 20;
+
+#[derive(Default)]
+pub(super) struct Chunk {
+    pub(super) messages: Vec<Forwarded>,
+    /// The first sequence, the reason and the number of records.
+    pub(super) skipped: Vec<(u64, Skip, u64)>,
+    /// Every sequence up to this one is a message, skipped, or has no record.
+    pub(super) last_seq: u64,
+    bytes: usize,
+}
+
+impl Chunk {
+    /// Reads from the start of `seqs`, which must be stable, up to about `max_records` records.
+    pub(super) async fn read(
+        streams: &Streams,
+        stream: &StreamRef,
+        outbound: &Arc<Outbound>,
+        seqs: RangeInclusive<u64>,
+        max_records: usize,
+    ) -> Result<Self, Error> {
+        let (first, last) = seqs.into_inner();
+        let mut found = streams
+            .fetch(stream.account(), stream.name(), first, CHUNK_BYTES as u64)
+            .await?;
+        // Checked after the fetch, so that a concurrent removal or recreation is noticed.
+        let start = streams.ends(stream.account(), stream.name())?.start_seq;
+        streams
+            .find(stream.account(), stream.name())
+            .ok()
+            .filter(|now| now.id() == stream.id())
+            .ok_or(Error::StreamNotFound)?;
+        if start > first {
+            return Ok(Self {
+                skipped: vec![(first, Skip::Retention, start - first)],
+                last_seq: start - 1,
+                ..Self::default()
+            });
+        }
+        found.retain(|record| record.first_seq <= last);
+        let mut chunk = Self {
+            last_seq: last,
+            ..Self::default()
+        };
+        for record in found {
+            chunk.last_seq = record.last_seq.min(last);
+            match record.kept.clone() {
+                Kept::Message { subject, .. } if outbound.owner.denies_any(&subject, Reach::All) => {
+                    chunk.skipped.push((record.first_seq, Skip::Denied, 1))
+                }
+                Kept::Message {
+                    subject,
+                    headers,
+                    payload,
+                } => {
+                    let key = mainstem_message::kafka::decode(&headers).key;
+                    chunk.push(
+                        outbound,
+                        record.first_seq,
+                        Some(key.as_deref().unwrap_or(&subject)),
+                        headers.clone(),
+                        payload,
+                    );
+                }
+                Kept::Batch { data, .. } => {
+                    let (outbound, room) = (Arc::clone(outbound), max_records - chunk.len());
+                    let seqs = first.max(record.first_seq)..=chunk.last_seq;
+                    let decoded = decode::bounded(streams, &data, move |data, limit| {
+                        Self::of_batch(&outbound, &record, (data, limit), &seqs, room)
+                    });
+                    let part = decoded.await?.map_err(|_| Error::NotAvailable)?;
+                    chunk.messages.extend(part.messages);
+                    chunk.skipped.extend(part.skipped);
+                    (chunk.last_seq, chunk.bytes) = (part.last_seq, chunk.bytes + part.bytes);
+                }
+            }
+            if chunk.is_full(max_records) {
+                break;
+            }
+        }
+        Ok(chunk)
+    }
+
+    /// Ends before the last of `seqs` only if it is full. Fails only to ask for a higher `limit`.
+    fn of_batch(
+        outbound: &Outbound,
+        stored: &Fetched,
+        (data, limit): (&[u8], usize),
+        seqs: &RangeInclusive<u64>,
+        max_records: usize,
+    ) -> Result<Self, InvalidRecords> {
+        let mut chunk = Self {
+            last_seq: seqs.start() - 1,
+            ..Self::default()
+        };
+        let read = decode::read(data, limit, &mut |number, seen| {
+            let seq = stored.first_seq + u64::from(number);
+            if seqs.contains(&seq) && stored.gone.binary_search(&seq).is_err() {
+                chunk.last_seq = seq;
+                match seen {
+                    Seen::TooLarge => chunk.skipped.push((seq, Skip::TooLarge, 1)),
+                    Seen::Record(record) => chunk.push(
+                        outbound,
+                        seq,
+                        record.key,
+                        convert::block(&record).into(),
+                        Bytes::copy_from_slice(record.value.unwrap_or_default()),
+                    ),
+                }
+            }
+            if chunk.is_full(max_records) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        match read {
+            Err(error @ InvalidRecords::TooLarge) if limit == decode::INLINE_BYTES => return Err(error),
+            Err(_) => chunk
+                .skipped
+                .push((chunk.last_seq + 1, Skip::Unreadable, seqs.end() - chunk.last_seq)),
+            Ok(()) if chunk.is_full(max_records) => return Ok(chunk),
+            Ok(()) => {}
+        }
+        Ok(Self {
+            last_seq: *seqs.end(),
+            ..chunk
+        })
+    }
+
+    fn push(&mut self, outbound: &Outbound, seq: u64, key: Option<&[u8]>, headers: Bytes, payload: Bytes) {
+        let bytes = headers.len() + payload.len();
+        self.bytes += bytes;
+        match outbound.template.subject_for(key) {
+            Err(reason) => self.skipped.push((seq, reason, 1)),
+            Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, Skip::TooLarge, 1)),
+            Ok(subject) if !outbound.owner.may_publish(&subject) => self.skipped.push((seq, Skip::Denied, 1)),
+            Ok(subject) => {
+                self.bytes += subject.len();
+                self.messages.push(Forwarded {
+                    seq,
+                    origin: Origin::KAFKA,
+                    subject: subject.into(),
+                    headers,
+                    payload,
+                });
+            }
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.messages.len() + self.skipped.len()
+    }
+
+    fn is_full(&self, max_records: usize) -> bool {
+        self.len() >= max_records || self.bytes >= CHUNK_BYTES
+    }
+}

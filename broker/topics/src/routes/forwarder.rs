@@ -1,0 +1,228 @@
+//! `mainstem.to`: a task on each partition's leader publishes its committed records.
+//!
+//! The position is committed after the destinations have the records, so a new leader may resend some. Durable destinations drop those
+//! by their forwarding marks, which also makes it harmless if two nodes forward for a moment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use mainstem_routing::{ForwardError, Forwarder};
+use mainstem_streams::{Error, Level4, Place, StreamRef};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::chunk::Chunk;
+use super::position;
+use crate::service::{Topics, count};
+use crate::topic::Topic;
+
+const MAX_CHUNK_RECORDS: usize = 2048;
+const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
+const FINAL_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Keeps a forwarder running for each partition that this node leads.
+pub(crate) async fn supervise(store: Arc<Topics>) {
+    let (mut changes, mut leads) = (store.routes.changes.subscribe(), store.streams.lead_changes());
+    let (mut tasks, mut running) = (JoinSet::new(), HashMap::default());
+    loop {
+        // Dropping a sender stops its task.
+        let mut obsolete = std::mem::take(&mut running);
+        for (account, route) in store.routes.forwarded() {
+            let partitions = (0..route.topic.partitions)
+                .filter_map(|number| route.topic.partition(&store.streams, &account, number as i32));
+            for stream in partitions.filter(|stream| store.streams.place_of(stream) == Place::Here) {
+                let id = stream.id();
+                let stop = obsolete
+                    .remove(&id)
+                    .filter(|stop: &oneshot::Sender<()>| !stop.is_closed())
+                    .unwrap_or_else(|| {
+                        let (stop, stopped) = oneshot::channel();
+                        tasks.spawn(
+                            Partition {
+                                store: Arc::clone(&store),
+                                topic: route.topic.clone(),
+                                stream,
+                                offset: watch::Sender::default(),
+                            }
+                            .run(stopped),
+                        );
+                        stop
+                    });
+                running.insert(id, stop);
+            }
+        }
+        drop(obsolete);
+        // Changes come in bursts, one per partition.
+        sleep(MIN_BACKOFF).await;
+        tokio::select! {
+            _ = changes.changed() => {}
+            _ = leads.changed() => {}
+            Some(_) = tasks.join_next() => while tasks.try_join_next().is_some() {},
+        }
+    }
+}
+
+struct Partition {
+    store: Arc<Topics>,
+    topic: Topic,
+    stream: StreamRef,
+    /// The next offset, which equals the last forwarded sequence; `None` until it is loaded.
+    offset: watch::Sender<Option<u64>>,
+}
+
+/// What one attempt leaves to the next.
+#[derive(Default)]
+struct State {
+    /// Counts the partition as stalled.
+    stall: Option<Arc<()>>,
+    /// Kept after a success: it tracks whether live subscribers keep up.
+    forwarder: Option<Forwarder>,
+}
+
+impl Partition {
+    async fn run(self, stopped: oneshot::Receiver<()>) {
+        let mut committed = None;
+        tokio::select! {
+            _ = stopped => {}
+            () = self.forward() => {}
+            () = self.keep_committing(&mut committed) => {}
+        }
+        // If this fails, the next forwarder resends a little more.
+        let _ = timeout(FINAL_COMMIT_TIMEOUT, self.commit(&mut committed)).await;
+    }
+
+    /// Returns when another node leads the partition.
+    async fn forward(&self) {
+        let (mut max_records, mut backoff, mut state, mut logged) =
+            (MAX_CHUNK_RECORDS, MIN_BACKOFF, State::default(), None::<Instant>);
+        while self.store.streams.place_of(&self.stream) == Place::Here {
+            match self.step(max_records, &mut state).await {
+                Ok(()) => {
+                    (max_records, backoff, state.stall) =
+                        (MAX_CHUNK_RECORDS.min(2 * max_records), MIN_BACKOFF, None)
+                }
+                Err(error) => {
+                    state.stall = Some(Arc::clone(&self.store.routes.stalled));
+                    if backoff == MAX_BACKOFF && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+                        logged = Some(Instant::now());
+                        tracing::warn!(account = &**self.stream.account(), stream = &**self.stream.name(), %error, "mainstem.to is stalled; retrying");
+                    }
+                    sleep(backoff).await;
+                    // A nearly full destination accepts only small chunks.
+                    (max_records, backoff) = (max_records.div_ceil(4), MAX_BACKOFF.min(2 * backoff));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Forwards one chunk, or waits until there may be one. A waiting forwarder is not stalled.
+    async fn step(&self, max_records: usize, state: &mut State) -> Result<(), ForwardError> {
+        let Topics { streams, routes, .. } = &*self.store;
+        let (account, name) = (self.stream.account(), self.stream.name());
+        let (level, offset) = (self.level().await?, self.load().await?);
+        let (mut changes, mut growth) = (routes.changes.subscribe(), streams.growth(account, name)?);
+        let ends = streams.ends(account, name)?;
+        if ends.stable_seq <= offset {
+            state.stall = None;
+            // The end of a transaction takes a sequence too.
+            growth.reaches(ends.last_seq + 1).await;
+            let has_grown = streams.ends(account, name)?.last_seq > ends.last_seq;
+            return if has_grown {
+                Ok(())
+            } else {
+                Err(Error::NotAvailable.into())
+            };
+        }
+        let Some(outbound) = routes.outbound(account, &self.topic) else {
+            state.stall = None;
+            // `routes` keeps the sender alive.
+            let _ = changes.changed().await;
+            return Ok(());
+        };
+        let _permits = (outbound.chunks.acquire().await, routes.chunks.acquire().await);
+        let table = routes.router.routes(account);
+        table.ready().await?;
+        let chunk = Chunk::read(
+            streams,
+            &self.stream,
+            &outbound,
+            offset + 1..=ends.stable_seq,
+            max_records,
+        )
+        .await?;
+        if routes
+            .outbound(account, &self.topic)
+            .is_none_or(|now| !Arc::ptr_eq(&now, &outbound))
+        {
+            // The setting or its owner's permissions changed meanwhile.
+            return Ok(());
+        }
+        let (mut forwarder, forwarded) = (
+            state
+                .forwarder
+                .take()
+                .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), level)),
+            chunk.messages.len(),
+        );
+        forwarder.send(&outbound.owner, chunk.messages).await?;
+        forwarder.complete().await?;
+        state.forwarder = Some(forwarder);
+        count(&routes.shared.stats.forwarded, forwarded as u64);
+        for (seq, reason, records) in chunk.skipped {
+            routes
+                .shared
+                .stats
+                .skip(account, name, Some(seq - 1), reason, records);
+        }
+        self.offset.send_replace(Some(chunk.last_seq));
+        Ok(())
+    }
+
+    async fn level(&self) -> Result<Level4, Error> {
+        if !self.store.streams.is_enabled(self.stream.account()) {
+            return Err(Error::AccountDisabled);
+        }
+        self.store.streams.level_4().await?.ok_or(Error::NotAvailable)
+    }
+
+    /// Without a committed offset, forwarding starts at the earliest record.
+    async fn load(&self) -> Result<u64, Error> {
+        if let Some(offset) = *self.offset.borrow() {
+            return Ok(offset);
+        }
+        let (streams, stream) = (&self.store.streams, &self.stream);
+        let committed = position::exchange(&self.store, self.level().await?, stream, None).await?;
+        streams.catch_up(stream.account(), stream.name()).await?;
+        let ends = streams.ends(stream.account(), stream.name())?;
+        let offset = committed
+            .unwrap_or(ends.start_seq.saturating_sub(1))
+            .min(ends.last_seq);
+        self.offset.send_replace(Some(offset));
+        Ok(offset)
+    }
+
+    async fn keep_committing(&self, committed: &mut Option<u64>) {
+        let mut offset = self.offset.subscribe();
+        while offset.wait_for(|offset| offset != committed).await.is_ok() {
+            let delay = self
+                .commit(committed)
+                .await
+                .map_or(MAX_BACKOFF, |()| COMMIT_INTERVAL);
+            sleep(delay).await;
+        }
+    }
+
+    async fn commit(&self, committed: &mut Option<u64>) -> Result<(), Error> {
+        let offset = *self.offset.borrow();
+        if offset != *committed {
+            *committed = position::exchange(&self.store, self.level().await?, &self.stream, offset).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! A forwarder's position is the committed offset of the group `mainstem.to.<topic>`, so that stock tools show its lag.
+
+use std::sync::Arc;
+
+use mainstem_rpc::topics::{PositionRequest, PositionResponse};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, Level4, Place, StreamRef};
+use wire_kafka::ErrorCode;
+
+use super::rules::TO;
+use crate::admin::Operation;
+use crate::groups::offsets::{self, Committed};
+use crate::scope::Scope;
+use crate::service::Topics;
+use crate::topic;
+
+const GROUP_PREFIX: &str = "mainstem.to.";
+
+/// Commits `offset` if there is one, and returns the committed offset.
+pub(super) async fn exchange(
+    store: &Arc<Topics>,
+    level: Level4,
+    partition: &StreamRef,
+    offset: Option<u64>,
+) -> Result<Option<u64>, Error> {
+    let (streams, account) = (&store.streams, partition.account());
+    let _permit = store.routes.position_requests.acquire().await;
+    let table = match streams.find(account, offsets::STREAM) {
+        Ok(table) => table,
+        Err(_) => offsets::stream(streams, account).await?,
+    };
+    let request = PositionRequest {
+        stream: partition.id().0,
+        offset,
+    };
+    let response = match streams.place_when_led(&table).await {
+        Place::There(node) => streams
+            .call(level, node, &request)
+            .await
+            .inspect_err(|_| streams.forget_leader(account, offsets::STREAM, node))?,
+        Place::Here | Place::Nowhere => serve(Arc::clone(store), request)
+            .await
+            .ok_or(Error::NotAvailable)?,
+    };
+    Ok(response.offset)
+}
+
+/// The coordinator's side.
+pub(crate) async fn serve(
+    store: Arc<Topics>,
+    PositionRequest { stream, offset }: PositionRequest,
+) -> Option<PositionResponse> {
+    let source = store.streams.by_id(StreamId(stream))?;
+    let partition = topic::partition_of(source.name())?;
+    let group = store
+        .group(source.account(), &format!("{GROUP_PREFIX}{}", partition.0))
+        .ok()?;
+    if let Some(next) = offset {
+        let committed = Committed {
+            offset: next as i64,
+            leader_epoch: -1,
+            metadata: String::new(),
+            stream,
+        };
+        group
+            .commit(&store, [(partition, committed)].into(), u64::MAX)
+            .await
+            .ok()?;
+        return Some(PositionResponse { offset });
+    }
+    let mut cached = group.offsets.lock().await;
+    let loaded = group.loaded(&store, cached.take()).await.ok()?;
+    let found = cached
+        .insert(loaded)
+        .0
+        .get(&partition)
+        .filter(|(_, committed)| committed.stream == stream);
+    Some(PositionResponse {
+        offset: found.and_then(|(_, committed)| committed.offset.try_into().ok()),
+    })
+}
+
+impl Scope<'_> {
+    /// Moving a forwarder's position skips or repeats records. Only those who may configure the topic can, while it is not forwarded.
+    pub(crate) fn check_forwarder_group(&self, group: &str) -> Result<(), ErrorCode> {
+        let Some(name) = group.strip_prefix(GROUP_PREFIX) else {
+            return Ok(());
+        };
+        let is_active = self
+            .topic(name)
+            .is_some_and(|topic| topic.config.metadata.contains_key(TO));
+        match !is_active && self.may_administer(Operation::Update, &topic::stream_of(name, 0)) {
+            true => Ok(()),
+            false => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
+        }
+    }
+}

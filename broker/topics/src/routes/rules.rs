@@ -1,0 +1,205 @@
+//! The routing settings in a topic's metadata: syntax, ownership, permissions and cycles.
+
+use std::sync::Arc;
+
+use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::subject;
+use mainstem_streams::config::StreamConfig;
+use wire_kafka::ErrorCode;
+
+use super::Partitioner;
+use super::pattern::Pattern;
+use crate::error::{Refused, refused};
+use crate::groups::offsets;
+use crate::orders::Change;
+use crate::scope::Scope;
+use crate::topic::Topic;
+
+pub(crate) const FROM: &str = "mainstem.from";
+pub(crate) const TO: &str = "mainstem.to";
+pub(crate) const PARTITIONER: &str = "mainstem.partitioner";
+pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
+/// Appended to a setting's name, the key of the user who set it.
+const OWNER: &str = ".owner";
+const MAX_FILTERS: usize = 32;
+
+/// Whether this is the metadata key of a routing setting or of its owner.
+pub(crate) fn is_stored(key: &str) -> bool {
+    SETTINGS.contains(&key.strip_suffix(OWNER).unwrap_or(key))
+}
+
+pub(crate) fn is_routed(config: &StreamConfig) -> bool {
+    config.metadata.contains_key(FROM) || config.metadata.contains_key(TO)
+}
+
+pub(super) fn owner<'a>(config: &'a StreamConfig, setting: &str) -> Option<&'a str> {
+    config
+        .metadata
+        .get(&*format!("{setting}{OWNER}"))
+        .map(|user| &**user)
+}
+
+fn parse(setting: &str, value: &str) -> Result<Vec<Pattern>, &'static str> {
+    match setting {
+        FROM if value.split(',').count() > MAX_FILTERS => Err("too many filters"),
+        FROM => value.split(',').map(str::trim).map(Pattern::parse).collect(),
+        TO => Ok(vec![Pattern::parse_template(value)?]),
+        PARTITIONER if Partitioner::parse(value).is_none() => Err("expected murmur2 or crc32"),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// Empty if the setting is absent, or was made invalid through the JetStream API.
+pub(crate) fn patterns(config: &StreamConfig, setting: &str) -> Vec<Pattern> {
+    config
+        .metadata
+        .get(setting)
+        .and_then(|value| parse(setting, value).ok())
+        .unwrap_or_default()
+}
+
+/// Stores a value, or removes an empty one.
+pub(crate) fn take(config: &mut StreamConfig, key: &str, value: Option<&str>) -> Result<(), String> {
+    match value.filter(|value| !value.is_empty()) {
+        Some(value) => {
+            parse(key, value).map_err(|why| format!("invalid value for {key}: {why}"))?;
+            config.metadata.insert(key.into(), value.into())
+        }
+        None => config.metadata.remove(key),
+    };
+    Ok(())
+}
+
+/// An owner must be allowed to do by hand all that the setting does.
+pub(super) fn permits(owner: &Principal, topic: &Topic, setting: &str) -> bool {
+    patterns(&topic.config, setting)
+        .iter()
+        .all(|Pattern { filter, .. }| match setting {
+            FROM => topic.may_write(owner) && owner.may_receive_all(filter, Reach::Topics),
+            _ => topic.may_read(owner) && owner.may_publish_all(filter, Reach::Topics),
+        })
+}
+
+/// A topic with its settings parsed.
+pub(super) struct Route {
+    pub(super) topic: Topic,
+    pub(super) from: Vec<Pattern>,
+    pub(super) to: Option<Pattern>,
+}
+
+impl Route {
+    pub(super) fn new(topic: Topic) -> Self {
+        Self {
+            from: patterns(&topic.config, FROM),
+            to: patterns(&topic.config, TO).pop(),
+            topic,
+        }
+    }
+
+    /// Only a topic that both captures and forwards can be part of a cycle.
+    pub(super) fn is_relay(&self) -> bool {
+        self.to.is_some() && !(self.from.is_empty() && self.topic.config.subjects.is_empty())
+    }
+
+    fn feeds(&self, other: &Self) -> bool {
+        self.to.as_ref().is_some_and(|to| {
+            other.from.iter().any(|from| from.overlaps(&to.filter))
+                || other
+                    .topic
+                    .config
+                    .subjects
+                    .iter()
+                    .any(|filter| subject::collide(filter.as_bytes(), &to.filter))
+        })
+    }
+
+    /// The topic, possibly this one, through which this topic's records could return to it.
+    pub(super) fn cycle<'a>(&'a self, relays: &'a [Arc<Self>]) -> Option<&'a str> {
+        let mut unvisited: Vec<&Self> = relays
+            .iter()
+            .map(|other| &**other)
+            .filter(|other| other.topic.name != self.topic.name)
+            .collect();
+        let mut reached = vec![self];
+        while let Some(route) = reached.pop() {
+            if route.feeds(self) {
+                return Some(&route.topic.name);
+            }
+            reached.extend(unvisited.extract_if(.., |other| route.feeds(other)));
+        }
+        None
+    }
+}
+
+impl Scope<'_> {
+    /// Validates a change of settings, adds the owners of its routes to it, and returns the resulting configuration.
+    pub(crate) async fn check_change(
+        &self,
+        topic: &Topic,
+        change: &mut Change,
+        validate_only: bool,
+    ) -> Result<StreamConfig, Refused> {
+        let invalid = |why: String| (ErrorCode::INVALID_CONFIG, why);
+        if let Some((name, _)) = change.settings.iter().find(|(name, _)| name.ends_with(OWNER)) {
+            return Err(invalid(format!("unknown topic config {name:.100}")));
+        }
+        let config = change.apply(&topic.config)?;
+        if !change.settings.iter().any(|(name, _)| is_stored(name)) {
+            return Ok(config);
+        }
+        if !topic.is_own() {
+            return Err(invalid(
+                "routing settings require a topic that was created through Kafka".into(),
+            ));
+        }
+        let route = Route::new(Topic {
+            config: config.into(),
+            ..topic.clone()
+        });
+        for setting in [FROM, TO] {
+            if change.settings.iter().any(|(name, _)| name == setting) {
+                let owner = self.owner_after(topic, &route.topic, setting)?;
+                change.settings.push((format!("{setting}{OWNER}"), owner));
+            }
+        }
+        let streams = &self.store.streams;
+        streams.refresh().await.map_err(refused)?;
+        if let Some(last) = route.cycle(&self.store.routes.relays(self.account())) {
+            return Err(invalid(format!(
+                "routing cycle: the topic would capture its own records from {TO} of topic {last}"
+            )));
+        }
+        // Activating the format ends rollback, which a dry run must not do.
+        if !validate_only {
+            let level = streams.level_4().await.map_err(refused)?;
+            level.ok_or_else(|| {
+                invalid("routing settings require format 4: upgrade all nodes first".into())
+            })?;
+            if route.to.is_some() {
+                offsets::stream(streams, self.account()).await.map_err(refused)?;
+            }
+        }
+        change.apply(&topic.config)
+    }
+
+    fn owner_after(&self, before: &Topic, after: &Topic, setting: &str) -> Result<Option<String>, Refused> {
+        let owner = match after.config.metadata.get(setting) {
+            None => None,
+            Some(_) if permits(self.principal, after, setting) => self.principal.user(),
+            // AlterConfigs repeats the settings that it keeps.
+            value if value == before.config.metadata.get(setting) => owner(&before.config, setting),
+            Some(_) => {
+                let needed = if setting == FROM {
+                    "produce to the topic and subscribe"
+                } else {
+                    "consume the topic and publish"
+                };
+                return Err((
+                    ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+                    format!("{setting} requires permission to {needed} to all of its subjects"),
+                ));
+            }
+        };
+        Ok(owner.map(str::to_owned))
+    }
+}

@@ -1,0 +1,68 @@
+//! Counting and logging what routes forward and skip.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Each reason is logged at most this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+const LABELS: [&str; 7] = [
+    "no_key",
+    "invalid_key",
+    "too_large",
+    "unreadable",
+    "denied",
+    "retention",
+    "missing_partition",
+];
+
+/// Why a record is left out, in the order of [`LABELS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Skip {
+    NoKey,
+    InvalidKey,
+    TooLarge,
+    Unreadable,
+    Denied,
+    Retention,
+    MissingPartition,
+}
+
+#[derive(Default)]
+pub(super) struct Stats {
+    pub(super) forwarded: AtomicU64,
+    /// For each reason, the count and the time of the last log line.
+    skipped: Mutex<[(u64, Option<Instant>); LABELS.len()]>,
+}
+
+impl Stats {
+    pub(super) fn skip(&self, account: &str, stream: &str, offset: Option<u64>, reason: Skip, count: u64) {
+        let (total, logged) =
+            &mut self.skipped.lock().unwrap_or_else(PoisonError::into_inner)[reason as usize];
+        *total += count;
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::warn!(
+                account,
+                stream,
+                offset,
+                reason = LABELS[reason as usize],
+                count,
+                total = *total,
+                "topic route skipped records"
+            );
+        }
+    }
+
+    pub(super) fn skipped(&self) -> Vec<(&'static str, u64)> {
+        LABELS
+            .into_iter()
+            .zip(
+                self.skipped
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .map(|(total, _)| total),
+            )
+            .collect()
+    }
+}
