@@ -151,6 +151,7 @@ mod tests {
             mainstem_message::with_delay_elapsed(&block),
             b"NATS/1.0\r\nx-delay: -5000\r\nkind: a\r\n\r\n"
         );
-        assert_eq!(waited(&waited(&block)), waited(&block));
+        let elapsed = mainstem_message::with_delay_elapsed(&block);
+        assert_eq!(mainstem_message::with_delay_elapsed(&elapsed), elapsed);
     }
 }
