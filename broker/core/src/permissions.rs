@@ -298,7 +298,7 @@ mod tests {
         Permissions::compile(&Config {
             publish: side.clone(),
             subscribe: side,
-            allow_responses: None,
+            ..Config::default()
         })
     }
 

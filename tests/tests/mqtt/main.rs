@@ -6,6 +6,7 @@ mod cluster;
 mod connect;
 mod crash;
 mod flow;
+mod imported_users;
 mod limits;
 mod malformed;
 mod nats;
