@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use crate::block::{self, FIRST_LINE, Header, LINE_END, LITERAL_PADDING, Line, Tag};
+use crate::block::{self, FIRST_LINE, Header, LINE_END, LITERAL_PADDING, Line, Tag, Writer};
 use crate::escape::{self, Part};
-use crate::table::{self, MQTT_CORRELATION};
+use crate::table::{self, EXPIRATION, MQTT_CORRELATION, PRIORITY};
 
 /// Whether [`encode`] changes a client's headers. Does not allocate.
 pub fn needs_encoding(headers: &[u8]) -> bool {
@@ -19,6 +19,22 @@ pub fn encode(headers: &[u8]) -> Vec<u8> {
     rewrite(headers, Line::is_ambiguous, |line, out| {
         append(out, [line.name, b":", LITERAL_PADDING, line.rest]);
     })
+}
+
+/// The headers with which a publisher to `$QUEUE.NAME` explicitly sets a property. The broker never writes them.
+const QUEUE_PROPERTIES: [(&str, &str); 2] = [("AMQP-Expiration", EXPIRATION), ("AMQP-Priority", PRIORITY)];
+
+/// As [`encode`], for a message that is published directly to a queue.
+pub fn encode_for_queue(headers: &[u8]) -> Vec<u8> {
+    let mut writer = Writer::default();
+    for line in block::lines(&encode(headers)) {
+        let property = QUEUE_PROPERTIES.iter().find(|(header, _)| line.is(header));
+        match property.zip(line.decode().number::<u64>()) {
+            Some(((_, name), value)) => writer.property(name, value.to_string()),
+            None => writer.copy(line),
+        }
+    }
+    writer.finish()
 }
 
 /// The headers for a client; borrowed if the block has no tags.

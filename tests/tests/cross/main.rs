@@ -1,6 +1,8 @@
 //! Tables that cross all five protocols, on one node and on three. Each test reports all its failing cells.
 
 mod brokers;
+mod headers;
 mod limits;
 mod matrix;
 mod permissions;
+mod routing;

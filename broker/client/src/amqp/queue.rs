@@ -237,6 +237,12 @@ impl Server {
         };
         let mut map = HeaderMap::new();
         for (name, value) in headers {
+            // Under their own names, these two would be user headers.
+            let name = match &*name {
+                "expiration" => "AMQP-Expiration",
+                "priority" => "AMQP-Priority",
+                name => name,
+            };
             let name: async_nats::HeaderName = name
                 .parse()
                 .with_context(|| format!("invalid header name {name:?}"))?;

@@ -46,6 +46,8 @@ pub(crate) struct Content {
     user: Option<Box<[u8]>>,
     /// Its properties have headers of their own.
     pub(crate) has_headers: bool,
+    /// It was admitted by `allow_responses`.
+    pub(crate) is_response: bool,
     /// As they came.
     pub(crate) properties: Vec<u8>,
     priority: u8,
@@ -328,7 +330,7 @@ pub(crate) fn send(
     let sharing = level.map(|level| connection.local.own.batch.borrow_mut().share(level));
     for stream in queues {
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
-        let message = store::message(&subject, &headers, &content.body);
+        let message = store::message(store.as_deref(), &subject, &headers, &content.body);
         if let Some(store) = store.as_ref().filter(|store| store.queues.keeps_refused(stream)) {
             let node = Arc::clone(&store.node);
             let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {

@@ -1,7 +1,9 @@
 //! Applies the shared [`permissions`] and the account's limits to publishes, and words their refusals.
 
+use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_queues::permissions::{self, Denied};
+use mainstem_queues::{subject_of, topics};
 
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
@@ -19,11 +21,26 @@ pub(crate) fn check(
 
 /// Checks the routing key, and those in `CC` and `BCC`.
 pub(crate) fn of_publish(connection: &Connection, content: &Content) -> Result<(), Refusal> {
+    if content.is_response {
+        return Ok(());
+    }
     check(connection, |who| {
         content
             .keys()
             .try_for_each(|key| permissions::publish(who, &content.exchange, key))
     })
+}
+
+/// Whether `allow_responses` permits the message. Uses up a response.
+pub(crate) fn admit_response(conn: &Conn, content: &Content) -> bool {
+    let subject = match &*content.exchange {
+        "" => Some(subject_of(&String::from_utf8_lossy(&content.key)).into_bytes()),
+        topics::EXCHANGE => topics::routed_subject(&content.key),
+        _ => None,
+    };
+    conn.restricts_publish()
+        && content.more_keys.is_empty()
+        && subject.is_some_and(|subject| conn.admit_publish(&subject))
 }
 
 pub(crate) fn of_payload(connection: &Connection, bytes: usize) -> Result<(), Refusal> {

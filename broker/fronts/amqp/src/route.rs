@@ -18,7 +18,7 @@ use crate::publish::{self, Content};
 use crate::queue::{self, task};
 use crate::replies;
 use crate::rights;
-use crate::store::Store;
+use crate::store::{MAX_SHORT_BLOCK_BYTES, Store};
 use crate::topic;
 
 /// Headers with more routing keys; the second one is for nobody's eyes.
@@ -42,8 +42,50 @@ pub(crate) fn publish(
     if content.has_headers {
         content.more_keys = more_keys(&mut content)?;
     }
-    rights::of_publish(connection, &content)?;
+    if let Err(refusal) = rights::of_publish(connection, &content) {
+        if !rights::admit_response(conn, &content) {
+            return Err(refusal);
+        }
+        content.is_response = true;
+    }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    if !has_long_headers(&content) || store.streams.try_level_4().is_some() {
+        return route(connection, conn, number, content, store);
+    }
+    let work = async move {
+        match store.streams.level_4().await {
+            Ok(Some(_)) => Ok(store),
+            Ok(None) => Err(Refusal::precondition(
+                "headers over 64 KiB require all nodes to be upgraded",
+            )),
+            Err(error) => Err(Refusal::new(
+                ReplyCode::RESOURCE_ERROR,
+                format!("cannot store the message: {error}"),
+            )),
+        }
+    };
+    task(
+        connection,
+        (number, publish::METHOD),
+        work,
+        move |connection, conn, store| route(connection, conn, number, content, store),
+    )
+}
+
+fn has_long_headers(content: &Content) -> bool {
+    let place = Some((&*content.exchange, &*content.key));
+    // Percent-encoding and the base64 copy together take less than five bytes per byte.
+    content.properties.len() > MAX_SHORT_BLOCK_BYTES / 5
+        && mainstem_message::amqp::encode(place, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
+}
+
+fn route(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: Content,
+    store: Arc<Store>,
+) -> Result<(), Refusal> {
     if content.exchange.is_empty() {
         let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
         let names = names.collect();

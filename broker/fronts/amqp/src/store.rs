@@ -49,12 +49,22 @@ impl Store {
     }
 }
 
-pub(crate) fn message<'a>(subject: &'a [u8], headers: &'a [u8], payload: &'a [u8]) -> Publish<'a> {
+/// Longer header blocks need format 4.
+pub(crate) const MAX_SHORT_BLOCK_BYTES: usize = u16::MAX as usize;
+
+pub(crate) fn message<'a>(
+    store: Option<&Store>,
+    subject: &'a [u8],
+    headers: &'a [u8],
+    payload: &'a [u8],
+) -> Publish<'a> {
+    let is_long = headers.len() > MAX_SHORT_BLOCK_BYTES
+        && store.is_some_and(|store| store.streams.try_level_4().is_some());
     let native = Native {
         origin: Origin::AMQP,
         subject,
         headers,
-        properties: b"",
+        properties: if is_long { Native::LONG_HEADERS } else { b"" },
         payload,
     };
     Publish {

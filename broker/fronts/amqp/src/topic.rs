@@ -86,7 +86,7 @@ pub(crate) fn publish(
 ) -> Option<bool> {
     let routes = routes(connection);
     let sender = Sender {
-        is_delegated: &*content.exchange != topics::EXCHANGE,
+        is_delegated: content.is_response || &*content.exchange != topics::EXCHANGE,
         ..Sender::new(&connection.local.worker, conn, routes.as_ref())
     };
     let ack = (!ticket.is_empty()).then_some(Ack {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
-use mainstem_core::{Conn, Entry, Picked, Run};
+use mainstem_core::{Conn, Entry, Picked, Run, Span};
 use mainstem_front::Progress;
 use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 
@@ -18,7 +18,6 @@ use crate::connection::{Connection, Local, WithClient};
 use crate::error::{CloseReason, in_connack};
 use crate::front::count;
 use crate::scram::Scram;
-use crate::store::Shelf;
 use crate::tickets::{Kind, Told};
 use crate::{connect, encoder, outbox, publish, saved, scram, shares, storing, subscribe};
 
@@ -275,16 +274,20 @@ pub(crate) fn pick(
     {
         live.insert(run.subject.into());
     }
+    // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
+    let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
+        && client
+            .shelf
+            .as_ref()
+            .is_some_and(|shelf| shelf.routes.is_captured(run.subject));
     // Its session gets it from the stream.
     let is_fed = |entry: &Entry| {
-        let is_stored = || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize]);
-        let is_acknowledged =
-            |shelf: &Arc<Shelf>| !entry.reply.is_empty() && shelf.routes.is_captured(run.subject);
-        is_stored() || client.shelf.as_ref().is_some_and(is_acknowledged)
+        (hides_reply && !entry.reply.is_empty())
+            || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize])
     };
     let is_any_fed = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_fed);
     let mut aliases = client.own_aliases.borrow_mut();
-    if !is_any_fed && !aliases.are_wanted() && client.max_packet_bytes == usize::MAX {
+    if !is_any_fed && !hides_reply && !aliases.are_wanted() && client.max_packet_bytes == usize::MAX {
         return Picked::All;
     }
     let mut written = 0;
@@ -292,6 +295,14 @@ pub(crate) fn pick(
         if is_any_fed && is_fed(entry) {
             continue;
         }
+        let entry = &if hides_reply {
+            Entry {
+                reply: Span::default(),
+                ..*entry
+            }
+        } else {
+            *entry
+        };
         let encoder = encoder::of(client.version);
         match encoder.one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
             true => written += 1,

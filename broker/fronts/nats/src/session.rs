@@ -257,7 +257,11 @@ fn publish<'a>(
 #[cold]
 fn send_converted(connection: &Connection, conn: &Rc<Conn>, mode: &Mode, message: Publish<'_>) {
     let (headers, payload) = message.body.split_at(message.header_len);
-    let (mut subject, mut block) = (message.subject, nats::encode(headers));
+    let mut subject = message.subject;
+    let mut block = match subject.starts_with(b"$QUEUE.") {
+        true => nats::encode_for_queue(headers),
+        false => nats::encode(headers),
+    };
     let correlated = Correlated::of_subject(subject);
     if let Some(correlated) = &correlated {
         subject = &correlated.subject;

@@ -10,7 +10,10 @@ use mainstem_front::address;
 use mainstem_message::reply::{self, Correlated};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};
-use mainstem_queues::{MAX_COPIED_BYTES, Ticket, permissions, priority_of, subject_by_priority};
+use mainstem_queues::{
+    MAX_COPIED_BYTES, Ticket, name_of, permissions, priority_of, subject_by_priority, subject_of,
+    subject_of_stream,
+};
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Routes, Sender};
 use mainstem_streams::{FrontId, Level2, Published, Sharing, StreamRef};
@@ -140,7 +143,10 @@ pub(crate) fn authorize(
             !is_reserved(name.as_bytes())
                 && (!conn.restricts_publish() || conn.may_publish(&destination::subject_of(name)))
         }
-        Destination::Queue(wish) => permissions::publish(who, "", wish.name.as_bytes()).is_ok(),
+        Destination::Queue(wish) => {
+            permissions::publish(who, "", wish.name.as_bytes()).is_ok()
+                || conn.may_publish(subject_of(&wish.name).as_bytes())
+        }
         Destination::Exchange(route) => {
             permissions::publish(who, &route.exchange, route.key.as_bytes()).is_ok()
         }
@@ -289,6 +295,14 @@ pub(crate) fn dispatch(
     payload: Payload<'_>,
     number: u64,
 ) -> Result<(), Refusal> {
+    // Uses up a response; for a topic, the core does that.
+    if let [queue] = &message.queues[..]
+        && !message.from_exchange
+        && conn.restricts_publish()
+        && !conn.admit_publish(subject_of_stream(queue).as_bytes())
+    {
+        return Err(Refusal::Forbidden(format!("/queue/{}", name_of(queue))));
+    }
     let ticket = Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
-use mainstem_core::{Conn, Picked, Run};
+use mainstem_core::{Conn, Entry, Picked, Run, Span};
 use mainstem_front::Progress;
 use mainstem_queues::consumers;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
@@ -218,7 +218,10 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
     if id.is_wild && run.subject.first() == Some(&b'$') {
         return Picked::Written(0);
     }
-    if !id.selects {
+    // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
+    let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
+        && send::routes(connection).is_some_and(|routes| routes.is_captured(run.subject));
+    if !id.selects && !hides_reply {
         return Picked::All;
     }
     let session = connection.session.borrow();
@@ -229,13 +232,21 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
             Subscribed::Live { selector, .. } => selector.as_ref(),
             Subscribed::Queue(_) | Subscribed::Durable(_) | Subscribed::Bound { .. } => None,
         });
-    let (Some(selector), Some(version)) = (selector, session.version) else {
+    let Some(version) = session.version else {
         return Picked::All;
     };
     let mut written = 0;
     for entry in run.entries {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
-        if selection::selects(selector, block) {
+        if selector.is_none_or(|selector| selection::selects(selector, block)) {
+            let entry = &if hides_reply {
+                Entry {
+                    reply: Span::default(),
+                    ..*entry
+                }
+            } else {
+                *entry
+            };
             encoder::of(version).one(out, run, entry, &id, payload);
             written += 1;
         }
