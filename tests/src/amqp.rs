@@ -44,6 +44,8 @@ pub enum Login<'a> {
 /// A connection with one channel.
 #[derive(Debug)]
 pub struct Client<S = TcpStream> {
+    /// Sets the flag on publishes.
+    pub mandatory: bool,
     stream: S,
     input: Vec<u8>,
     /// What came while an answer was waited for.
@@ -89,6 +91,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// The broker refuses, in its words.
     pub async fn login(stream: S, login: Login<'_>) -> Result<Self> {
         let mut client = Self {
+            mandatory: false,
             stream,
             input: Vec::new(),
             events: VecDeque::new(),
@@ -370,7 +373,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let mut publish = vec![0, 0];
         short(&mut publish, exchange);
         short(&mut publish, key);
-        publish.push(0);
+        publish.push(self.mandatory.into());
         self.say(CHANNEL, (60, 40), &publish).await?;
         let mut header = b"\0\x3c\0\0".to_vec();
         header.extend((body.len() as u64).to_be_bytes());

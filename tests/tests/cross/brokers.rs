@@ -65,6 +65,10 @@ impl Brokers {
         }
     }
 
+    pub fn server(&self, node: usize) -> &Server {
+        &self.nodes[node].0
+    }
+
     pub fn await_ready(&self) -> Result<()> {
         for (server, _) in &self.nodes {
             retry(PATIENCE, || {

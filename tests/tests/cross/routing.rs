@@ -1,0 +1,325 @@
+//! Durable routing when a destination refuses, a publisher retries, or a node misses a new route.
+
+use std::net::SocketAddr;
+
+use anyhow::{Result, ensure};
+use mainstem_tests::amqp::{self, Event};
+use mainstem_tests::mqtt::{Login, Publish, Version};
+use mainstem_tests::protocols::{
+    Amqp, Client, Endpoint, Message, Mqtt, Nats, Property, Protocol, Stomp, retry,
+};
+use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::watch;
+use serde_json::json;
+
+use crate::brokers::{ADMIN, Brokers, in_parallel, user};
+
+const FILTER: &str = "orders.>";
+const SUBJECT: &str = "orders.new";
+/// The protocols whose durable destination is not a capturing stream.
+const READERS: [Protocol; 4] = [Protocol::Mqtt, Protocol::Amqp, Protocol::Stomp, Protocol::Kafka];
+
+fn start(nodes: usize) -> Result<(Brokers, Endpoint)> {
+    let brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
+    let node = brokers.endpoint(0, ADMIN);
+    Ok((brokers, node))
+}
+
+fn create_destinations(node: &Endpoint) -> Result<()> {
+    in_parallel(&READERS, |reader| {
+        node.connect(*reader)?.create_durable(reader.name(), FILTER)
+    })
+    .into_iter()
+    .collect()
+}
+
+/// The bodies before "end".
+fn drain(reader: &mut dyn Client) -> Result<Vec<String>> {
+    let bodies = std::iter::repeat_with(|| Ok(reader.receive()?.body));
+    bodies
+        .take_while(|body| !matches!(body, Ok(body) if body == "end"))
+        .collect()
+}
+
+fn expect_everywhere(node: &Endpoint, expected: &[&str]) -> Result<()> {
+    Stomp::connect(node)?.store(SUBJECT, &Message::new("end"))?;
+    for reader in READERS {
+        assert_eq!(
+            drain(&mut *node.resume(reader, reader.name(), FILTER)?)?,
+            expected,
+            "{reader}"
+        );
+    }
+    Ok(())
+}
+
+fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(work)
+}
+
+fn address(node: &Endpoint, protocol: Protocol) -> SocketAddr {
+    node.addresses[protocol as usize]
+}
+
+async fn raw_amqp(node: &Endpoint) -> Result<amqp::Client> {
+    let stream = tokio::net::TcpStream::connect(address(node, Protocol::Amqp)).await?;
+    amqp::Client::login(stream, amqp::Login::Plain(ADMIN, ADMIN)).await
+}
+
+#[test]
+fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()> {
+    let (mut brokers, node) = start(1)?;
+    let message = Message::new("retried").with_header("Nats-Msg-Id", "1");
+    let mut nats = Nats::connect(&node)?;
+    nats.prepare("orders")?;
+    // Only the stream has it, as after a crash between the two steps.
+    nats.store(SUBJECT, &message)?;
+    create_destinations(&node)?;
+    nats.store(SUBJECT, &message)?;
+    assert!(
+        nats.store(
+            SUBJECT,
+            &Message::new("refused").with_header("Nats-Expected-Last-Sequence", "7")
+        )
+        .is_err()
+    );
+    brokers.crash()?;
+    retry(PATIENCE, || Nats::connect(&node)?.store(SUBJECT, &message))?;
+    expect_everywhere(&node, &["retried"])
+}
+
+#[test]
+fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
+    let (mut brokers, node) = start(1)?;
+    create_destinations(&node)?;
+    let send = |dup| {
+        block_on(async {
+            let login = Login::v5("sensor").keeping_for(3600).user(ADMIN, ADMIN);
+            let mut wire = login.connect(address(&node, Protocol::Mqtt)).await?;
+            let publish = Publish {
+                packet_id: 1,
+                dup,
+                ..Publish::new("orders/new", "once").qos(2)
+            };
+            wire.send(publish.encode(Version::V5)).await?;
+            wire.expect_ack(5, 1).await
+        })
+    };
+    assert_eq!(send(false)?, 0);
+    brokers.crash()?;
+    assert_eq!(retry(PATIENCE, || send(true))?, 0);
+    expect_everywhere(&node, &["once"])
+}
+
+#[test]
+fn a_full_destination_refuses_every_publisher() -> Result<()> {
+    let (brokers, node) = start(1)?;
+    let mut stomp = Stomp::connect(&node)?;
+    stomp.command(
+        "SEND",
+        &[
+            ("destination", "/queue/full"),
+            ("x-max-length", "1"),
+            ("x-overflow", "reject-publish"),
+        ],
+    )?;
+    Amqp::connect(&node)?.bind_queue("full", "amq.topic", FILTER)?;
+    Nats::connect(&node)?.prepare("orders")?;
+    for (writer, text) in
+        Protocol::LIVE
+            .into_iter()
+            .zip(["stored as sequence 1", "0x97", "nack", "maximum messages"])
+    {
+        let error = node
+            .connect(writer)?
+            .store(SUBJECT, &Message::default())
+            .unwrap_err();
+        assert!(format!("{error:#}").contains(text), "{writer}: {error:#}");
+    }
+    brokers.server(0).await_log("failed to store a routed message")?;
+    assert!(
+        watch::text(brokers.server(0), "/metrics")?
+            .contains("mainstem_routing_failures_total{reason=\"full\"} 3")
+    );
+    Ok(())
+}
+
+#[test]
+fn indirect_paths_reach_every_destination() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    create_destinations(&node)?;
+    let (mut amqp, mut stomp, mut live) = (
+        Amqp::connect(&node)?,
+        Stomp::connect(&node)?,
+        Mqtt::connect(&node)?.qos(0),
+    );
+    live.subscribe(FILTER)?;
+    let mut arrives = |body| live.receive().map(|message| assert_eq!(message.body, body));
+    amqp.declare_exchange("fallback", "direct", &[("alternate-exchange", "amq.topic")])?;
+    amqp.declare_exchange("later", "x-delayed-message", &[("x-delayed-type", "topic")])?;
+    amqp.bind_exchange("amq.topic", "later", FILTER)?;
+    amqp.declare_queue(
+        "expiring",
+        &[
+            ("x-dead-letter-exchange", "amq.topic"),
+            ("x-dead-letter-routing-key", SUBJECT),
+        ],
+    )?;
+
+    amqp.publish_to("fallback", SUBJECT, &Message::new("alternate"))?;
+    arrives("alternate")?;
+    stomp.send("/exchange/later/orders.new", &Message::new("bound"))?;
+    arrives("bound")?;
+    amqp.publish_to(
+        "later",
+        SUBJECT,
+        &Message::new("delayed").with_header("x-delay", "20"),
+    )?;
+    arrives("delayed")?;
+    amqp.send("expiring", &Message::new("dead").with(Property::Expiry, "1"))?;
+    arrives("dead")?;
+    Mqtt::with_will(&node, SUBJECT, &Message::new("will"))?.disconnect()?;
+    arrives("will")?;
+    expect_everywhere(&node, &["alternate", "bound", "delayed", "dead", "will"])
+}
+
+#[test]
+fn transactions_publish_only_when_committed() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    create_destinations(&node)?;
+    block_on(async {
+        let mut amqp = raw_amqp(&node).await?;
+        amqp.begin().await?;
+        amqp.publish_by("amq.topic", SUBJECT, "amqp").await?;
+        amqp.commit().await?;
+        amqp.publish_by("amq.topic", SUBJECT, "uncommitted").await?;
+        amqp.declare("barrier").await
+    })?;
+    let mut stomp = Stomp::connect(&node)?;
+    for end in ["ABORT", "COMMIT"] {
+        stomp.command("BEGIN", &[("transaction", "t")])?;
+        stomp.publish(SUBJECT, &Message::new(end).with_header("transaction", "t"))?;
+        stomp.command(end, &[("transaction", "t")])?;
+    }
+    expect_everywhere(&node, &["amqp", "COMMIT"])
+}
+
+#[test]
+fn bindings_see_the_headers_of_other_protocols() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    let mut amqp = Amqp::connect(&node)?;
+    amqp.declare_exchange("spread", "x-consistent-hash", &[("hash-header", "shard")])?;
+    amqp.bind_exchange("spread", "amq.topic", FILTER)?;
+    for queue in ["a", "b"] {
+        amqp.declare_queue(queue, &[])?;
+        amqp.bind_queue(queue, "spread", "10")?;
+    }
+    let mut mqtt = Mqtt::connect(&node)?;
+    (0..32).try_for_each(|shard| {
+        mqtt.store(
+            SUBJECT,
+            &Message::default().with_header("shard", &shard.to_string()),
+        )
+    })?;
+    assert!(amqp.declare_queue("a", &[])? > 0 && amqp.declare_queue("b", &[])? > 0);
+    Ok(())
+}
+
+#[test]
+fn mandatory_counts_a_session_only_if_its_filter_matches() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    let is_returned = |key| {
+        block_on(async {
+            let mut amqp = raw_amqp(&node).await?;
+            amqp.confirm().await?;
+            amqp.mandatory = true;
+            amqp.publish_by("amq.topic", key, "").await?;
+            Ok(amqp.next().await? == Event::Returned)
+        })
+    };
+    node.connect(Protocol::Mqtt)?.create_durable("lamp", SUBJECT)?;
+    assert!(!is_returned(SUBJECT)? && is_returned("orders.old")?);
+    block_on(
+        Login::v5("lamp")
+            .user(ADMIN, ADMIN)
+            .connect(address(&node, Protocol::Mqtt)),
+    )?;
+    assert!(is_returned(SUBJECT)?, "a clean start ends the session");
+    Ok(())
+}
+
+#[test]
+fn a_route_without_a_consumer_is_no_responder() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    create_destinations(&node)?;
+    let error = Nats::connect(&node)?
+        .request(SUBJECT, &Message::new("request"))
+        .unwrap_err();
+    assert!(error.to_string().contains("503"), "{error:#}");
+    assert_eq!(Amqp::connect(&node)?.get("amqp")?, "request");
+    Ok(())
+}
+
+#[test]
+fn only_nats_messages_instruct_a_stream() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    node.connect(Protocol::Nats)?.create_durable("reader", FILTER)?;
+    let mut inbox = Nats::connect(&node)?;
+    inbox.subscribe("answers")?;
+    let message = Message::new("stored")
+        .with_header("Nats-Expected-Stream", "other")
+        .with(Property::ReplyTo, "answers");
+    (0..3).try_for_each(|qos| Mqtt::connect(&node)?.qos(qos).publish(SUBJECT, &message))?;
+    inbox.store(SUBJECT, &Message::new("end"))?;
+    assert_eq!(
+        drain(&mut *node.resume(Protocol::Nats, "reader", FILTER)?)?,
+        ["stored"; 3]
+    );
+    inbox.publish("answers", &Message::new("no PubAck"))?;
+    assert_eq!(inbox.receive()?.body, "no PubAck");
+    Ok(())
+}
+
+#[test]
+fn a_paused_node_neither_stops_publishing_nor_misses_the_first_routes() -> Result<()> {
+    let (brokers, mut node) = start(3)?;
+    node.timeout = PATIENCE;
+    let mut late = Stomp::connect(&Endpoint {
+        timeout: PATIENCE,
+        ..brokers.endpoint(2, ADMIN)
+    })?;
+    late.store("other", &Message::default())?;
+    brokers.server(2).pause()?;
+    let create = |reader: &Protocol| {
+        retry(PATIENCE, || {
+            node.connect(*reader)?.create_durable(reader.name(), FILTER)
+        })
+    };
+    in_parallel(&READERS, create)
+        .into_iter()
+        .collect::<Result<()>>()?;
+    retry(PATIENCE, || {
+        Mqtt::connect(&node)?.store(SUBJECT, &Message::new("during"))
+    })?;
+    brokers.server(2).signal(Signal::CONT)?;
+    // The node may refuse while it catches up, but must not acknowledge by its old table.
+    let after = late.store(SUBJECT, &Message::new("after")).ok().map(|()| "after");
+    retry(PATIENCE, || {
+        Stomp::connect(&node)?.store(SUBJECT, &Message::new("end"))
+    })?;
+    for reader in READERS {
+        let bodies = drain(&mut *retry(PATIENCE, || {
+            node.resume(reader, reader.name(), FILTER)
+        })?)?;
+        for body in after.into_iter().chain(["during"]) {
+            ensure!(
+                bodies.iter().any(|got| got == body),
+                "{reader} lacks {body:?}: {bodies:?}"
+            );
+        }
+    }
+    Ok(())
+}
