@@ -14,15 +14,23 @@ use crate::cluster::free_base;
 use crate::server::{Launch, PATIENCE, Server};
 
 /// Ports that are not asked for.
-const OTHERS: [&str; 4] = ["--stomp-port", "0", "--mqtt-port", "0"];
+const OTHERS: [&str; 6] = ["--amqp-port", "0", "--stomp-port", "0", "--mqtt-port", "0"];
 
 /// A broker with Kafka on a free port; `yaml` is its configuration file.
 ///
 /// # Errors
 /// There is no binary, or it does not start.
 pub fn start(yaml: &str) -> Result<Server> {
+    launch(yaml)?.start()
+}
+
+/// The same, not started yet.
+///
+/// # Errors
+/// There is no binary.
+pub fn launch(yaml: &str) -> Result<Launch> {
     let launch = Launch::serve(&binaries::broker()?, yaml)?;
-    launch.args(OTHERS).args(["--kafka-port", "0"]).start()
+    Ok(launch.args(OTHERS).args(["--kafka-port", "0"]))
 }
 
 /// Three of them that are one cluster. Their ports stay the same after a restart.

@@ -3,9 +3,12 @@
 
 mod clients;
 mod cluster;
+mod common;
 mod exact;
 mod groups;
 mod java;
+mod limits;
 mod malformed;
 mod records;
+mod routes;
 mod users;

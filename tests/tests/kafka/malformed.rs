@@ -111,7 +111,7 @@ fn a_numbered_batch_that_comes_again_is_stored_once() -> Result<()> {
 }
 
 /// The checksum of what is between is right, so this is what a client may send.
-fn packed(count: i32, record: &[u8]) -> Result<Vec<u8>> {
+pub fn packed(count: i32, record: &[u8]) -> Result<Vec<u8>> {
     let mut batch = batch((-1, 0), &[]);
     let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
     gzip.write_all(&record.repeat(count as usize))?;

@@ -1,8 +1,12 @@
 //! Users, and what they may do.
 
 use anyhow::Result;
+use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{Client, kcat, start};
 use mainstem_tests::server::{Server, Signal};
+use serde_json::json;
+
+use crate::common::{fetch_request, ints, list, reload, string};
 
 const USERS: &str = "
 auth:
@@ -74,7 +78,7 @@ fn permissions_are_those_of_subjects() -> Result<()> {
 }
 
 /// Logs in by one message. `None`: it is refused.
-fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<Client>> {
+pub fn login(server: &Server, mechanism: &str, message: &str) -> Result<Option<Client>> {
     let mut client = Client::open(server)?;
     client.send(
         17,
@@ -145,5 +149,56 @@ fn a_reload_cuts_who_is_gone_and_lets_in_who_is_new() -> Result<()> {
     // ApiVersions.
     root.send(18, 0, &[])?;
     assert!(root.answer()?.starts_with(&[0, 0]));
+    Ok(())
+}
+
+#[test]
+fn a_waiting_fetch_follows_each_reload() -> Result<()> {
+    let server = start(USERS)?;
+    let produce = |text| {
+        run(
+            &server,
+            &of("root", "secret", "PLAIN", &["-t", "orders.new", "-P"]),
+            text,
+        )
+    };
+    produce("first\n")?;
+    let mut alice = login(&server, "PLAIN", "\0alice\0s3cret")?.unwrap();
+    alice.send(1, 4, &fetch_request("orders.new", 1, 1))?;
+    reload(&server, USERS)?;
+    produce("second\n")?;
+    assert!(alice.answer()?.ends_with(b"second\0"));
+
+    alice.send(1, 4, &fetch_request("orders.new", 2, 1))?;
+    reload(&server, &USERS.replace("[orders.new]", "[other]"))?;
+    // TOPIC_AUTHORIZATION_FAILED.
+    assert_eq!(alice.answer()?[28..30], [0, 29]);
+
+    // A DeleteTopics queued behind the fetch of a removed user never runs.
+    reload(&server, USERS)?;
+    let mut root = login(&server, "PLAIN", "\0root\0secret")?.unwrap();
+    root.send(1, 4, &fetch_request("orders.new", 2, 1))?;
+    root.send(20, 1, &[list(1, &string("orders.new")), ints(&[30_000])].concat())?;
+    reload(&server, &USERS.replace("root", "carol"))?;
+    root.end()?;
+    alice.send(1, 4, &fetch_request("orders.new", 1, 1))?;
+    assert!(alice.answer()?.ends_with(b"second\0"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stream_read_as_a_topic_hides_denied_subjects() -> Result<()> {
+    let server = start(&USERS.replace("allow: [orders.new]", "deny: [s.secret]"))?;
+    let alice = |more: &[&str], input| run(&server, &of("alice", "s3cret", "PLAIN", more), input);
+    let mut api = Api::login(&server, r#""user":"root","pass":"secret""#).await?;
+    api.stream("S", json!({"subjects": ["s.*"]})).await?;
+    for subject in ["s.secret", "s.open", "s.secret"] {
+        api.stored(subject, subject).await?;
+    }
+    assert!(alice(&["-t", "S", "-C", "-e"], "").is_err());
+    api.done("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["s.open"]}))
+        .await?;
+    assert_eq!(alice(&["-t", "S", "-C", "-e", "-q"], "")?, "s.open\n");
+    assert!(alice(&["-t", "S", "-P"], "x\n").is_err());
     Ok(())
 }

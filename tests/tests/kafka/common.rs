@@ -1,0 +1,57 @@
+//! Helpers of the tests that use several protocols.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::protocols::{Endpoint, Protocol, retry};
+use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::watch;
+
+/// A user's password is its name.
+pub fn endpoint(server: &Server, user: &str) -> Endpoint {
+    let addresses = Protocol::ALL.map(|protocol| server.address(protocol.name()).unwrap());
+    Endpoint {
+        addresses,
+        user: user.to_owned(),
+        replicas: 1,
+        timeout: PATIENCE,
+    }
+}
+
+pub fn reload(server: &Server, yaml: &str) -> Result<()> {
+    let reloads = || server.log().matches("Reloaded server configuration").count();
+    let before = reloads();
+    std::fs::write(server.folder().join("mainstem.yaml"), yaml)?;
+    server.signal(Signal::HUP)?;
+    retry(PATIENCE, || {
+        ensure!(reloads() > before, "{}", server.log());
+        Ok(())
+    })
+}
+
+/// Waits for a line of the Kafka metrics, given without their prefix.
+pub fn await_metric(server: &Server, line: &str) -> Result<()> {
+    tokio::runtime::Runtime::new()?.block_on(watch::until_metric(server, &format!("mainstem_kafka_{line}")))
+}
+
+pub fn string(text: &str) -> Vec<u8> {
+    [&(text.len() as i16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+pub fn ints(numbers: &[i32]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
+}
+
+/// A list that repeats one item.
+pub fn list(count: usize, item: &[u8]) -> Vec<u8> {
+    [ints(&[count as i32]), item.repeat(count)].concat()
+}
+
+/// The body of a long-polling Fetch v4 that names partition 0 `count` times.
+pub fn fetch_request(topic: &str, offset: i32, count: usize) -> Vec<u8> {
+    [
+        ints(&[-1, 300_000, 1, i32::MAX]),
+        vec![0],
+        list(1, &string(topic)),
+        list(count, &ints(&[0, 0, offset, i32::MAX])),
+    ]
+    .concat()
+}

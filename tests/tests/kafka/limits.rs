@@ -1,0 +1,323 @@
+//! Account limits, and oversized input to a broker whose memory is capped.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::kafka::{Client, batch, launch, start};
+use mainstem_tests::protocols::{Client as _, Kafka, Message, Nats, Protocol, retry};
+use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::{amqp, watch};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::common::{endpoint, fetch_request, ints, list, reload, string};
+use crate::malformed::packed;
+use crate::users::login;
+
+const CAP_BYTES: u64 = 1 << 30;
+const MESSAGE_TOO_LARGE: i16 = 10;
+const POLICY_VIOLATION: [u8; 2] = [0, 44];
+
+/// A broker with the topic `t`. An allocation above the cap aborts it.
+fn start_capped(yaml: &str) -> Result<Server> {
+    // By default jemalloc keeps freed address space mapped, which the cap would count.
+    let server = launch(&format!("limits: {{workers: 2}}\n{yaml}"))?
+        .env("MALLOC_CONF", "retain:false")
+        .start()?;
+    let pid = Pid::from_raw(server.pid() as i32).context("no process")?;
+    prlimit(
+        Some(pid),
+        Resource::Data,
+        Rlimit {
+            current: Some(CAP_BYTES),
+            maximum: Some(CAP_BYTES),
+        },
+    )?;
+    Kafka::connect(&endpoint(&server, "guest"))?.create_topic("t", &[])?;
+    Ok(server)
+}
+
+fn assert_healthy(server: &Server) -> Result<()> {
+    let produced = Client::open(server).and_then(|mut client| client.produce("t", &batch((-1, 0), &["x"])));
+    assert_eq!(produced.with_context(|| server.log())?.0, 0);
+    Nats::connect(&endpoint(server, "guest"))?.publish("x", &Message::new("x"))?;
+    let peak = watch::memory(server)?.peak;
+    assert!(peak < CAP_BYTES * 3 / 4, "peak of {} MiB", peak >> 20);
+    Ok(())
+}
+
+/// A record without key and headers, whose lengths are padded to four bytes.
+fn record(value_bytes: usize) -> Vec<u8> {
+    let length = |bytes: usize| {
+        [0, 7, 14, 21].map(|shift| ((2 * bytes) >> shift) as u8 & 0x7f | if shift < 21 { 0x80 } else { 0 })
+    };
+    [
+        &length(value_bytes + 9)[..],
+        &[0, 0, 0, 1],
+        &length(value_bytes),
+        &vec![b'x'; value_bytes],
+        &[0],
+    ]
+    .concat()
+}
+
+/// Announces a 60 MiB message, and sends 56 MiB of it or as much as the broker reads.
+fn send_partly(server: &Server, protocol: Protocol) -> Result<TcpStream> {
+    const BYTES: i32 = 60 << 20;
+    let mut stream = TcpStream::connect(server.address(protocol.name())?)?;
+    let frame = |kind: u8, payload: &[u8]| {
+        [
+            &[kind, 0, 1],
+            &ints(&[payload.len() as i32])[..],
+            payload,
+            &[0xce],
+        ]
+        .concat()
+    };
+    let mut piece = vec![b'x'; 64 << 10];
+    let (hello, start): (&[u8], Vec<u8>) = match protocol {
+        Protocol::Nats => (b"CONNECT {}\r\n", format!("PUB x {BYTES}\r\n").into()),
+        Protocol::Mqtt => (
+            b"\x10\x0c\0\x04MQTT\x04\x02\0\0\0\0",
+            b"\x30\x80\x80\x80\x1e\0\x01x".into(),
+        ),
+        Protocol::Stomp => (
+            b"CONNECT\naccept-version:1.2\nhost:/\n\n\0",
+            format!("SEND\ndestination:/topic/x\ncontent-length:{BYTES}\n\n").into(),
+        ),
+        Protocol::Kafka => (b"", ints(&[BYTES, 3])),
+        Protocol::Amqp => {
+            stream.set_nonblocking(true)?;
+            Runtime::new()?.block_on(async {
+                let stream = tokio::net::TcpStream::from_std(stream.try_clone()?)?;
+                amqp::Client::login(stream, amqp::Login::Plain("guest", "guest"))
+                    .await
+                    .map(drop)
+            })?;
+            stream.set_nonblocking(false)?;
+            piece = frame(3, &piece);
+            (
+                b"",
+                [
+                    frame(1, b"\0\x3c\0\x28\0\0\0\x01x\0"),
+                    frame(2, &[ints(&[60 << 16, 0, BYTES]), vec![0, 0]].concat()),
+                ]
+                .concat(),
+            )
+        }
+    };
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.write_all(hello)?;
+    stream.read_exact(&mut [0][..hello.len().min(1)])?;
+    stream.write_all(&start)?;
+    stream.set_write_timeout(Some(Duration::from_secs(1)))?;
+    // Backpressure ends this early.
+    let _ = (0..56 * 16).try_for_each(|_| stream.write_all(&piece));
+    Ok(stream)
+}
+
+#[test]
+fn half_sent_requests_of_any_protocol_share_a_budget() -> Result<()> {
+    let yaml = "nats: {max_payload: 64MiB}\nmqtt: {max_packet: 64MiB}\nstomp: {max_frame: 64MiB}\namqp: {max_message: 64MiB}";
+    for protocol in Protocol::ALL {
+        let server = start_capped(yaml)?;
+        let held = std::thread::scope(|scope| {
+            let senders: Vec<_> = (0..24)
+                .map(|_| scope.spawn(|| send_partly(&server, protocol)))
+                .collect();
+            senders
+                .into_iter()
+                .map(|sender| sender.join().unwrap())
+                .collect::<Result<Vec<_>>>()
+        });
+        let held = held.with_context(|| format!("{protocol}: {}", server.log()))?;
+        assert_healthy(&server).context(protocol)?;
+        assert!(
+            watch::memory(&server)?.peak > 128 << 20,
+            "{protocol} buffered nothing: {}",
+            server.log()
+        );
+        drop(held);
+        // The budget is free again.
+        let large = retry(PATIENCE, || {
+            Client::open(&server)?.produce("unknown", &vec![0; 8 << 20])
+        })
+        .context(protocol)?;
+        assert_eq!(large.0, 3);
+    }
+    Ok(())
+}
+
+#[test]
+fn long_lists_are_rejected_or_answered_once() -> Result<()> {
+    let server = start_capped("")?;
+    assert_healthy(&server)?;
+    let mut client = Client::open(&server)?;
+    let mut ask = |key, version, parts: &[Vec<u8>]| {
+        client
+            .send(key, version, &parts.concat())
+            .and_then(|()| client.answer())
+    };
+    let topic = || list(1, &string("t"));
+    // FindCoordinator, then OffsetCommit with the longest metadata.
+    ask(10, 0, &[string("g")])?;
+    let commit = [
+        string("g"),
+        ints(&[-1]),
+        string(""),
+        ints(&[-1, -1]),
+        topic(),
+        ints(&[1, 0, 0, 1]),
+        string(&"m".repeat(4096)),
+    ];
+    assert!(ask(8, 2, &commit)?.ends_with(&[0, 0]));
+    // OffsetFetch, Fetch, Metadata and DescribeGroups.
+    let requests = |count| {
+        [
+            (9, 1, vec![string("g"), topic(), list(count, &[0; 4])]),
+            (1, 4, vec![fetch_request("t", 0, count)]),
+            (3, 1, vec![list(count, &string("t"))]),
+            (15, 0, vec![list(count, &string("g"))]),
+        ]
+    };
+    for ((key, version, once), (_, _, repeated)) in requests(1).into_iter().zip(requests(100_000)) {
+        assert!(
+            ask(key, version, &once)? == ask(key, version, &repeated)?,
+            "API {key}"
+        );
+    }
+    // OffsetFetch v8 for all offsets of one group, 100,000 times.
+    let groups = ask(
+        9,
+        8,
+        &[
+            vec![0, 0xa1, 0x8d, 0x06],
+            b"\x02g\0\0".repeat(100_000),
+            vec![0, 0],
+        ],
+    )?;
+    assert!(groups.len() < 40 << 20 && groups[groups.len() - 4..].starts_with(&POLICY_VIOLATION));
+    // DescribeConfigs.
+    assert!(ask(32, 1, &[list(100_000, b"\x02\0\x01t\xff\xff\xff\xff"), vec![1]])?.len() < 64 << 20);
+    for (key, version, request) in requests(200_000) {
+        let mut client = Client::open(&server)?;
+        client.send(key, version, &request.concat())?;
+        client.end()?;
+    }
+    assert_healthy(&server)
+}
+
+#[test]
+fn group_members_of_an_account_have_a_memory_limit() -> Result<()> {
+    let server = start_capped("")?;
+    let mut codes = Vec::new();
+    for group in 0..20 {
+        // FindCoordinator, then JoinGroup with 7 MiB of metadata.
+        let mut client = Client::open(&server)?;
+        client.send(10, 0, &string("g"))?;
+        client.answer()?;
+        let join = [
+            string(&group.to_string()),
+            ints(&[600_000]),
+            string(""),
+            string("consumer"),
+            list(1, &string("range")),
+            list(7 << 20, &[0]),
+        ];
+        client.send(11, 0, &join.concat())?;
+        codes.push(client.answer()?[1]);
+    }
+    assert_eq!(codes, [&[0; 18][..], &[81; 2]].concat());
+    assert_healthy(&server)
+}
+
+#[test]
+fn highly_compressed_batches_are_readable_or_rejected() -> Result<()> {
+    let server = start_capped("")?;
+    let mut client = Client::open(&server)?;
+    assert_eq!(
+        client.produce("t", &packed(140, &record(500_000))?)?.0,
+        MESSAGE_TOO_LARGE
+    );
+    assert_eq!(client.produce("t", &packed(30, &record(500_000))?)?, (0, 0));
+    Runtime::new()?.block_on(async {
+        let mut api = Api::open(&server).await?;
+        api.done("STREAM.MSG.GET.t", &json!({"seq": 30})).await?;
+        api.done("STREAM.MSG.DELETE.t", &json!({"seq": 2})).await?;
+        api.consumer("t", "c", json!({"ack_policy": "explicit"})).await?;
+        let (messages, _) = api.fetch("t", "c", json!({"batch": 29})).await?;
+        assert!(messages.len() == 29 && messages.iter().all(|message| message.payload.len() == 500_000));
+        let info = api.consumer_info("t", "c").await?;
+        assert_eq!([&info["num_pending"], &info["num_ack_pending"]], [0, 29]);
+        anyhow::Ok(())
+    })?;
+    assert_eq!(client.fetch("t", 0, 1)? / 500_000, 29);
+    assert_healthy(&server)
+}
+
+#[test]
+fn account_limits_apply_to_records_and_topics() -> Result<()> {
+    let config = |enabled: bool| {
+        format!(
+            "auth: {{accounts: [{{name: A, max_payload: 1KiB}}], users: [{{name: a, password: a, account: A}}]}}\n\
+         streams: {{accounts: [{{name: A, enabled: {enabled}, max_streams: 4, max_store: 10MiB}}]}}"
+        )
+    };
+    let server = start(&config(true))?;
+    let mut client = login(&server, "PLAIN", "\0a\0a")?.unwrap();
+    let create = |client: &mut Client, partitions, retention_bytes: &str| {
+        let settings = list(1, &[string("retention.bytes"), string(retention_bytes)].concat());
+        client.send(
+            19,
+            2,
+            &[
+                list(1, &string("t")),
+                ints(&[partitions]),
+                vec![0, 1],
+                ints(&[0]),
+                settings,
+                ints(&[30_000]),
+                vec![0],
+            ]
+            .concat(),
+        )?;
+        anyhow::Ok(client.answer()?[11..13].to_vec())
+    };
+    assert_eq!(create(&mut client, 5, "-1")?, POLICY_VIOLATION);
+    // Only partition 0 fits.
+    assert_eq!(create(&mut client, 3, "6000000")?, POLICY_VIOLATION);
+    assert_eq!(create(&mut client, 1, "-1")?, [0, 0]);
+    // CreatePartitions.
+    client.send(
+        37,
+        0,
+        &[list(1, &string("t")), ints(&[5, -1, 30_000]), vec![0]].concat(),
+    )?;
+    assert_eq!(client.answer()?[11..13], POLICY_VIOLATION);
+    let names = Runtime::new()?.block_on(async {
+        Api::login(&server, r#""user":"a","pass":"a""#)
+            .await?
+            .done("STREAM.NAMES", &Value::Null)
+            .await
+    })?;
+    assert_eq!(names["streams"], json!(["t"]));
+
+    assert_eq!(client.produce("t", &packed(10, &record(1024))?)?.0, 0);
+    assert_eq!(
+        client.produce("t", &packed(1, &record(1025))?)?.0,
+        MESSAGE_TOO_LARGE
+    );
+    let mut plain = Kafka::connect(&endpoint(&server, "a"))?;
+    assert!(plain.send("t", &Message::new("x".repeat(1025))).is_err());
+    reload(&server, &config(false))?;
+    assert!(
+        plain.send("t", &Message::new("x")).is_err()
+            && plain.resume("t", "").is_err()
+            && plain.create_topic("u", &[]).is_err()
+    );
+    Ok(())
+}
