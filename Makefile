@@ -106,21 +106,24 @@ test-kafka-tools: build $(KAFKA)/installed ## run Kafka's own tools, and Kafka S
 
 MINUTES ?= 30
 NODES ?= 3
+REPORT ?= bin/torture
 
 .PHONY: torture
-torture: build clients-python ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), with SEED (1)
+torture: build clients-python ## kill, pause and partition NODES (3) nodes of a cluster for MINUTES (30), with SEED (1); report in REPORT (bin/torture)
 	@.ci/need ip
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
+	    TORTURE_REPORT=$(abspath $(REPORT)) \
 	    $(CARGO_TEST) $(WORKSPACE) --test torture -- --nocapture a_cluster_loses_nothing
 
 FROM ?= HEAD~1
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
 
-# Queues and topics are younger than the first format, and there is one step to level 2.
+# Queues and topics are younger than the first format, and each step to a new format needs a build before it.
 has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
 NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level::) \
-    $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::)
+    $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::) \
+    $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::)
 
 # The old binary first: what is built last stays in the target folder.
 .PHONY: upgrade
@@ -226,6 +229,11 @@ bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, 
 bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three nats-server v2.14.5, with ARGS
 	bin/mainstem bench compare --cluster 3 --server-a "bin/nats-server -js -sd {dir}" --name-a mainstem \
 	    --server-b "$(NATS_SERVER) -js -sd {dir}" --name-b nats-server $(ARGS)
+
+.PHONY: bench-cross
+bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS
+	@.ci/need python3
+	python3 benches/cross.py bin/mainstem $(ARGS)
 
 .PHONY: bench-recovery
 bench-recovery: build clients-python ## measure catch-up over slow links, and the disk use of a replaced node

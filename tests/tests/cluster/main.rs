@@ -14,6 +14,7 @@ mod nodes;
 mod operations;
 mod ready;
 mod recover;
+mod replication;
 mod restart;
 mod shared;
 mod young;

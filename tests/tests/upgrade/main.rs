@@ -7,6 +7,7 @@ mod lead;
 mod level;
 mod passing;
 mod queues;
+mod routing;
 mod worker;
 
 use anyhow::Result;

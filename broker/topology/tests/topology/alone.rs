@@ -268,3 +268,34 @@ async fn rows_that_count_no_more_are_removed() {
     assert_eq!(topology.exchanges().len(), 5);
     node.stop().await;
 }
+
+#[tokio::test]
+async fn a_sweep_skips_a_binding_that_was_purged_with_its_exchange() {
+    let disk = Disk::new(1);
+    let node = Node::on(&disk, None).await;
+    let topology = node.topology().await;
+    declare(&topology, "e", "direct").await;
+    bind(&topology, "e", "q", "a").await;
+    unbind(&topology, "e", "q", "a").await;
+    topology.delete("e", false).await.unwrap();
+    assert_eq!(topology.sweep().await, Ok(()));
+    drop(topology);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn consistent_hash_weight_is_limited() {
+    let node = Node::on(&Disk::new(1), None).await;
+    let topology = node.topology().await;
+    declare(&topology, "hash", "x-consistent-hash").await;
+    for queue in 0..20 {
+        bind(&topology, "hash", &queue.to_string(), "1000").await;
+    }
+    let refused = topology
+        .bind("hash", Destination::Queue("q"), b"1", &Table::default(), None)
+        .await;
+    assert!(matches!(refused, Err(Refusal::TooMany { .. })));
+    unbind(&topology, "hash", "0", "1000").await;
+    bind(&topology, "hash", "q", "1").await;
+    node.stop().await;
+}
