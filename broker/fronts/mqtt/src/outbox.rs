@@ -171,6 +171,10 @@ pub(crate) fn offer_retained(connection: &Connection, conn: &Rc<Conn>, message: 
 
 /// Sends what waits, as far as the client takes it.
 pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
+    // CONNACK must be the first packet [MQTT-3.2.0-1]; sending it pumps again.
+    if !connection.session.borrow().is_welcome {
+        return;
+    }
     loop {
         let next = connection.with_client(|client| {
             let is_kept = client.saved.is_kept;

@@ -264,6 +264,10 @@ pub(crate) fn pick(
         return Picked::Written(0);
     }
     let session = connection.session.try_borrow();
+    // Until CONNACK the client is offline, and misses live messages.
+    if session.as_ref().is_ok_and(|session| !session.is_welcome) {
+        return Picked::Written(0);
+    }
     let client = session
         .as_ref()
         .ok()
