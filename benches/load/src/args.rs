@@ -245,6 +245,12 @@ pub(crate) enum Mqtt {
             value_parser = clap::value_parser!(u16).range(1..)
         )]
         window: u16,
+        /// Consume over AMQP instead, from a queue bound to amq.topic
+        #[arg(long, value_name = "url", value_parser = UrlParser(Address::parse_amqp))]
+        into_queue: Option<Address>,
+        /// Consume over Kafka instead, from a topic with mainstem.from
+        #[arg(long, value_name = "url", conflicts_with = "into_queue", value_parser = UrlParser(Address::parse_kafka))]
+        into_topic: Option<Address>,
         /// Payload
         #[arg(long, value_name = "bytes", default_value = "64", value_parser = parse_bytes)]
         size: usize,

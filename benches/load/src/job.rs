@@ -20,6 +20,7 @@ use crate::stored::Stored;
 pub enum Job {
     Flow(Flow),
     Mqtt(mqtt::Flow),
+    MqttCross(mqtt::Cross),
     MqttOffline(mqtt::Offline),
     Amqp(amqp::Flow),
     AmqpBacklog(amqp::Backlog),
@@ -42,6 +43,7 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.run(target, progress),
             Self::Mqtt(flow) => flow.run(target, progress),
+            Self::MqttCross(cross) => cross.run(target, progress),
             Self::MqttOffline(offline) => offline.run(target, progress),
             Self::Amqp(flow) => flow.run(target, progress),
             Self::AmqpBacklog(backlog) => backlog.run(target, progress),
@@ -62,6 +64,7 @@ impl Job {
         match self {
             Self::Flow(flow) => flow.title(),
             Self::Mqtt(flow) => flow.title(),
+            Self::MqttCross(cross) => cross.title(),
             Self::MqttOffline(offline) => offline.title(),
             Self::Amqp(flow) => flow.title(),
             Self::AmqpBacklog(backlog) => backlog.title(),

@@ -8,7 +8,7 @@ mod client;
 mod queues;
 mod send;
 mod steps;
-mod take;
+pub(crate) mod take;
 
 use std::time::Instant;
 

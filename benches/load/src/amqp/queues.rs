@@ -129,12 +129,22 @@ impl Kind {
             arguments: Table::default(),
         };
         client.ask(declare, |method| matches!(method, Method::ExchangeDeclareOk(_)))?;
+        self.bind(client, queues, exchange, "")
+    }
+
+    pub(crate) fn bind(
+        &self,
+        client: &mut Client,
+        queues: usize,
+        exchange: &str,
+        routing_key: &str,
+    ) -> Result<()> {
         let bind = |out: &mut Vec<u8>, queue: &str| {
             let bind = QueueBind {
                 ticket: 0,
                 queue,
                 exchange,
-                routing_key: "",
+                routing_key,
                 no_wait: false,
                 arguments: Table::default(),
             };

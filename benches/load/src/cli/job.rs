@@ -228,6 +228,8 @@ impl Mqtt {
                 sides,
                 qos,
                 window,
+                into_queue,
+                into_topic,
                 size,
                 broker,
                 volume,
@@ -241,7 +243,11 @@ impl Mqtt {
                     payload_bytes: size,
                     stop: volume.stop(),
                 };
-                (broker, Job::Mqtt(flow))
+                let queue = into_queue.map(mqtt::Destination::Queue);
+                match queue.or(into_topic.map(mqtt::Destination::Topic)) {
+                    Some(destination) => (broker, Job::MqttCross(mqtt::Cross { flow, destination })),
+                    None => (broker, Job::Mqtt(flow)),
+                }
             }
             Self::Idle {
                 connections,

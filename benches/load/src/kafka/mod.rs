@@ -5,8 +5,8 @@
 pub(crate) mod args;
 mod client;
 mod paced;
-mod take;
-mod topic;
+pub(crate) mod take;
+pub(crate) mod topic;
 
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -76,7 +76,7 @@ impl Flow {
     /// The broker cannot be reached, refuses, or closes a connection.
     pub fn run(&self, target: &Target, progress: &Progress) -> Result<Report> {
         self.check()?;
-        let topic = Topic::make(target, &self.topic, self.partitions)?;
+        let topic = Topic::make(target, &self.topic, self.partitions, Vec::new())?;
         let mut report = Report {
             work: self.title(),
             payload_bytes: self.payload_bytes,

@@ -25,33 +25,38 @@ pub fn read(
 ) -> Result<u64> {
     let mut client = Client::open(address)?;
     let mut offset = 0;
-    while (offset as u64) < count && !gauge.is_aborted() {
-        let wanted = FetchPartition {
-            partition: i32::try_from(partition)?,
-            offset,
-            max_bytes: MAX_PARTITION_BYTES,
-            ..FetchPartition::default()
-        };
-        let topic = FetchTopic {
-            name: topic.to_owned(),
-            partitions: vec![wanted],
-        };
-        let request = FetchRequest {
-            replica_id: -1,
-            max_wait_ms: MAX_WAIT_MS,
-            min_bytes: 1,
-            max_bytes: MAX_BYTES,
-            topics: vec![topic],
-            ..FetchRequest::default()
-        };
-        let Seen { error, next } = client.ask(FETCH, &request)?;
-        check("fetching", error)?;
-        let next = next.unwrap_or(offset);
-        gauge.add_delivered((next - offset).unsigned_abs());
-        came(offset as u64..next as u64);
+    while offset < count && !gauge.is_aborted() {
+        let next = fetch(&mut client, (topic, partition), offset)?;
+        gauge.add_delivered(next.abs_diff(offset));
+        came(offset..next);
         offset = next;
     }
-    Ok(offset as u64)
+    Ok(offset)
+}
+
+/// Fetches once, and returns the next offset.
+pub fn fetch(client: &mut Client, (topic, partition): (&str, usize), offset: u64) -> Result<u64> {
+    let wanted = FetchPartition {
+        partition: i32::try_from(partition)?,
+        offset: i64::try_from(offset)?,
+        max_bytes: MAX_PARTITION_BYTES,
+        ..FetchPartition::default()
+    };
+    let topic = FetchTopic {
+        name: topic.to_owned(),
+        partitions: vec![wanted],
+    };
+    let request = FetchRequest {
+        replica_id: -1,
+        max_wait_ms: MAX_WAIT_MS,
+        min_bytes: 1,
+        max_bytes: MAX_BYTES,
+        topics: vec![topic],
+        ..FetchRequest::default()
+    };
+    let Seen { error, next } = client.ask(FETCH, &request)?;
+    check("fetching", error)?;
+    Ok(next.map_or(offset, i64::unsigned_abs))
 }
 
 /// What matters of an answer about one partition.

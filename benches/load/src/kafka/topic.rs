@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail};
 use wire_kafka::messages::{
     CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, MetadataRequest,
-    MetadataRequestTopic, MetadataResponse, NewTopic,
+    MetadataRequestTopic, MetadataResponse, NewConfig, NewTopic,
 };
 
 use crate::Target;
@@ -33,7 +33,7 @@ impl Topic {
     ///
     /// # Errors
     /// The broker cannot be reached, or refuses.
-    pub fn make(target: &Target, name: &str, partitions: usize) -> Result<Self> {
+    pub fn make(target: &Target, name: &str, partitions: usize, configs: Vec<NewConfig>) -> Result<Self> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
         let name = format!("{name}-{:x}", now.as_nanos());
         let mut client = Client::open(target.address(0))?;
@@ -41,6 +41,7 @@ impl Topic {
             name: name.clone(),
             partitions: i32::try_from(partitions)?,
             replicas: -1,
+            configs,
             ..NewTopic::default()
         };
         let request = CreateTopicsRequest {

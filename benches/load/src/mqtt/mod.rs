@@ -4,6 +4,7 @@
 //! With QoS 1 and 2 each side acknowledges, several packets by one write.
 
 mod client;
+mod cross;
 mod offline;
 mod packets;
 pub(crate) mod rest;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 pub use self::client::{Client, client_id};
+pub use self::cross::{Cross, Destination};
 pub use self::offline::Offline;
 pub use self::packets::{Qos, parse_qos};
 use self::send::Sender;
@@ -79,6 +81,27 @@ impl Flow {
             |index| self.topic(index),
             |count| progress.at(count as u64),
         )?;
+        let receive = |some: &mut [Client], gauge: &Gauge| self.receive(some, gauge);
+        self.measure(
+            self.title(),
+            &mut subscribers,
+            receive,
+            self.counted_len(),
+            target,
+            progress,
+        )
+    }
+
+    /// Publishes until everything has arrived. `receive` counts `counted_len` for each message.
+    fn measure<R: Send>(
+        &self,
+        work: String,
+        subscribers: &mut [R],
+        receive: impl Fn(&mut [R], &Gauge) -> Result<Received> + Sync,
+        counted_len: u64,
+        target: &Target,
+        progress: &Progress,
+    ) -> Result<Report> {
         let senders: Result<Vec<Sender>> = (0..self.publishers)
             .map(|index| {
                 let client = Client::open(target.address(index), &client_id("p", index))?;
@@ -86,25 +109,12 @@ impl Flow {
             })
             .collect();
         let mut report = Report {
-            work: self.title(),
+            work,
             payload_bytes: self.payload_bytes,
             unit: Unit::Delivery,
             ..Report::default()
         };
         progress.begin(&report.work, self.total());
-        self.measure(&mut subscribers, &mut senders?, target, progress, &mut report)?;
-        Ok(report)
-    }
-
-    /// Lets everything flow until it has arrived, and fills in the report.
-    fn measure(
-        &self,
-        subscribers: &mut [Client],
-        senders: &mut [Sender],
-        target: &Target,
-        progress: &Progress,
-        report: &mut Report,
-    ) -> Result<()> {
         let gauge = &Gauge::new(self.fan(), self.outstanding());
         let flowing = Flowing {
             target,
@@ -113,20 +123,21 @@ impl Flow {
         };
         let send = |sender: &mut Sender| sender.run(self.stop, gauge);
         let (meter, published, received) =
-            flowing.run(senders, subscribers, send, |some| self.receive(some, gauge))?;
+            flowing.run(&mut senders?, subscribers, send, |some| receive(some, gauge))?;
         let counts = received.iter().flat_map(|received| &received.each);
         let tally = counts
             .enumerate()
             .map(|(subscriber, &count)| {
                 let publishers = published.iter().skip(subscriber % self.topic_count());
                 let expected = publishers.step_by(self.topic_count()).sum();
-                Tally::of(count, self.counted_len(), expected)
+                Tally::of(count, counted_len, expected)
             })
             .fold(Tally::default(), Tally::and);
         report.published = published.iter().sum();
         (report.lost, report.surplus) = (tally.lost, tally.surplus);
         let last_at = received.iter().map(|received| received.last_at).max();
-        meter.stop(last_at.unwrap_or_else(Instant::now), tally.delivered, report)
+        meter.stop(last_at.unwrap_or_else(Instant::now), tally.delivered, &mut report)?;
+        Ok(report)
     }
 
     fn receive(&self, subscribers: &mut [Client], gauge: &Gauge) -> Result<Received> {
