@@ -81,11 +81,7 @@ impl Scope<'_> {
         authorize(self.may_see(&topic))?;
         // After a failure or a timeout, the client sees a partition without a leader and asks again.
         if topic.is_own() && self.may_create(name) {
-            let _ = timeout(
-                LEADER_TIMEOUT,
-                self.create_partitions(&topic, 1..topic.partitions),
-            )
-            .await;
+            let _ = timeout(LEADER_TIMEOUT, self.complete(&topic)).await;
         }
         if let Some(stream) = self.stream(&topic, 0) {
             let _ = timeout(LEADER_TIMEOUT, self.store.streams.place_when_led(&stream)).await;
@@ -103,7 +99,14 @@ impl Scope<'_> {
         check_name(spec.name)?;
         authorize(self.may_create(spec.name))?;
         match self.look_up(spec.name).await {
-            Ok(_) => return Err((ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists".into())),
+            Ok(topic) => {
+                // A client that retries an interrupted creation takes this error for success.
+                if rules::is_routed(&topic.config) && !validate_only {
+                    self.complete(&topic).await?;
+                    self.enforce(&topic, &topic.config).await;
+                }
+                return Err((ErrorCode::TOPIC_ALREADY_EXISTS, "topic already exists".into()));
+            }
             Err((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, _)) => {}
             Err(refused) => return Err(refused),
         }
@@ -112,12 +115,15 @@ impl Scope<'_> {
             settings: spec.settings.clone(),
             ..Change::default()
         };
-        let (partitions, config) = (
+        let (partitions, mut config) = (
             planned.partitions,
             self.check_change(&planned, &mut change, validate_only).await?,
         );
         if validate_only {
             return Ok((partitions, config));
+        }
+        if partitions > 1 && config.metadata.contains_key(rules::FROM) {
+            config.metadata.insert(rules::INCOMPLETE.into(), "true".into());
         }
         let created = match spec.replicas {
             None => streams.create_replicated(self.account(), &config).await,
@@ -128,7 +134,7 @@ impl Scope<'_> {
         };
         created.map_err(refused)?;
         let topic = self.look_up(spec.name).await?;
-        if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
+        if let Err(refused) = self.complete(&topic).await {
             self.roll_back(&topic, 0, refused.0).await;
             return Err(refused);
         }
@@ -153,6 +159,9 @@ impl Scope<'_> {
         let config = self.check_change(&topic, &mut change, validate_only).await?;
         if validate_only {
             return Ok(());
+        }
+        if rules::is_routed(&config) || topic.config.metadata.contains_key(rules::INCOMPLETE) {
+            self.complete(&topic).await?;
         }
         let order = Order::Change(change);
         // Clients are shown the settings of partition 0, so it comes last.
@@ -293,6 +302,24 @@ impl Scope<'_> {
         }
     }
 
+    /// Finishes the creation of a topic, which may have been interrupted.
+    async fn complete(&self, topic: &Topic) -> Result<(), Refused> {
+        self.create_partitions(topic, 1..topic.partitions).await?;
+        if topic.config.metadata.contains_key(rules::INCOMPLETE) {
+            let first = self
+                .stream(topic, 0)
+                .ok_or_else(|| refused(Error::StreamNotFound))?;
+            let change = Change {
+                settings: vec![(rules::INCOMPLETE.into(), None)],
+                ..Change::default()
+            };
+            Order::Change(change)
+                .give(self.store, &first, topic.mark())
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Creates those that are missing.
     async fn create_partitions(&self, topic: &Topic, partitions: Range<u32>) -> Result<(), Refused> {
         let missing: Vec<u32> = partitions
@@ -315,6 +342,7 @@ impl Scope<'_> {
         let mut config = (*topic.config).clone();
         config.name = topic::stream_of(&topic.name, partition).into();
         config.metadata.remove(PARTITIONS_KEY);
+        config.metadata.remove(rules::INCOMPLETE);
         match streams.create_stream(account, config.clone(), false).await {
             Err(Error::StreamNameInUse) => {}
             made => return made.map(drop).map_err(refused),

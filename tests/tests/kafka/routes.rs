@@ -5,7 +5,7 @@ use mainstem_tests::clients::Client::Python;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{kcat, on_one_and_three, start, start_cluster};
 use mainstem_tests::protocols::{Client, Kafka, Message, Protocol, retry};
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::{PATIENCE, Server, Signal};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -156,14 +156,41 @@ fn a_cycle_that_bypasses_validation_is_suspended() -> Result<()> {
     let mut admin = Kafka::connect(&endpoint(&server, "guest"))?;
     admin.create_topic("a", &[("mainstem.to", "x")])?;
     admin.create_topic("b", &[("mainstem.from", "x"), ("mainstem.to", "y")])?;
-    Runtime::new()?.block_on(async {
-        let mut api = Api::open(&server).await?;
-        let mut info = api.done("STREAM.INFO.a", &Value::Null).await?;
-        info["config"]["metadata"]["mainstem.from"] = "y".into();
-        api.done("STREAM.UPDATE.a", &info["config"]).await
-    })?;
+    set_metadata(&server, "a", "mainstem.from", "y")?;
     await_metric(&server, "suspended_routes 2")?;
     admin.send("a", &Message::new("once"))?;
     admin.configure("a", "mainstem.from", "")?;
     await_metric(&server, "forwarded_records_total 2")
+}
+
+#[test]
+fn a_missing_partition_refuses_publishers_until_creation_is_retried() -> Result<()> {
+    let server = start("")?;
+    let (guest, settings) = (endpoint(&server, "guest"), [("mainstem.from", "in.{key}")]);
+    let (mut admin, mut publisher) = (Kafka::connect(&guest)?, guest.connect(Protocol::Amqp)?);
+    admin.create_topic("t", &settings)?;
+    set_metadata(&server, "t", "mainstem.partitions", "4")?;
+    let mut publish =
+        || (0..8).try_for_each(|key| publisher.publish(&format!("in.{key}"), &Message::new("x")));
+    assert!(publish().is_err());
+    // As an interrupted creation leaves it.
+    set_metadata(&server, "t", "mainstem.incomplete", "true")?;
+    publish()?;
+    assert!(admin.create_topic("t", &settings).is_err());
+    guest
+        .connect(Protocol::Mqtt)?
+        .publish("in.0", &Message::new("captured"))?;
+    publish()?;
+    assert!(kcat(&server, &["-t", "t", "-C", "-e", "-q"], "")?.contains("captured"));
+    Ok(())
+}
+
+fn set_metadata(server: &Server, stream: &str, key: &str, value: &str) -> Result<Value> {
+    Runtime::new()?.block_on(async {
+        let mut api = Api::open(server).await?;
+        let mut info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        info["config"]["metadata"][key] = value.into();
+        api.done(&format!("STREAM.UPDATE.{stream}"), &info["config"])
+            .await
+    })
 }

@@ -1,19 +1,17 @@
 //! `mainstem.from`: choosing the key and the partition of a message.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use mainstem_routing::{Destination, Message, Target};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, StreamRef};
+use mainstem_streams::{Error, StreamRef, Streams};
 
+use super::Partitioner;
 use super::rules::{PARTITIONER, Route};
-use super::stats::Skip;
-use super::{Partitioner, Shared};
-use crate::topic;
 
 pub(super) struct Capture {
-    shared: Arc<Shared>,
+    streams: Arc<OnceLock<Weak<Streams>>>,
     account: Box<str>,
     route: Arc<Route>,
     partitioner: Partitioner,
@@ -22,9 +20,9 @@ pub(super) struct Capture {
 }
 
 impl Capture {
-    pub(super) fn new(shared: &Arc<Shared>, account: &str, route: &Arc<Route>) -> Self {
+    pub(super) fn new(streams: &Arc<OnceLock<Weak<Streams>>>, account: &str, route: &Arc<Route>) -> Self {
         Self {
-            shared: Arc::clone(shared),
+            streams: Arc::clone(streams),
             account: account.into(),
             route: Arc::clone(route),
             partitioner: route
@@ -40,10 +38,8 @@ impl Capture {
         }
     }
 
-    /// `None` if the topic is still being created, or the partition's stream was deleted.
-    fn stream_for(&self, key: &[u8]) -> Result<Option<StreamRef>, Error> {
+    fn stream_for(&self, key: &[u8]) -> Result<StreamRef, Error> {
         let streams = self
-            .shared
             .streams
             .get()
             .and_then(Weak::upgrade)
@@ -52,23 +48,13 @@ impl Capture {
         let partition = self.partitioner.partition(key, topic.partitions);
         let cached = &self.partitions[partition as usize];
         if let Some(stream) = streams.by_id(StreamId(cached.load(Relaxed))) {
-            return Ok(Some(stream));
+            return Ok(stream);
         }
-        let name = topic::stream_of(&topic.name, partition);
-        if streams
-            .config(&self.account, &name)
-            .is_none_or(|config| topic::mark(&config) != topic.mark())
-        {
-            self.shared
-                .stats
-                .skip(&self.account, &name, None, Skip::MissingPartition, 1);
-            return Ok(None);
-        }
-        let stream = streams
-            .find(&self.account, &name)
-            .map_err(|_| Error::NotAvailable)?;
+        let stream = topic
+            .partition(&streams, &self.account, partition as i32)
+            .ok_or(Error::NotAvailable)?;
         cached.store(stream.id().0, Relaxed);
-        Ok(Some(stream))
+        Ok(stream)
     }
 }
 
@@ -91,11 +77,11 @@ impl Destination for Capture {
             )?,
         };
         let headers = key.map(|key| mainstem_message::with_key(headers, &key).into());
-        targets.extend(stream.map(|stream| Target {
+        targets.push(Target {
             stream,
             subject: subject.to_vec(),
             headers,
-        }));
+        });
         Ok(())
     }
 }

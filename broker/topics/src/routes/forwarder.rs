@@ -173,12 +173,9 @@ impl Partition {
         forwarder.send(&outbound.owner, chunk.messages).await?;
         forwarder.complete().await?;
         state.forwarder = Some(forwarder);
-        count(&routes.shared.stats.forwarded, forwarded as u64);
+        count(&routes.stats.forwarded, forwarded as u64);
         for (seq, reason, records) in chunk.skipped {
-            routes
-                .shared
-                .stats
-                .skip(account, name, Some(seq - 1), reason, records);
+            routes.stats.skip(account, name, seq - 1, reason, records);
         }
         self.offset.send_replace(Some(chunk.last_seq));
         Ok(())
@@ -200,6 +197,15 @@ impl Partition {
         let committed = position::exchange(&self.store, self.level().await?, stream, None).await?;
         streams.catch_up(stream.account(), stream.name()).await?;
         let ends = streams.ends(stream.account(), stream.name())?;
+        if committed.is_some_and(|offset| offset > ends.last_seq) {
+            tracing::error!(
+                ?stream,
+                committed,
+                end = ends.last_seq,
+                "mainstem.to is beyond the end of the partition: if a repair lost records, recreate the topic, \
+                 or destinations drop the reused offsets as duplicates"
+            );
+        }
         let offset = committed
             .unwrap_or(ends.start_seq.saturating_sub(1))
             .min(ends.last_seq);

@@ -40,19 +40,14 @@ pub struct TopicRoutes {
     router: Arc<Router>,
     node: Arc<Node>,
     access: Arc<Access>,
-    shared: Arc<Shared>,
+    streams: Arc<OnceLock<Weak<Streams>>>,
+    stats: Stats,
     accounts: Mutex<HashMap<Arc<str>, Entries>>,
     changes: watch::Sender<()>,
     chunks: Semaphore,
     position_requests: Semaphore,
     /// Each stalled forwarder holds a clone.
     stalled: Arc<()>,
-}
-
-#[derive(Default)]
-struct Shared {
-    streams: OnceLock<Weak<Streams>>,
-    stats: Stats,
 }
 
 /// An account's routed topics, by name.
@@ -86,7 +81,8 @@ impl TopicRoutes {
             router: Arc::clone(router),
             node: Arc::clone(node),
             access: Arc::clone(access),
-            shared: Arc::default(),
+            streams: Arc::default(),
+            stats: Stats::default(),
             accounts: Mutex::default(),
             changes: watch::Sender::default(),
             chunks: Semaphore::new(NODE_CHUNKS),
@@ -96,7 +92,7 @@ impl TopicRoutes {
     }
 
     pub(crate) fn open(&self, streams: &Arc<Streams>) {
-        self.shared.streams.get_or_init(|| Arc::downgrade(streams));
+        self.streams.get_or_init(|| Arc::downgrade(streams));
     }
 
     /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
@@ -169,8 +165,8 @@ impl TopicRoutes {
 
     pub fn report(&self) -> Report {
         Report {
-            forwarded: self.shared.stats.forwarded.load(Ordering::Relaxed),
-            skipped: self.shared.stats.skipped(),
+            forwarded: self.stats.forwarded.load(Ordering::Relaxed),
+            skipped: self.stats.skipped(),
             stalled: Arc::strong_count(&self.stalled) as u64 - 1,
             suspended: self
                 .lock()
@@ -203,11 +199,11 @@ impl TopicRoutes {
             self.router.routes(account),
             route.from.iter().map(|from| from.filter.clone()),
         );
-        match capturer {
+        match capturer.filter(|_| !route.topic.config.metadata.contains_key(rules::INCOMPLETE)) {
             Some(_) => table.set(
                 &route_key(topic),
                 filters.collect(),
-                Arc::new(Capture::new(&self.shared, account, route)),
+                Arc::new(Capture::new(&self.streams, account, route)),
             ),
             None => table.unset(&route_key(topic)),
         }

@@ -19,13 +19,15 @@ pub(crate) const FROM: &str = "mainstem.from";
 pub(crate) const TO: &str = "mainstem.to";
 pub(crate) const PARTITIONER: &str = "mainstem.partitioner";
 pub(crate) const SETTINGS: [&str; 3] = [FROM, TO, PARTITIONER];
+/// Present until all partitions of a new topic exist. Capturing earlier would refuse publishers.
+pub(crate) const INCOMPLETE: &str = "mainstem.incomplete";
 /// Appended to a setting's name, the key of the user who set it.
 const OWNER: &str = ".owner";
 const MAX_FILTERS: usize = 32;
 
-/// Whether this is the metadata key of a routing setting or of its owner.
+/// Whether this is the metadata key of a routing setting, of its owner, or [`INCOMPLETE`].
 pub(crate) fn is_stored(key: &str) -> bool {
-    SETTINGS.contains(&key.strip_suffix(OWNER).unwrap_or(key))
+    key == INCOMPLETE || SETTINGS.contains(&key.strip_suffix(OWNER).unwrap_or(key))
 }
 
 pub(crate) fn is_routed(config: &StreamConfig) -> bool {
@@ -140,7 +142,11 @@ impl Scope<'_> {
         validate_only: bool,
     ) -> Result<StreamConfig, Refused> {
         let invalid = |why: String| (ErrorCode::INVALID_CONFIG, why);
-        if let Some((name, _)) = change.settings.iter().find(|(name, _)| name.ends_with(OWNER)) {
+        if let Some((name, _)) = change
+            .settings
+            .iter()
+            .find(|(name, _)| name.ends_with(OWNER) || name == INCOMPLETE)
+        {
             return Err(invalid(format!("unknown topic config {name:.100}")));
         }
         let config = change.apply(&topic.config)?;

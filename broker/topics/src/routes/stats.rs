@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-const LABELS: [&str; 7] = [
+const LABELS: [&str; 6] = [
     "no_key",
     "invalid_key",
     "too_large",
     "unreadable",
     "denied",
     "retention",
-    "missing_partition",
 ];
 
 /// Why a record is left out, in the order of [`LABELS`].
@@ -25,7 +24,6 @@ pub(crate) enum Skip {
     Unreadable,
     Denied,
     Retention,
-    MissingPartition,
 }
 
 #[derive(Default)]
@@ -36,7 +34,7 @@ pub(super) struct Stats {
 }
 
 impl Stats {
-    pub(super) fn skip(&self, account: &str, stream: &str, offset: Option<u64>, reason: Skip, count: u64) {
+    pub(super) fn skip(&self, account: &str, stream: &str, offset: u64, reason: Skip, count: u64) {
         let (total, logged) =
             &mut self.skipped.lock().unwrap_or_else(PoisonError::into_inner)[reason as usize];
         *total += count;
@@ -49,7 +47,7 @@ impl Stats {
                 reason = LABELS[reason as usize],
                 count,
                 total = *total,
-                "topic route skipped records"
+                "mainstem.to skipped records"
             );
         }
     }

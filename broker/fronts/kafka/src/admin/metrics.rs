@@ -108,7 +108,7 @@ fn routed(store: &Topics) -> [Family; 4] {
     let report = store.routes().report();
     let skipped = Family::counter(
         "mainstem_kafka_skipped_records_total",
-        "Records that mainstem.from or mainstem.to left out, by reason.",
+        "Records that mainstem.to left out, by reason.",
     );
     [
         Family::counter(

@@ -30,6 +30,8 @@ const MAX_SLICES: usize = 64;
 pub(crate) struct Socket {
     transport: Transport,
     input: BytesMut,
+    /// The start of a large frame, before `input`. Doubling one buffer would take several times the memory that is charged.
+    parts: Vec<BytesMut>,
     /// The longest frame that `input` has held.
     peak_bytes: usize,
     charge: Charge,
@@ -51,6 +53,7 @@ impl Socket {
             transport,
             input: BytesMut::from(&accepted.early[..]),
             plain: Vec::new(),
+            parts: Vec::new(),
             peak_bytes: 0,
             charge,
         })
@@ -61,20 +64,19 @@ impl Socket {
     /// # Errors
     /// The client is gone, or its frame is longer than that.
     pub(crate) async fn frame(&mut self, max_bytes: usize, held: usize) -> Result<Bytes, Ended> {
-        if self.peak_bytes
-            > if held > 0 {
-                KEPT_BUSY_BYTES
-            } else {
-                KEPT_IDLE_BYTES
-            }
-        {
+        let kept = if held > 0 {
+            KEPT_BUSY_BYTES
+        } else {
+            KEPT_IDLE_BYTES
+        };
+        if self.peak_bytes > kept {
             (self.input, self.peak_bytes) = (BytesMut::from(&self.input[..]), 0);
         }
         loop {
             self.charge(held);
-            let length = frame_bytes(&self.input)?;
-            if let Some(length) = length {
-                let key = self.input[FRAME_LENGTH_BYTES..]
+            let start = self.parts.first().unwrap_or(&self.input);
+            if let Some(length) = frame_bytes(start)? {
+                let key = start[FRAME_LENGTH_BYTES..]
                     .first_chunk()
                     .copied()
                     .map(i16::from_be_bytes);
@@ -86,16 +88,10 @@ impl Socket {
                     return Err(Ended::TooLong { length, max_bytes });
                 }
                 let whole = FRAME_LENGTH_BYTES + length;
-                if self.input.len() >= whole {
-                    let mut frame = self.input.split_to(whole).freeze();
-                    frame.advance(FRAME_LENGTH_BYTES);
-                    self.peak_bytes = self.peak_bytes.max(whole);
-                    return Ok(frame);
+                match whole.saturating_sub(self.buffered()) {
+                    0 => return Ok(self.take(whole)),
+                    missing => self.make_room(whole, missing),
                 }
-                let missing = whole - self.input.len();
-                // An announced length alone allocates little.
-                let ahead = (64 * self.input.len()).clamp(READ_BYTES, AHEAD_BYTES);
-                self.input.reserve(missing.min(ahead));
             } else {
                 self.input.reserve(READ_BYTES);
             }
@@ -103,9 +99,45 @@ impl Socket {
         }
     }
 
+    fn buffered(&self) -> usize {
+        self.input.len() + self.parts.iter().map(BytesMut::len).sum::<usize>()
+    }
+
+    fn make_room(&mut self, whole: usize, missing: usize) {
+        if whole > KEPT_BUSY_BYTES && self.input.len() + KEPT_IDLE_BYTES >= AHEAD_BYTES {
+            self.parts.push(std::mem::replace(
+                &mut self.input,
+                BytesMut::with_capacity(AHEAD_BYTES),
+            ));
+        } else {
+            // An announced length alone allocates little.
+            let ahead = if self.parts.is_empty() {
+                64 * self.input.len()
+            } else {
+                0
+            };
+            self.input
+                .reserve(missing.min(ahead.clamp(READ_BYTES, AHEAD_BYTES)));
+        }
+    }
+
+    /// Removes a complete frame of `whole` bytes, and returns it without its length.
+    fn take(&mut self, whole: usize) -> Bytes {
+        self.peak_bytes = self.peak_bytes.max(whole);
+        let end = self.input.split_to(whole + self.input.len() - self.buffered());
+        let mut frame = if self.parts.is_empty() {
+            end.freeze()
+        } else {
+            self.parts.push(end);
+            Bytes::from(std::mem::take(&mut self.parts).concat())
+        };
+        frame.advance(FRAME_LENGTH_BYTES);
+        frame
+    }
+
     /// Charges the buffered input, and `held` bytes of earlier requests.
     pub(crate) fn charge(&mut self, held: usize) {
-        self.charge.set(self.input.len() + held);
+        self.charge.set(self.buffered() + held);
     }
 
     pub(crate) async fn expired(&mut self) -> Ended {
