@@ -70,7 +70,9 @@ impl Charge {
             return;
         }
         let before = self.counted();
-        if bytes < self.bytes {
+        // Passing the overdraft on while the rest does not fit would let connections take turns to grow without limit.
+        let fits = || bytes == 0 || self.budget.used.load(Relaxed) + bytes <= self.budget.limit;
+        if bytes < self.bytes && (!self.is_overdraft || fits()) {
             (self.deadline, self.timer) = (None, None);
             if std::mem::take(&mut self.is_overdraft) {
                 self.budget.has_overdraft.store(false, Relaxed);
@@ -166,6 +168,7 @@ mod tests {
         let [mut a, mut b, mut c, mut d] = std::array::from_fn(|_| budget.charge());
         assert_eq!(poll(&mut a, 10 << 20), GO);
         assert_eq!(poll(&mut b, 100 << 20), GO, "one overdraft");
+        b.set(99 << 20);
         assert_eq!(poll(&mut c, 3 << 20), Poll::Pending);
         assert_eq!(poll(&mut d, 1 << 20), GO);
         a.deadline = Some(Instant::now());

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::account::AccountId;
 use crate::auth::{Guards, Principal};
-use crate::config::ResponsePermission;
+use crate::config::{ResponsePermission, UserConfig};
 use crate::message::{Entry, Run};
 use crate::outbound::{BufferPool, Outbound};
 use crate::permissions::Permissions;
@@ -119,6 +119,7 @@ pub struct Conn {
     /// Waits for the flush at the end of a batch.
     pub(crate) dirty: Cell<bool>,
     pub(crate) traffic: Cell<Traffic>,
+    user: RefCell<Option<Arc<UserConfig>>>,
     rights: RefCell<Option<Box<Rights>>>,
     pub(crate) stall: RefCell<Option<Stall>>,
 }
@@ -150,6 +151,7 @@ impl Conn {
             closed: Cell::new(false),
             dirty: Cell::new(false),
             traffic: Cell::default(),
+            user: RefCell::default(),
             rights: RefCell::default(),
             stall: RefCell::default(),
         })
@@ -230,6 +232,7 @@ impl Conn {
 
     pub(crate) fn set_principal(&self, principal: &Principal) {
         self.account.set(principal.account().id);
+        self.user.replace(principal.user_config().cloned());
         let mut rights = self.rights.borrow_mut();
         // A reload does not cancel the responses that a service still owes.
         let before = rights
@@ -243,6 +246,11 @@ impl Conn {
                 last_publish: (Vec::new(), false),
             })
         });
+    }
+
+    /// As [`Principal::user`].
+    pub fn user(&self) -> Option<Box<str>> {
+        self.user.borrow().as_ref().map(|user| user.name.as_str().into())
     }
 
     /// Its principal, if any permissions apply.
@@ -268,14 +276,12 @@ impl Conn {
             .is_none_or(|rights| guards.permit(&rights.principal, subject, reply, payload))
     }
 
-    /// Whether a deny rule matches the subject of a stored message that the broker delivers to the inbox `route`.
+    /// Whether the user may not read a stored message that the broker delivers to the inbox `route`.
     /// Frontends authorize their internal inboxes themselves.
     pub(crate) fn denies_stored(&self, route: &[u8], subject: &[u8]) -> bool {
         let rights = self.rights.borrow();
         rights.as_ref().is_some_and(|rights| {
-            route != subject
-                && !subject::is_internal(route)
-                && rights.permissions.denies_delivery(subject, None)
+            route != subject && !subject::is_internal(route) && !rights.principal.may_read_stored(subject)
         })
     }
 
@@ -399,7 +405,7 @@ impl Rights {
         };
         let used_up = bounds.max_messages > 0 && *answers >= bounds.max_messages;
         *answers += messages;
-        if used_up || is_expired(*since, bounds) {
+        if used_up || is_expired(*since, bounds) || !self.permissions.may_respond(subject) {
             self.replies.remove(subject);
             return false;
         }

@@ -135,7 +135,7 @@ impl Worker {
         publisher: Option<&Rc<Conn>>,
     ) -> bool {
         let members = queue.members[first..].iter().chain(&queue.members[..first]);
-        for member in members.filter(|member| !member.conn().denies_stored(route, run.subject)) {
+        for member in members.filter(|member| !member.conn().denies_stored(route, protected_subject(run))) {
             if self.deliver_plain(std::slice::from_ref(member), run, publisher) > 0 {
                 return true;
             }
@@ -252,7 +252,7 @@ impl Worker {
                 Some(name) => self.deliver_sent_to_queue(&local, name, &run, batch, batch_run),
                 None if batch_run.origin.is_none() => {
                     self.deliver_plain(
-                        matched.targets(&local, batch.route(batch_run), run.subject),
+                        matched.targets(&local, batch.route(batch_run), protected_subject(&run)),
                         &run,
                         None,
                     );
@@ -372,6 +372,16 @@ impl Node {
             }
         });
         self.send(origin.worker, WorkerMessage::Call(call), 0);
+    }
+}
+
+/// The subject that permissions apply to. Rows of Kafka's internal streams have ordinary subjects, so only the
+/// acknowledgement subject identifies them.
+#[inline]
+fn protected_subject<'a>(run: &Run<'a>) -> &'a [u8] {
+    match run.entries.first() {
+        Some(entry) if run.reply(entry).starts_with(b"$JS.ACK.$KAFKA_") => b"$KAFKA",
+        _ => run.subject,
     }
 }
 

@@ -13,6 +13,8 @@ pub struct Permissions {
     configure_allow: Option<SubjectSet>,
     configure_deny: Option<SubjectSet>,
     deny_filters: Vec<String>,
+    /// The publish deny rules except `>`, which is the usual way to allow nothing but responses.
+    response_deny: Option<SubjectSet>,
     responses: Option<ResponsePermission>,
 }
 
@@ -26,6 +28,10 @@ impl Permissions {
         } else {
             publish.allow.as_deref()
         };
+        let response_deny = config.allow_responses.and_then(|_| {
+            let rules = publish.deny.iter().filter(|rule| *rule != ">");
+            SubjectSet::unless_empty(rules.cloned().collect::<Vec<_>>())
+        });
         Self {
             publish_allow: allow.map(SubjectSet::new),
             publish_deny: SubjectSet::unless_empty(&config.publish.deny),
@@ -39,6 +45,7 @@ impl Permissions {
                 .iter()
                 .filter_map(|entry| Some(split_queue(entry)?.0.to_owned()))
                 .collect(),
+            response_deny,
             responses: config.allow_responses,
         }
     }
@@ -56,12 +63,25 @@ impl Permissions {
             && !self.denies_publish(subject)
     }
 
-    /// Whether a publish deny rule matches. A NUL counts as a match: a reader in C would see a different subject.
+    /// Whether a publish deny rule matches.
     pub fn denies_publish(&self, subject: &[u8]) -> bool {
-        self.publish_deny.as_ref().is_some_and(|deny| {
-            let queue = subject::split_at_queue(subject);
-            deny.holds(subject) || subject.contains(&0) || queue.is_some_and(|(queue, _)| deny.holds(queue))
-        })
+        self.publish_deny
+            .as_ref()
+            .is_some_and(|deny| deny.forbids(subject))
+    }
+
+    /// Whether `allow_responses` can apply to this reply subject, which a user can choose by sending itself a request.
+    pub(crate) fn may_respond(&self, reply: &[u8]) -> bool {
+        match reply.strip_prefix(crate::auth::API_PREFIX) {
+            Some(rest) => rest.starts_with(b"ACK.") || rest.starts_with(b"FC."),
+            None => {
+                subject::is_inbox(reply)
+                    || !self
+                        .response_deny
+                        .as_ref()
+                        .is_some_and(|deny| deny.forbids(reply))
+            }
+        }
     }
 
     /// Whether the user may publish to every subject that `filter` matches.
@@ -237,6 +257,13 @@ impl SubjectSet {
                 && !(skips_system && rule.starts_with('$'))
                 && subject::collide(rule.as_bytes(), filter)
         })
+    }
+
+    /// Whether these deny rules match a publish. A NUL counts as a match: a reader in C would see a different subject.
+    fn forbids(&self, subject: &[u8]) -> bool {
+        self.holds(subject)
+            || subject.contains(&0)
+            || subject::split_at_queue(subject).is_some_and(|(queue, _)| self.holds(queue))
     }
 
     fn holds(&self, subject: &[u8]) -> bool {

@@ -73,6 +73,11 @@ pub fn is_reserved(subject: &[u8]) -> bool {
             || split_at_queue(subject).is_some_and(|(_, rest)| rest.starts_with(b".topic.")))
 }
 
+/// Whether the subject is a client's inbox, including those with a prefix such as `_INBOX_alice`.
+pub fn is_inbox(subject: &[u8]) -> bool {
+    subject.starts_with(b"_INBOX")
+}
+
 /// Starts a reply subject that carries a correlation ID: one token with the ID follows, and then the real subject.
 pub const CORRELATED: &[u8] = b"_CORRELATED.";
 

@@ -155,6 +155,15 @@ impl Exchanges {
         }
     }
 
+    /// The total weight of all consistent-hash bindings, which determines their memory use.
+    pub fn hash_weight(&self) -> usize {
+        let weight = |exchange: &Exchange| match &exchange.bindings {
+            Bindings::ConsistentHash(_, ring) => ring.total_weight(),
+            _ => 0,
+        };
+        self.exchanges.values().map(weight).sum()
+    }
+
     fn bindings(&mut self, exchange: &str) -> Option<&mut Bindings> {
         let number = self.numbers.get(exchange)?;
         self.exchanges

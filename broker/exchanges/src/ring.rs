@@ -48,6 +48,10 @@ impl Ring {
         true
     }
 
+    pub(crate) fn total_weight(&self) -> usize {
+        self.points.len() / POINTS as usize
+    }
+
     pub(crate) fn find(&self, hashed: &[u8], found: &mut Vec<Target>) {
         let from = (hash(hashed), Target::Queue(0));
         let next = self.points.range(from..).next().or(self.points.first());

@@ -17,7 +17,7 @@ mod timers;
 
 pub use accept::Accepting;
 pub use connection::{Connection, Facts};
-pub use local::{Local, Pair};
+pub use local::{Local, Pair, conn as local_conn};
 pub use mainstem_core::address;
 pub use session::{Close, Ended, Front, Hearing, Open, Progress, Session};
 pub use timers::Timers;

@@ -51,7 +51,7 @@ thread_local! {
 }
 
 /// A connection of this thread's worker, whichever its front.
-pub(crate) fn conn(id: u64) -> Option<Rc<Conn>> {
+pub fn conn(id: u64) -> Option<Rc<Conn>> {
     WORKER.with_borrow(Weak::upgrade)?.conn(id)
 }
 

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_core::budget::Exhausted;
 use mainstem_core::{Conn, Cut, Encoder, Node, Picked, Run};
 
 use crate::connection::Connection;
@@ -45,7 +46,7 @@ impl Open {
 }
 
 /// Why a connection ends, in the front's words.
-pub trait Close: Clone + Send + From<Ended> + 'static {
+pub trait Close: Clone + Send + From<Ended> + From<Exhausted> + 'static {
     /// The client is still there, and reads what it is told last.
     fn is_heard(&self) -> bool;
 

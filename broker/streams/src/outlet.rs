@@ -50,6 +50,11 @@ pub trait Outlet: Send + Sync + 'static {
     /// Somebody subscribes to the subject.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
+    /// Whether a push consumer of this owner may deliver now. Otherwise it is paused.
+    fn may_push(&self, _to: &Target, _owner: &str) -> bool {
+        true
+    }
+
     /// What became of publishes of an account by one front, in the order of the log: each ticket comes back once. Those whose
     /// outcome is unknown come with [`Error::OutcomeUnknown`], and to [`FrontId::NATS`] never. Nobody is told of those without
     /// a ticket. It may be called by whoever hands publishes over: to publish in turn, another task has to be asked.

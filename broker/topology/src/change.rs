@@ -20,6 +20,8 @@ use crate::topology::{CHANGES, Topology};
 /// Of names and of binding keys: what fits into a frame of AMQP.
 const MAX_NAME_BYTES: usize = 255;
 const MAX_ARGUMENTS_BYTES: usize = 16 << 10;
+/// Of all consistent-hash bindings of an account. A unit takes about 10 KiB.
+const MAX_HASH_WEIGHT: usize = 20_000;
 /// Rows that are removed together.
 const REMOVED_TOGETHER: usize = 4_096;
 
@@ -124,7 +126,16 @@ impl Topology {
                     None => Step::None(place.seq),
                 });
             }
-            known.exchange.parse_kind()?.check_binding(key, arguments)?;
+            let kind = known.exchange.parse_kind()?;
+            kind.check_binding(key, arguments)?;
+            if matches!(kind, mainstem_exchanges::Kind::ConsistentHash(_))
+                && self.view.load().hash_weight() >= MAX_HASH_WEIGHT
+            {
+                return Err(Refusal::TooMany {
+                    what: "units of consistent-hash weight",
+                    max: MAX_HASH_WEIGHT,
+                });
+            }
             if catalog.binding_count() >= max {
                 return Err(Refusal::TooMany {
                     what: "bindings",

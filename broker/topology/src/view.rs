@@ -75,6 +75,10 @@ impl View {
         Some(reaches_topic)
     }
 
+    pub(crate) fn hash_weight(&self) -> usize {
+        self.exchanges.hash_weight()
+    }
+
     pub(crate) fn exchange(&self, name: &str) -> Option<&Exchange> {
         self.declared.get(name).map(|exchange| &**exchange)
     }

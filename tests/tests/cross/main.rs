@@ -1,7 +1,9 @@
 //! Tables that cross all five protocols, on one node and on three. Each test reports all its failing cells.
 
 mod brokers;
+mod budget;
 mod headers;
+mod jetstream;
 mod limits;
 mod matrix;
 mod permissions;

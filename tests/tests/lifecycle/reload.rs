@@ -1,7 +1,7 @@
 //! A running broker reads its configuration again.
 
 use anyhow::{Result, bail, ensure};
-use mainstem_tests::server::{PATIENCE, Server, Signal};
+use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
 use mainstem_tests::watch::{serve, start};
 use mainstem_tests::wire::{Frame, Wire};
 use tokio::time::timeout;
@@ -311,4 +311,24 @@ fn listeners_follow_the_first_and_the_last_user() -> Result<()> {
     }
     server.await_log("clients can now connect without credentials")?;
     Ok(())
+}
+
+#[test]
+fn an_open_nats_port_is_reported_at_startup_and_after_a_reload() -> Result<()> {
+    const WARNING: &str = "NATS accepts anonymous clients";
+    let program = mainstem_tests::binaries::broker()?.canonicalize()?;
+    let launch = |host: &str, config: &str| {
+        let launch = Launch::program(&program, "Server is ready")?
+            .args(["serve", "--config", "mainstem.yaml", "--nats-host", host])
+            .args(["nats", "mqtt", "amqp", "stomp", "kafka", "admin"].map(|name| format!("--{name}-port=0")));
+        std::fs::write(launch.folder().join("mainstem.yaml"), config)?;
+        launch.start()
+    };
+    launch("0.0.0.0", "{}")?.await_log(WARNING)?;
+    ensure!(!launch("127.0.0.1", "{}")?.log().contains(WARNING));
+    let server = launch("0.0.0.0", "auth: {users: [{name: a, password: p}]}")?;
+    ensure!(!server.log().contains(WARNING));
+    std::fs::write(server.folder().join("mainstem.yaml"), "{}")?;
+    server.signal(Signal::HUP)?;
+    server.await_log(WARNING).map(drop)
 }

@@ -67,8 +67,12 @@ impl Principal {
 
     /// The configured user's name or public key. Record it as the owner of whatever outlives the connection.
     pub fn user(&self) -> Option<&str> {
+        self.user_config().map(|user| &*user.name)
+    }
+
+    pub(crate) fn user_config(&self) -> Option<&Arc<UserConfig>> {
         match &self.proof {
-            Proof::User(user) => Some(&user.name),
+            Proof::User(user) => Some(user),
             _ => None,
         }
     }
@@ -138,7 +142,7 @@ impl Principal {
     /// inboxes, so only deny rules apply.
     pub fn may_reply_to(&self, subject: &[u8]) -> bool {
         !subject::is_reserved(subject)
-            && (subject.starts_with(b"_INBOX") || self.permits(|rules| !rules.denies_publish(subject)))
+            && (subject::is_inbox(subject) || self.permits(|rules| !rules.denies_publish(subject)))
     }
 
     /// Whether it may subscribe to `filter`. Each delivery must still pass [`may_receive`](Self::may_receive).
@@ -149,6 +153,18 @@ impl Principal {
     /// Whether a message on `subject` may be delivered to it.
     pub fn may_receive(&self, subject: &[u8]) -> bool {
         self.may_subscribe(subject, None)
+    }
+
+    /// Whether it may read a stored message through the JetStream API. For a user's stream, only deny rules apply.
+    pub fn may_read_stored(&self, subject: &[u8]) -> bool {
+        let resource = subject::split_at_queue(subject).map_or(subject, |(queue, _)| queue);
+        if subject::is_reserved(resource) {
+            self.has_full_access()
+        } else if resource.starts_with(b"$QUEUE.") && !self.may_receive(resource) {
+            false
+        } else {
+            self.permits(|rules| !rules.denies_delivery(subject, None))
+        }
     }
 
     /// Whether it may receive every subject of `filter`. Required where deliveries cannot be filtered per reader: shared

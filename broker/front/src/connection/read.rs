@@ -55,7 +55,7 @@ impl<S: Session> Connection<S> {
         charge.set(input + self.session.borrow().buffered_bytes());
         charge.poll_ready(cx).map_err(|error| {
             tracing::warn!("{} - {error}", self.label(conn));
-            Ended::Read(error.to_string()).into()
+            error.into()
         })
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_core::auth::Principal;
+use mainstem_core::budget::Exhausted;
 use mainstem_front::{Close, Ended};
 use mainstem_queues::permissions::Denied;
 use mainstem_streams::error::Error;
@@ -133,6 +134,12 @@ impl CloseReason {
 impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         Self::Ended(ended)
+    }
+}
+
+impl From<Exhausted> for CloseReason {
+    fn from(error: Exhausted) -> Self {
+        Self::told(ReplyCode::RESOURCE_ERROR, error.to_string())
     }
 }
 

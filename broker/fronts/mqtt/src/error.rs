@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use mainstem_core::budget::Exhausted;
 use mainstem_front::{Close, Ended, Hearing};
 use mainstem_streams::Error;
 use wire_mqtt::{ProtocolError, ReasonCode};
@@ -53,6 +54,12 @@ impl CloseReason {
 impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         Self::Ended(ended)
+    }
+}
+
+impl From<Exhausted> for CloseReason {
+    fn from(error: Exhausted) -> Self {
+        Self::told(ReasonCode::QUOTA_EXCEEDED, error.to_string())
     }
 }
 

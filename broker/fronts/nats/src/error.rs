@@ -1,5 +1,6 @@
 //! Why a connection ends, in nats-server's words.
 
+use mainstem_core::budget::Exhausted;
 use wire_nats::ProtocolError;
 
 /// Why a connection was closed.
@@ -112,6 +113,13 @@ impl CloseReason {
             Self::ServerShutdown => 1001,
             _ => 1011,
         }
+    }
+}
+
+impl From<Exhausted> for CloseReason {
+    fn from(_: Exhausted) -> Self {
+        // Clients reconnect after this error, but give up after one that they do not know.
+        Self::StaleConnection
     }
 }
 

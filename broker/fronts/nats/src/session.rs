@@ -257,14 +257,15 @@ fn publish<'a>(
 #[cold]
 fn send_converted(connection: &Connection, conn: &Rc<Conn>, mode: &Mode, message: Publish<'_>) {
     let (headers, payload) = message.body.split_at(message.header_len);
-    let mut subject = message.subject;
+    let correlated = Correlated::of_subject(message.subject);
+    let subject = correlated
+        .as_ref()
+        .map_or(message.subject, |correlated| &correlated.subject);
     let mut block = match subject.starts_with(b"$QUEUE.") {
         true => nats::encode_for_queue(headers),
         false => nats::encode(headers),
     };
-    let correlated = Correlated::of_subject(subject);
     if let Some(correlated) = &correlated {
-        subject = &correlated.subject;
         block = correlated.apply(&block);
     }
     let buffer = [message.reply, &block, payload].concat();

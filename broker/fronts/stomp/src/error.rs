@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 
+use mainstem_core::budget::Exhausted;
 use mainstem_front::{Close, Ended};
 use mainstem_queues::{ArgumentError, Inequivalent};
 use mainstem_streams::error::Error;
@@ -149,6 +150,12 @@ impl CloseReason {
 impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         Self::Ended(ended)
+    }
+}
+
+impl From<Exhausted> for CloseReason {
+    fn from(error: Exhausted) -> Self {
+        Self::refused(error.to_string())
     }
 }
 

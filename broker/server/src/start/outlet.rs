@@ -62,6 +62,10 @@ impl Outlet for Fronts {
         }
     }
 
+    fn may_push(&self, to: &Target, owner: &str) -> bool {
+        self.jetstream.may_push(to, owner)
+    }
+
     fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         match front {
             FrontId::ROUTER => self.router.published(account, outcomes),

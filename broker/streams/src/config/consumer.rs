@@ -2,6 +2,8 @@
 
 use super::Metadata;
 
+const OWNER_KEY: &str = "mainstem.owner";
+
 /// Where a consumer begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DeliverPolicy {
@@ -99,6 +101,20 @@ impl ConsumerConfig {
     /// Delivers to a subject of its own, instead of answering requests.
     pub fn is_push(&self) -> bool {
         !self.deliver_subject.is_empty()
+    }
+
+    /// The user whose permissions apply to the deliver subject.
+    pub fn owner(&self) -> Option<&str> {
+        self.metadata.get(OWNER_KEY).map(|owner| &**owner)
+    }
+
+    #[must_use]
+    pub fn with_owner(mut self, owner: Option<&str>) -> Self {
+        match owner {
+            Some(owner) => self.metadata.insert(OWNER_KEY.into(), owner.into()),
+            None => self.metadata.remove(OWNER_KEY),
+        };
+        self
     }
 
     /// All filters; none: everything.

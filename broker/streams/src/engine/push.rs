@@ -1,7 +1,8 @@
 //! The push side of a consumer: whether somebody listens, and flow control.
 
 use super::awaited::Wait;
-use crate::outlet::Target;
+use crate::handle::ConsumerRef;
+use crate::outlet::{Outlet, Target};
 
 /// Bytes on their way to a client that answers flow control, at most.
 const WINDOW_BYTES: u64 = 32 << 20;
@@ -23,6 +24,7 @@ pub(super) struct Push {
     pub(super) to: Target,
     /// Somebody subscribes to the deliver subject.
     pub(super) active: bool,
+    is_denied: bool,
     /// When to look for somebody again, and after how long then.
     pub(super) look_ns: u64,
     look_after_ns: u64,
@@ -48,6 +50,7 @@ impl Push {
         Self {
             to,
             active: false,
+            is_denied: false,
             look_ns: now_ns,
             look_after_ns: FIRST_LOOK_NS,
             wait: None,
@@ -68,6 +71,25 @@ impl Push {
         };
         self.look_ns = now_ns + self.look_after_ns;
         self.look_after_ns = (self.look_after_ns * 2).min(longest_ns);
+    }
+
+    /// Whether the owner may publish to the deliver subject. The periodic interest check resumes a paused consumer.
+    pub(super) fn authorize(
+        &mut self,
+        outlet: &dyn Outlet,
+        consumer: &ConsumerRef,
+        owner: Option<&str>,
+    ) -> bool {
+        let is_denied = owner.is_some_and(|owner| !outlet.may_push(&self.to, owner));
+        if is_denied && !self.is_denied {
+            tracing::warn!(
+                ?consumer,
+                owner,
+                "push consumer paused: its owner is denied the deliver subject"
+            );
+        }
+        self.is_denied = is_denied;
+        !is_denied
     }
 
     /// It may deliver, as far as the recipient is concerned.

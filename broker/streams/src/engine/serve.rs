@@ -57,7 +57,7 @@ impl Engine {
                 if was_active && !outlet.has_interest(&push.to.account, &push.to.subject) {
                     push.looked(false, self.now_ns, consumers);
                 }
-                push.may_deliver()
+                push.may_deliver() && push.authorize(&**outlet, &consumer.handle, consumer.config.owner())
             }
             None => {
                 // The others are asked for when it is their turn, or when the timer is.

@@ -241,7 +241,9 @@ impl Engine {
             if let Status::Heartbeat { stalled, .. } = &mut heartbeat {
                 *stalled = push.stalled();
             }
-            outlet.status(&push.to, handle, &heartbeat);
+            if push.authorize(&**outlet, handle, consumer.config.owner()) {
+                outlet.status(&push.to, handle, &heartbeat);
+            }
             push.next_heartbeat_ns = Some(now_ns + consumer.config.idle_heartbeat_ns as u64);
         }
     }

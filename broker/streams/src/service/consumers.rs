@@ -133,7 +133,8 @@ impl Streams {
         action: Action,
     ) -> Result<(), Error> {
         config.is_unnamed = before.is_unnamed;
-        if *before == config {
+        // Repeating a request changes nothing, whichever user does it.
+        if *before == config.clone().with_owner(before.owner()) {
             return Ok(());
         }
         if action == Action::Create {
@@ -179,6 +180,12 @@ impl Streams {
         let (stream, consumer) = (stream.into(), consumer.into());
         self.outlet
             .advisory(account, Advisory::ConsumerDeleted { stream, consumer });
+    }
+
+    /// A consumer's configuration, if this node has a replica of the stream.
+    pub fn consumer_config(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
+        let (placed, lane) = self.locate(account, stream).ok()?;
+        self.existing(&lane, placed.id, name).map(|(_, config)| config)
     }
 
     pub(super) fn existing(

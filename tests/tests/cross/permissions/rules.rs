@@ -29,6 +29,8 @@ pub enum Policy {
     Filtered,
     /// Permission for `$JS.API` is enough, unless a deny rule covers the resource.
     UnlessDenied,
+    /// The same, and what the user has set up outlives its removal.
+    OutlivesUser,
     /// May reach other resources too, so any rule may forbid it.
     FullAccess,
     /// Closed even to unrestricted users. The sentinel is the positive control.
@@ -101,7 +103,10 @@ impl<'a> Case<'a> {
     pub fn is_permitted(&self) -> bool {
         match self.rule {
             Rule::Control => self.path.policy != Policy::Closed,
-            Rule::AllowList => self.path.policy == Policy::UnlessDenied,
+            Rule::AllowList => matches!(self.path.policy, Policy::UnlessDenied | Policy::OutlivesUser),
+            Rule::RemovedUser => {
+                self.path.policy == Policy::OutlivesUser && self.timing == Timing::BeforeReload
+            }
             _ => false,
         }
     }
@@ -111,8 +116,16 @@ impl<'a> Case<'a> {
         self.path.policy == Policy::Filtered && !matches!(self.rule, Rule::AllowList | Rule::RemovedUser)
     }
 
+    pub fn initial_user(&self) -> Option<Value> {
+        self.user_with(Rule::Control)
+    }
+
     /// The user's configuration after the reload.
     pub fn restricted_user(&self) -> Option<Value> {
+        self.user_with(self.rule)
+    }
+
+    fn user_with(&self, rule: Rule) -> Option<Value> {
         let (name, own, resource) = (&self.user, &self.own[..], self.path.resource);
         let prefix = match resource {
             Resource::Subject => own,
@@ -120,7 +133,7 @@ impl<'a> Case<'a> {
             Resource::Exchange => "$EXCHANGE",
         };
         let mut user = user(name);
-        let rules = match self.rule {
+        let rules = match rule {
             Rule::Control if matches!(self.path.policy, Policy::FullAccess | Policy::Closed) => {
                 return Some(user);
             }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::Table;
 use super::cell::Cell;
-use super::rules::Policy::{Checked, FullAccess, UnlessDenied};
+use super::rules::Policy::{Checked, FullAccess, OutlivesUser};
 use super::rules::{Resource, Side};
 
 pub const SUBJECT: (Side, Resource) = (Side::Publish, Resource::Subject);
@@ -51,7 +51,7 @@ pub fn add(table: &mut Table) {
     table.add(
         "JetStream push consumer's deliver subject",
         SUBJECT,
-        UnlessDenied,
+        OutlivesUser,
         deliver_subject,
     );
     table.add("Kafka produce", SUBJECT, Checked, produce);
@@ -229,13 +229,14 @@ fn dead_letters(cell: &Cell, arguments: &[(&str, &str)]) -> Result<bool> {
     })
 }
 
+/// Policies have no owner and outlive a revocation, so only the connection predates the reload.
 fn policy(cell: &Cell) -> Result<bool> {
     let mut admin = Amqp::connect(&cell.admin)?;
     admin.declare_queue(cell.own, &[("x-message-ttl", "1")])?;
     let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": cell.protected});
     let policy = json!({"name": cell.own, "pattern": format!("^{}$", cell.own), "definition": definition});
-    cell.writes(
-        |user| Nats::connect(user)?.call("AMQP.POLICY.SET", &policy),
-        |_| admin.send(cell.own, &cell.probe),
-    )
+    cell.writes(Nats::connect, |mut client| {
+        let response = client.call("AMQP.POLICY.SET", &policy);
+        admin.send(cell.own, &cell.probe).and(response)
+    })
 }

@@ -14,7 +14,7 @@ use super::error::ApiError;
 use super::json::info::ApiStats;
 use super::json::{self, info::Success};
 use super::subject::Op;
-use super::{API_LEVEL, JetStream, direct, elsewhere};
+use super::{API_LEVEL, JetStream, direct, elsewhere, owner};
 
 /// Requests that wait at most, as nats-server.
 const QUEUE: usize = 10_000;
@@ -31,6 +31,8 @@ const DIRECT_BATCH: usize = 64;
 pub(crate) struct Request {
     pub(crate) account: Arc<Account>,
     pub(crate) source: Source,
+    /// The user to record on the consumer that it creates.
+    pub(crate) owner: Option<Box<str>>,
     /// Behind the API's prefix.
     pub(crate) subject: Box<str>,
     /// Empty: nobody waits for the answer.
@@ -166,13 +168,16 @@ pub(crate) fn start(jetstream: &Arc<JetStream>, runtime: &Handle) {
 
 async fn work(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
     let places = Arc::new(Semaphore::new(AT_ONCE));
-    while let Some(request) = waiting.recv().await {
+    while let Some(mut request) = waiting.recv().await {
         // The semaphore is never closed.
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {
             return;
         };
         let jetstream = Arc::clone(&jetstream);
         tokio::spawn(async move {
+            if request.owner.is_some() && !owner::should_record(&jetstream, &request).await {
+                request.owner = None;
+            }
             let answer = elsewhere::answer(&jetstream, &request).await;
             // Whoever has the answer may ask how many there were.
             jetstream.api.finished(&request, answer.failed);

@@ -25,6 +25,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
 const TOO_NEW: u8 = 1;
 const ENABLED: u8 = 2;
+/// An owner follows the subject. Requires format 4.
+const HAS_OWNER: u8 = 4;
 
 /// Answers a request, wherever it is to be answered. What could not take effect, because the lead was on its way to another
 /// node, is tried again there.
@@ -123,9 +125,16 @@ fn encode(request: &Request) -> Bytes {
     let mut out = Vec::with_capacity(request.body.len() + request.subject.len() + 64);
     let flag = |is_set, flag| if is_set { flag } else { 0 };
     out.put_u8(VERSION);
-    out.put_u8(flag(request.too_new, TOO_NEW) | flag(request.enabled, ENABLED));
+    out.put_u8(
+        flag(request.too_new, TOO_NEW)
+            | flag(request.enabled, ENABLED)
+            | flag(request.owner.is_some(), HAS_OWNER),
+    );
     out.put_bytes(request.account.name.as_bytes());
     out.put_bytes(request.subject.as_bytes());
+    if let Some(owner) = &request.owner {
+        out.put_bytes(owner.as_bytes());
+    }
     out.extend_from_slice(&request.body);
     out.into()
 }
@@ -159,6 +168,10 @@ fn decode(jetstream: &JetStream, question: &Bytes) -> Result<Request, Malformed>
         },
         account,
         subject: std::str::from_utf8(bytes.bytes()?)?.into(),
+        owner: match flags & HAS_OWNER {
+            0 => None,
+            _ => Some(std::str::from_utf8(bytes.bytes()?)?.into()),
+        },
         reply: Bytes::new(),
         body: question.slice_ref(bytes.rest()),
         too_new: flags & TOO_NEW != 0,

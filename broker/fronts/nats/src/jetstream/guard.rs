@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use mainstem_core::address;
 use mainstem_core::auth::{Guard, Principal, Reach};
 use mainstem_core::subject::{is_reserved, tokens};
-use mainstem_streams::CAPTURES_KEY;
-use mainstem_streams::config::{ConsumerConfig, StreamConfig};
+use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
+use mainstem_streams::{CAPTURES_KEY, Streams};
 
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
@@ -22,13 +22,34 @@ pub(crate) struct ApiGuard(pub(crate) Weak<Front>);
 
 impl Guard for ApiGuard {
     fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {
-        permits(principal, subject, payload, &|stream| {
-            self.0
-                .upgrade()?
-                .jetstream()?
-                .streams()?
-                .config(&principal.account().name, stream)
-        })
+        permits(principal, subject, payload, self)
+    }
+}
+
+/// What this node knows about streams and consumers.
+trait Catalog {
+    fn has_streams(&self) -> bool;
+    fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
+    fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
+}
+
+impl ApiGuard {
+    fn streams(&self) -> Option<Arc<Streams>> {
+        self.0.upgrade()?.jetstream()?.streams()
+    }
+}
+
+impl Catalog for ApiGuard {
+    fn has_streams(&self) -> bool {
+        self.streams().is_some()
+    }
+
+    fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>> {
+        self.streams()?.config(account, name)
+    }
+
+    fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
+        self.streams()?.consumer_config(account, stream, name)
     }
 }
 
@@ -37,9 +58,7 @@ pub(super) fn is_managed(stream: &str) -> bool {
     stream.starts_with("$QUEUE_") || INTERNAL_STREAMS.iter().any(|prefix| stream.starts_with(prefix))
 }
 
-type Lookup<'a> = &'a dyn Fn(&str) -> Option<Arc<StreamConfig>>;
-
-fn permits(principal: &Principal, subject: &[u8], payload: &[u8], lookup: Lookup<'_>) -> bool {
+fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
     let request = match is_of_domain(subject) {
         true => subject.splitn(4, |&byte| byte == b'.').nth(3),
         false => subject.strip_prefix(PREFIX.as_bytes()),
@@ -48,6 +67,10 @@ fn permits(principal: &Principal, subject: &[u8], payload: &[u8], lookup: Lookup
         let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
         return stream.is_none_or(|stream| may_use_managed(principal, stream, true));
     };
+    // A domain's prefix is an alias for the plain one.
+    if is_of_domain(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
+        return false;
+    }
     let op = std::str::from_utf8(request).ok().and_then(Op::parse);
     let Some((op, stream)) = op.and_then(|op| Some((op, op.stream()?))) else {
         return true;
@@ -71,21 +94,43 @@ fn permits(principal: &Principal, subject: &[u8], payload: &[u8], lookup: Lookup
     if is_managed(stream) && !may_use_managed(principal, stream, only_reads) {
         return false;
     }
-    let may_read = |filters: &[&str]| is_managed(stream) || may_read(principal, filters, || lookup(stream));
+    may_access_messages(principal, (op, stream), payload, catalog)
+}
+
+fn may_access_messages(
+    principal: &Principal,
+    (op, stream): (Op<'_>, &str),
+    payload: &[u8],
+    catalog: &impl Catalog,
+) -> bool {
+    let account = &principal.account().name;
+    let lookup = || catalog.stream(account, stream);
+    let may_read = |filters: &[&str]| is_managed(stream) || may_read(principal, filters, lookup);
+    let may_consume = |config: &ConsumerConfig| may_read(&config.filters().collect::<Vec<_>>());
     // A request that does not parse gets its error from the API.
     match op {
+        // This node cannot tell whether the update removes a denied subject.
+        Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
         Op::StreamCreate { .. } | Op::StreamUpdate { .. } => {
             let config = json::read::<json::stream::StreamConfig>(payload, false).ok();
-            config.is_none_or(|config| may_configure(principal, &config.into(), lookup(stream).as_deref()))
+            config.is_none_or(|config| may_configure(principal, &config.into(), lookup().as_deref()))
         }
         Op::ConsumerCreate(_) => json::read::<ConsumerCreate>(payload, false)
             .ok()
             .is_none_or(|request| {
                 let config = ConsumerConfig::from(request.config);
-                let filters = config.filter_subjects.iter().chain([&config.filter_subject]);
+                // An unknown stream is left to the API, since the core filters deliveries anyway.
                 principal.may_reply_to(config.deliver_subject.as_bytes())
-                    && may_read(&filters.map(|filter| &**filter).collect::<Vec<_>>())
+                    && (may_consume(&config) || lookup().is_none())
             }),
+        // A denied message is withheld from this user, so the consumer must redeliver it for the others.
+        Op::Next { consumer, .. } => {
+            may_read(&[])
+                || catalog.consumer(account, stream, consumer).is_none_or(|config| {
+                    (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
+                        || may_consume(&config)
+                })
+        }
         Op::DirectGetLast { subject, .. } => may_read(&[subject]),
         Op::MessageGet { .. } | Op::DirectGet { .. } => {
             let get: MessageGet = json::read(payload, false).unwrap_or_default();
@@ -103,7 +148,6 @@ fn permits(principal: &Principal, subject: &[u8], payload: &[u8], lookup: Lookup
                     .collect::<Vec<_>>(),
             )
         }
-        // The core filters the deliveries of existing consumers.
         _ => true,
     }
 }
@@ -203,24 +247,60 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn requests_cannot_reach_what_is_denied() {
+    struct Fixture {
+        has_streams: bool,
+    }
+
+    impl Catalog for Fixture {
+        fn has_streams(&self) -> bool {
+            self.has_streams
+        }
+
+        fn stream(&self, _: &str, name: &str) -> Option<Arc<StreamConfig>> {
+            let config = StreamConfig {
+                name: name.into(),
+                subjects: vec![format!("{name}.>").into()],
+                ..StreamConfig::default()
+            };
+            (self.has_streams && matches!(name, "hr" | "news")).then(|| Arc::new(config))
+        }
+
+        fn consumer(&self, _: &str, _: &str, _: &str) -> Option<Arc<ConsumerConfig>> {
+            None
+        }
+    }
+
+    fn restricted() -> Principal {
         let mut rules = Permissions::default();
         rules.subscribe.deny = vec!["hr.pay".into(), "$QUEUE.pay".into()];
-        rules.publish.deny = vec!["door.open".into()];
-        let principal = Principal::service("test", Accounts::default().global(), Some(&rules));
-        let lookup = |name: &str| {
-            let subjects = vec![format!("{name}.>").into()];
-            matches!(name, "hr" | "news").then(|| {
-                Arc::new(StreamConfig {
-                    name: name.into(),
-                    subjects,
-                    ..StreamConfig::default()
-                })
-            })
+        rules.publish.deny = vec!["door.open".into(), "$JS.API.STREAM.DELETE.news".into()];
+        Principal::service("test", Accounts::default().global(), Some(&rules))
+    }
+
+    #[test]
+    fn a_node_without_streams_refuses_only_what_could_leak() {
+        let permits = |subject: &str, body: &str| {
+            permits(
+                &restricted(),
+                subject.as_bytes(),
+                body.as_bytes(),
+                &Fixture { has_streams: false },
+            )
         };
+        assert!(permits("$JS.API.CONSUMER.CREATE.news", "{}"));
+        assert!(permits("$JS.API.CONSUMER.MSG.NEXT.news.c", ""));
+        assert!(!permits("$JS.API.STREAM.MSG.GET.hr", r#"{"seq":1}"#));
+        assert!(!permits("$JS.API.STREAM.UPDATE.hr", r#"{"name":"hr"}"#));
+    }
+
+    #[test]
+    fn requests_cannot_reach_what_is_denied() {
+        let (principal, catalog) = (restricted(), Fixture { has_streams: true });
         for (is_permitted, subject, body) in [
             (true, "API.STREAM.LIST", ""),
+            (false, "hub.API.STREAM.DELETE.news", ""),
+            (true, "hub.API.STREAM.PURGE.news", ""),
+            (true, "API.STREAM.UPDATE.missing", r#"{"name":"missing"}"#),
             (true, "API.STREAM.INFO.$MQTT_sess", ""),
             (false, "API.STREAM.INFO.$MQTT_sess", r#"{"subjects_filter":">"}"#),
             (false, "API.STREAM.PURGE.$MQTT_sess", ""),
@@ -267,7 +347,7 @@ mod tests {
         ] {
             let subject = format!("$JS.{subject}");
             assert_eq!(
-                permits(&principal, subject.as_bytes(), body.as_bytes(), &lookup),
+                permits(&principal, subject.as_bytes(), body.as_bytes(), &catalog),
                 is_permitted,
                 "{subject} {body}"
             );

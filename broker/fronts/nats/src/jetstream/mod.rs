@@ -35,6 +35,7 @@ mod json;
 mod monitor;
 mod ops;
 mod outlet;
+mod owner;
 mod publish;
 mod pull;
 mod status;

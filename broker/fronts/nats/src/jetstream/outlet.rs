@@ -67,6 +67,12 @@ impl Outlet for JetStream {
         self.account(account).has_interest(subject)
     }
 
+    /// A removed owner stops nothing, so that users and keys can be rotated.
+    fn may_push(&self, to: &Target, owner: &str) -> bool {
+        let owner = self.front.access.owner(owner, &self.account(&to.account), None);
+        owner.is_none_or(|owner| owner.may_reply_to(&to.subject))
+    }
+
     /// Tickets are reply subjects.
     fn published(&self, _front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         let mut answers = Answers::new(&self.account(account));

@@ -13,7 +13,7 @@ use super::api::{Counts, Request};
 use super::asker::Asker;
 use super::headers::{self, Builder};
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED};
-use super::{API_LEVEL, JetStream, Tapped, pull, status};
+use super::{API_LEVEL, JetStream, Tapped, owner, pull, status};
 use crate::journey;
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
@@ -246,6 +246,7 @@ impl ApiTap {
         let request = Request {
             account: Arc::clone(&self.account),
             source: asked.asker.source,
+            owner: owner::requester(op, asked.asker.source),
             subject: subject.into(),
             reply: Bytes::copy_from_slice(asked.reply),
             body: Bytes::copy_from_slice(asked.body),

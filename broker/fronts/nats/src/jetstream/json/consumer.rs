@@ -178,6 +178,7 @@ impl From<ConsumerConfig> for config::ConsumerConfig {
 
 impl From<config::ConsumerConfig> for ConsumerConfig {
     fn from(config: config::ConsumerConfig) -> Self {
+        let config = config.with_owner(None);
         Self {
             durable_name: config.durable,
             name: match config.is_unnamed {

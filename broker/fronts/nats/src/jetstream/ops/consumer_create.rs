@@ -29,7 +29,8 @@ pub(super) async fn create(
         return Err(ApiError::consumer_create(format!("{feature} are not supported")));
     }
     let (action, pedantic) = (request.action(), request.pedantic);
-    let mut config = config::ConsumerConfig::from(request.config);
+    let mut config =
+        config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
     if is_reserved(config.deliver_subject.as_bytes()) {
         return Err(ApiError::consumer_create(
             "the deliver subject is reserved".to_owned(),

@@ -1,0 +1,150 @@
+//! Permissions on JetStream consumers and on responses.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, retry};
+use mainstem_tests::server::PATIENCE;
+use serde_json::{Value, json};
+
+use crate::brokers::{ADMIN, Brokers, user};
+
+fn config(permissions: Option<Value>) -> Value {
+    let mut app = user("app");
+    if let Some(permissions) = permissions {
+        app["permissions"] = permissions;
+    }
+    json!({"auth": {"users": [user(ADMIN), app]}})
+}
+
+fn connect(brokers: &Brokers, node: usize, user: &str) -> Result<Nats> {
+    Nats::connect(&brokers.endpoint(node, user))
+}
+
+fn create(client: &mut Nats, name: &str, mut config: Value) -> Result<Value> {
+    config["durable_name"] = name.into();
+    let request = json!({"stream_name": "s", "action": "create", "config": config});
+    client.call(&format!("CONSUMER.CREATE.s.{name}"), &request)
+}
+
+fn is_violation<T>(result: Result<T>) -> bool {
+    result.is_err_and(|error| format!("{error:#}").contains("Permissions Violation"))
+}
+
+#[test]
+fn a_push_consumer_pauses_while_its_owner_is_denied() -> Result<()> {
+    let brokers = Brokers::start(3, &config(None))?;
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    admin.create_stream("s", json!({}))?;
+    admin.subscribe("out")?;
+    let names = ["a", "b", "c"];
+    for (node, name) in names.into_iter().enumerate() {
+        let forged = json!({"deliver_subject": "out", "metadata": {"mainstem.owner": ADMIN}});
+        let info = create(&mut connect(&brokers, node, "app")?, name, forged)?;
+        ensure!(!info.to_string().contains("owner"), "{info}");
+        create(&mut admin, name, json!({"deliver_subject": "out"}))?;
+    }
+    brokers.reload(&config(Some(json!({"publish": {"deny": ["out"]}}))))?;
+    admin.store("s.x", &Message::new("held"))?;
+    retry(PATIENCE, || {
+        let logs: String = (0..3).map(|node| brokers.server(node).log()).collect();
+        ensure!(
+            logs.matches("push consumer paused").count() >= names.len(),
+            "{logs}"
+        );
+        Ok(())
+    })?;
+    for name in names {
+        let info = admin.call(&format!("CONSUMER.INFO.s.{name}"), &json!({}))?;
+        ensure!(info["num_pending"] == 1, "{info}");
+    }
+    brokers.reload(&config(None))?;
+    for _ in names {
+        assert_eq!(admin.receive()?.body, "held");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_pull_cannot_use_up_denied_messages() -> Result<()> {
+    let brokers = Brokers::start(1, &config(Some(json!({"subscribe": {"deny": ["s.secret"]}}))))?;
+    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let missing = create(&mut app, "early", json!({}));
+    assert!(missing.is_err_and(|error| error.to_string().contains("stream not found")));
+    admin.create_stream("s", json!({}))?;
+    admin.store("s.secret", &Message::new("secret"))?;
+    admin.store("s.open", &Message::new("open"))?;
+    let pull = |client: &mut Nats, name: &str| {
+        client.request(&format!("$JS.API.CONSUMER.MSG.NEXT.s.{name}"), &Message::new("1"))
+    };
+    for (policy, max_deliver) in [("none", -1), ("all", -1), ("explicit", 1)] {
+        create(
+            &mut admin,
+            policy,
+            json!({"ack_policy": policy, "max_deliver": max_deliver}),
+        )?;
+        assert!(is_violation(pull(&mut app, policy)), "{policy}");
+        assert_eq!(pull(&mut admin, policy)?, "secret");
+    }
+    create(&mut app, "open", json!({"filter_subject": "s.open"}))?;
+    assert_eq!(pull(&mut app, "open")?, "open");
+    Ok(())
+}
+
+#[test]
+fn a_pending_pull_on_a_queue_obeys_a_new_allow_list() -> Result<()> {
+    let brokers = Brokers::start(1, &config(None))?;
+    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let mut producer = Amqp::connect(&brokers.endpoint(0, ADMIN))?;
+    producer.declare_queue("q", &[])?;
+    let inbox = app.inbox()?;
+    let pull = Message::new("2").with(Property::ReplyTo, inbox.clone());
+    app.publish("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_q.queue", &pull)?;
+    producer.send("q", &Message::new("before"))?;
+    assert_eq!(app.receive()?.body, "before");
+    brokers.reload(&config(Some(json!({"subscribe": {"allow": ["_INBOX.>"]}}))))?;
+    admin.subscribe(&inbox)?;
+    producer.send("q", &Message::new("after"))?;
+    assert_eq!(admin.receive()?.body, "after");
+    admin.publish(&inbox, &Message::new("sentinel"))?;
+    assert_eq!(app.receive()?.body, "sentinel");
+    Ok(())
+}
+
+#[test]
+fn kafka_state_is_delivered_only_with_full_access() -> Result<()> {
+    let brokers = Brokers::start(1, &config(Some(json!({"subscribe": {"deny": ["secret"]}}))))?;
+    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    let inbox = app.inbox()?;
+    admin.subscribe(&inbox)?;
+    admin.create_stream("$KAFKA_offsets", json!({"subjects": ["group.>"]}))?;
+    admin.create_consumer("$KAFKA_offsets", "c", json!({"deliver_subject": inbox}))?;
+    admin.store("group.secret.0", &Message::new("offset"))?;
+    assert_eq!(admin.receive()?.body, "offset");
+    admin.publish(&inbox, &Message::new("sentinel"))?;
+    assert_eq!(app.receive()?.body, "sentinel");
+    Ok(())
+}
+
+#[test]
+fn a_request_to_oneself_opens_neither_a_denied_subject_nor_the_api() -> Result<()> {
+    let publish = json!({"allow": ["own"], "deny": ["secret", "_INBOX.>"]});
+    let permissions = json!({"publish": publish, "allow_responses": {"max": 1}});
+    let brokers = Brokers::start(1, &config(Some(permissions)))?;
+    for (reply, is_permitted) in [
+        ("_INBOX.a", true),
+        ("replies.a", true),
+        ("secret", false),
+        ("_CORRELATED.YQ.secret", false),
+        ("$JS.API.STREAM.DELETE.ready", false),
+    ] {
+        let mut app = connect(&brokers, 0, "app")?;
+        app.subscribe("own")?;
+        app.publish("own", &Message::new("").with(Property::ReplyTo, reply))?;
+        app.receive()?;
+        assert_eq!(
+            is_violation(app.publish(reply, &Message::new(""))),
+            !is_permitted,
+            "{reply}"
+        );
+    }
+    Ok(())
+}
