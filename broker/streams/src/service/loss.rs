@@ -231,6 +231,9 @@ impl Hurt<'_> {
                      duplicates"
                 ));
             }
+            if touches(Kind::Mark) {
+                said.push(format!("{name}: forwarded records may be stored again"));
+            }
             if touches(Kind::MsgId) {
                 said.push(format!(
                     "{name}: message IDs may be lost, so duplicates may be stored"
