@@ -142,6 +142,7 @@ impl Queues {
         let _ = self.topologies.set(Arc::downgrade(topologies));
         self.review_queues();
         self.load_bindings();
+        self.routes.router.set_overflow(Arc::<Self>::downgrade(self));
     }
 
     pub(crate) fn topologies(&self) -> Result<Arc<Topologies>, Error> {

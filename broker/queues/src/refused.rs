@@ -1,9 +1,11 @@
 //! Queues that refuse new messages when they are full, and have them sent where their dead letters go: `reject-publish-dlx`.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_record::Record;
+use mainstem_routing::{BoxFuture, Overflow};
 use mainstem_streams::command::Publish;
 use mainstem_streams::error::Error;
 use mainstem_streams::{Cause, DeadLetter, FrontId, PublishBatch, Published, Stored, StreamRef};
@@ -59,9 +61,7 @@ impl Queues {
         runtime.spawn(async move {
             let outcome = outcome.await.unwrap_or(Err(Error::OutcomeUnknown));
             if let Err(Error::StoreFailed(_)) = &outcome {
-                // Nobody else has it, and its publisher hears that it is not in the queue: once has to be enough.
-                queues.died(&stream, Cause::TooMany, 1);
-                queues.post(&stream, &[letter], "refused").await;
+                queues.take(stream.clone(), letter).await;
             }
             let stored = Stored {
                 seq: 0,
@@ -73,5 +73,21 @@ impl Queues {
                 result: outcome.map(|()| stored),
             }));
         });
+    }
+}
+
+impl Overflow for Queues {
+    fn is_wanted(&self, queue: &StreamRef) -> bool {
+        self.keeps_refused(queue)
+    }
+
+    /// Tries once: the publisher is told that the message was refused.
+    fn take(self: Arc<Self>, queue: StreamRef, mut letter: DeadLetter) -> BoxFuture<'static, ()> {
+        // It has no sequence, and its ID must differ from those of other nodes.
+        letter.seq = RandomState::new().hash_one(letter.seq);
+        Box::pin(async move {
+            self.died(&queue, Cause::TooMany, 1);
+            self.post(&queue, &[letter], "refused").await;
+        })
     }
 }

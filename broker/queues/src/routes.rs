@@ -19,7 +19,7 @@ use crate::names;
 use crate::queues::Queues;
 
 pub(crate) struct QueueRoutes {
-    router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
     bindings: Mutex<HashMap<Box<str>, Weak<Bindings>>>,
     /// When this node learned of each durable subscription.
     subscriptions: Mutex<HashMap<StreamId, Instant>>,

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use mainstem_streams::Error;
+use mainstem_streams::{Error, GetMessage, StreamRef};
 
 use crate::dispatch::flush;
 use crate::message::OwnedMessage;
 use crate::outcomes::Waiter;
+use crate::pressure::Client;
 use crate::{Message, Routes, lock};
 
 /// Buffered bytes of an account above which its publishers are paused, and above which messages are refused.
@@ -22,6 +23,8 @@ const TURN: usize = 1024;
 pub(crate) struct Buffered {
     pub(crate) routes: Arc<Routes>,
     pub(crate) message: OwnedMessage,
+    client: Option<Client>,
+    bytes: usize,
     is_early: bool,
 }
 
@@ -29,7 +32,7 @@ impl Drop for Buffered {
     fn drop(&mut self) {
         self.routes
             .buffered_bytes
-            .fetch_sub(self.message.get().bytes() + OVERHEAD_BYTES, Ordering::Relaxed);
+            .fetch_sub(self.bytes, Ordering::Relaxed);
         self.routes
             .early
             .fetch_sub(self.is_early.into(), Ordering::Relaxed);
@@ -52,6 +55,26 @@ impl Backlog {
 type Select = fn(&Routes) -> &Backlog;
 
 impl Buffered {
+    /// Replaces a duplicate by the message that its stream has stored, if this node can still read that. They may differ.
+    async fn use_original(&mut self, stream: &StreamRef, seq: u64) -> Option<()> {
+        let (streams, account, name) = (self.routes.shared.streams()?, stream.account(), stream.name());
+        if streams.ends(account, name).ok()?.last_seq < seq {
+            streams.catch_up(account, name).await.ok()?;
+        }
+        let stored = streams
+            .get_message_here(account, name, &GetMessage::Seq(seq))
+            .await
+            .ok()?;
+        let original = Message {
+            subject: &stored.subject,
+            headers: &stored.headers,
+            payload: &stored.payload,
+            ..self.message.get()
+        };
+        *self = self.routes.buffer(&original, self.client, self.is_early).ok()?;
+        Some(())
+    }
+
     pub(crate) fn enqueue(self, select: Select, waiter: Waiter<'static>) {
         let routes = Arc::clone(&self.routes);
         let backlog = select(&routes);
@@ -65,28 +88,30 @@ impl Buffered {
 
 impl Routes {
     /// `is_early`: it counts in [`Routes::early`].
-    pub(crate) fn buffer(self: &Arc<Self>, message: &Message<'_>, is_early: bool) -> Result<Buffered, Error> {
+    pub(crate) fn buffer(
+        self: &Arc<Self>,
+        message: &Message<'_>,
+        client: Option<Client>,
+        is_early: bool,
+    ) -> Result<Buffered, Error> {
         if self.buffered_bytes.load(Ordering::Relaxed) >= REFUSE_BYTES {
             return Err(Error::TooManyRequests);
         }
-        self.buffered_bytes
-            .fetch_add(message.bytes() + OVERHEAD_BYTES, Ordering::Relaxed);
+        let bytes = message.bytes() + OVERHEAD_BYTES;
+        self.buffered_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.early.fetch_add(is_early.into(), Ordering::Relaxed);
         Ok(Buffered {
             routes: Arc::clone(self),
             message: OwnedMessage::new(message),
+            client,
+            bytes,
             is_early,
         })
     }
 
-    /// Whether publishers of routed messages should pause.
+    /// Whether publishers of buffered messages should pause.
     pub(crate) fn is_congested(&self) -> bool {
         self.buffered_bytes.load(Ordering::Relaxed) >= PAUSE_BYTES
-            || self
-                .congested
-                .load()
-                .as_ref()
-                .is_some_and(|stream| stream.is_full())
     }
 
     async fn drain(self: Arc<Self>, select: Select) {
@@ -100,7 +125,15 @@ impl Routes {
                 }
                 std::mem::take(&mut *queue)
             };
+            for (buffered, waiter) in &mut taken {
+                if let Waiter::PubAck { stream, stored, .. } = waiter
+                    && stored.duplicate
+                {
+                    buffered.use_original(stream, stored.seq).await;
+                }
+            }
             let ready = match taken.iter().any(|(_, waiter)| waiter.is_some()) {
+                true if std::ptr::eq(backlog, &self.held) => self.ready_with_streams().await,
                 true => self.ready().await,
                 false => Ok(()),
             };
@@ -108,7 +141,9 @@ impl Routes {
                 for (buffered, waiter) in taken.drain(..taken.len().min(TURN)) {
                     match &ready {
                         Err(error) if waiter.is_some() => self.refuse(waiter, error.clone()),
-                        _ => self.dispatch_or_complete(&buffered.message.get(), waiter, None),
+                        _ => {
+                            self.dispatch_or_complete(&buffered.message.get(), waiter, buffered.client, None)
+                        }
                     }
                 }
                 flush();

@@ -11,6 +11,7 @@ use mainstem_streams::{Error, Publishing, StreamRef};
 
 use crate::dispatch::{collector, with_batch};
 use crate::outcomes::{Staged, Waiter};
+use crate::pressure::Client;
 use crate::{Message, Routes};
 
 /// Interprets the `Nats-*` headers of a NATS message for the stream that captures it.
@@ -81,6 +82,7 @@ impl StreamTap {
         message: &Message<'_>,
         reply: &[u8],
         path: Path,
+        source: Source,
     ) -> Result<(), Error> {
         let Message {
             subject,
@@ -109,7 +111,9 @@ impl StreamTap {
             ..*message
         };
         let staged = Staged {
-            buffered: self.routes.buffer(&message, path == Path::Early)?,
+            buffered: self
+                .routes
+                .buffer(&message, Client::of(source), path == Path::Early)?,
             stream: self.stream.clone(),
             reply: reply.to_vec(),
             may_repeat: !conditions.msg_id.is_empty(),
@@ -120,7 +124,7 @@ impl StreamTap {
 }
 
 impl Tap for StreamTap {
-    fn take(&self, _source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, run: &Run<'_>) {
         let path = if has_replies(run) {
             self.path(run.subject)
         } else {
@@ -143,7 +147,7 @@ impl Tap for StreamTap {
                     headers: stripped.as_deref().unwrap_or(message.headers),
                     ..message
                 };
-                if let Err(error) = self.push(&mut publishing, &message, reply, path)
+                if let Err(error) = self.push(&mut publishing, &message, reply, path, source)
                     && !reply.is_empty()
                     && !self.stream.is_silent()
                 {
@@ -174,7 +178,7 @@ impl Tap for StreamTap {
 pub(crate) struct RouteTap(pub(crate) Arc<Routes>);
 
 impl Tap for RouteTap {
-    fn take(&self, _source: Source, run: &Run<'_>) {
+    fn take(&self, source: Source, run: &Run<'_>) {
         let is_captured = has_replies(run) && self.0.is_captured(run.subject);
         for entry in run.entries {
             let message = message(run, entry);
@@ -190,6 +194,7 @@ impl Tap for RouteTap {
                     ..message
                 },
                 Waiter::None,
+                Client::of(source),
             );
         }
     }
@@ -216,6 +221,6 @@ impl Tap for RouteTap {
     }
 
     fn is_full(&self) -> bool {
-        self.0.is_congested()
+        self.0.held.is_active() && self.0.is_congested()
     }
 }

@@ -1,9 +1,11 @@
 //! What the layers above register in a routing table.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 pub use futures_util::future::BoxFuture;
 use mainstem_core::account::Account;
-use mainstem_streams::{Error, StreamRef};
+use mainstem_streams::{DeadLetter, Error, StreamRef};
 
 use crate::Message;
 
@@ -51,4 +53,11 @@ pub trait Source: Send + Sync + 'static {
 
     /// Returns once all routes that were confirmed before the call apply on this node.
     fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>>;
+}
+
+/// Takes the copies that full queues refuse.
+pub trait Overflow: Send + Sync + 'static {
+    fn is_wanted(&self, queue: &StreamRef) -> bool;
+
+    fn take(self: Arc<Self>, queue: StreamRef, letter: DeadLetter) -> BoxFuture<'static, ()>;
 }

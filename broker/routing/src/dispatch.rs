@@ -3,13 +3,15 @@
 use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
+use bytes::Bytes;
 use mainstem_core::Collector;
 use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::command::{Conditions, Publish};
-use mainstem_streams::{Error, FrontId, PublishBatch, Published};
+use mainstem_streams::{Cause, DeadLetter, Error, FrontId, PublishBatch, Published};
 
 use crate::forward::Chains;
 use crate::outcomes::{NEW, Waiter};
+use crate::pressure::Client;
 use crate::{Message, Routes, Target};
 
 /// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
@@ -48,6 +50,7 @@ impl Routes {
         &self,
         message: &Message<'_>,
         waiter: Waiter<'w>,
+        client: Option<Client>,
         chains: Option<&mut Chains>,
     ) -> Option<Waiter<'w>> {
         let (targets, resolved) = self.table.load().resolve(message);
@@ -63,8 +66,10 @@ impl Routes {
             return Some(waiter);
         }
         self.append(message, &targets, waiter, chains);
-        if let Some(full) = targets.into_iter().find(|target| target.stream.is_full()) {
-            self.congested.store(Some(Arc::new(full.stream)));
+        if let Some(client) = client
+            && let Some(full) = targets.into_iter().find(|target| target.stream.is_full())
+        {
+            client.pause_while_full(&self.shared.node, full.stream);
         }
         None
     }
@@ -73,9 +78,10 @@ impl Routes {
         &self,
         message: &Message<'_>,
         waiter: Waiter<'_>,
+        client: Option<Client>,
         chains: Option<&mut Chains>,
     ) {
-        if let Some(waiter) = self.dispatch(message, waiter, chains) {
+        if let Some(waiter) = self.dispatch(message, waiter, client, chains) {
             self.shared.complete(&self.account.name, waiter, Ok(NEW));
         }
     }
@@ -112,6 +118,7 @@ impl Routes {
         if unshared * message.bytes() > MAX_COPIED_BYTES {
             return self.refuse(waiter, Error::TooManyRequests);
         }
+        let (is_retried, mut payload) = (matches!(waiter, Waiter::Task(_)), None);
         let ticket = self.shared.ticket(waiter, targets.len());
         with_batch(|batch| {
             for group in groups() {
@@ -121,6 +128,10 @@ impl Routes {
                 };
                 for target in group {
                     let native = self.record(message, target);
+                    let overflowing = (!is_retried && target.stream.refuses_new())
+                        .then(|| self.overflow_ticket(&ticket, target, &native, &mut payload))
+                        .flatten();
+                    let ticket = overflowing.as_ref().unwrap_or(&ticket);
                     let link = chains
                         .as_mut()
                         .and_then(|chains| chains.link(message, &target.stream));
@@ -137,12 +148,37 @@ impl Routes {
                         1,
                         native.subject.len() + native.headers.len() + native.payload.len(),
                     ) {
-                        Ok(mut publishing) => publishing.push_shared(sharing, &publish, &ticket),
-                        Err(error) => self.fail(&ticket, target.stream.name(), error),
+                        Ok(mut publishing) => publishing.push_shared(sharing, &publish, ticket),
+                        Err(error) => self.fail(ticket, target.stream.name(), error),
                     }
                 }
             }
         });
+    }
+
+    /// Keeps a copy for a queue that dead-letters what it refuses. All such copies share `payload`.
+    fn overflow_ticket(
+        &self,
+        ticket: &[u8],
+        target: &Target,
+        copy: &Native<'_>,
+        payload: &mut Option<Bytes>,
+    ) -> Option<Vec<u8>> {
+        self.shared
+            .overflow()
+            .filter(|overflow| overflow.is_wanted(&target.stream))?;
+        let letter = DeadLetter {
+            seq: 0,
+            cause: Cause::TooMany,
+            origin: copy.origin,
+            subject: Bytes::copy_from_slice(copy.subject),
+            headers: Bytes::copy_from_slice(copy.headers),
+            properties: Bytes::copy_from_slice(copy.properties),
+            payload: payload
+                .get_or_insert_with(|| Bytes::copy_from_slice(copy.payload))
+                .clone(),
+        };
+        Some(self.shared.overflowing(ticket, &target.stream, letter))
     }
 
     /// Reports a copy that was not submitted as if its stream had refused it.

@@ -97,7 +97,7 @@ impl Forwarder {
         if !messages.iter().all(|message| owner.may_publish(&message.subject)) {
             return Err(ForwardError::Forbidden);
         }
-        self.routes.ready().await?;
+        self.routes.ready_with_streams().await?;
         let live = Injection::new(&self.routes.account).gated(&self.gate);
         let mut batch = Batch {
             last_seq,
@@ -117,7 +117,7 @@ impl Forwarder {
             };
             let (task, mut outcome) = oneshot::channel();
             self.routes
-                .dispatch_or_complete(&message, Waiter::Task(task), Some(&mut self.chains));
+                .dispatch_or_complete(&message, Waiter::Task(task), None, Some(&mut self.chains));
             match outcome.try_recv() {
                 // It may be in no chain, so later messages could move a mark past it.
                 Ok(Err(error)) => {

@@ -92,6 +92,19 @@ impl Routes {
         timeout(limit, current).await.map_err(|_| Error::NotAvailable)
     }
 
+    /// New streams are not enforced in an account without sources, so a lease says nothing about them.
+    pub(crate) fn may_lack_streams(&self) -> bool {
+        self.shared.is_clustered && self.table.load().sources.is_empty()
+    }
+
+    /// Like [`ready`](Self::ready), for messages whose capturing stream may not be known yet.
+    pub(crate) async fn ready_with_streams(self: &Arc<Self>) -> Result<(), Error> {
+        if self.may_lack_streams() {
+            self.catch_up().await?;
+        }
+        self.ready().await
+    }
+
     /// In an account that uses only JetStream, an unreplicated stream stays writable on a node that has lost the majority.
     pub(crate) fn is_exempt(&self, table: &Table, stream: &StreamRef) -> bool {
         table.has_only_streams()

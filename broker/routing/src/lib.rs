@@ -12,6 +12,7 @@ mod forward;
 mod lease;
 mod message;
 mod outcomes;
+mod pressure;
 mod publish;
 mod router;
 mod routes;
@@ -20,7 +21,7 @@ mod table;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use capture::Admission;
-pub use destination::{BoxFuture, Destination, Sessions, Source, Target};
+pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
 pub use forward::{ForwardError, Forwarded, Forwarder};
 pub use message::Message;
 pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};

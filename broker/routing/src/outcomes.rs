@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use foldhash::HashMap;
-use mainstem_streams::{Error, FrontId, Published, Stored, StreamRef};
+use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef};
 use tokio::sync::oneshot;
 
 use crate::backlog::Buffered;
@@ -66,11 +66,14 @@ enum Ticket<'a> {
     Single(FrontId, &'a [u8]),
     Joined(u64),
     Staged(u64),
+    /// Wraps the ticket of a copy that becomes a dead letter if its queue is full.
+    Overflowing(u64, &'a [u8]),
 }
 
 impl<'a> Ticket<'a> {
     fn encode(self) -> Vec<u8> {
         match self {
+            Self::Overflowing(id, ticket) => [&[ESCAPE, 4][..], &id.to_le_bytes(), ticket].concat(),
             Self::Unawaited => vec![ESCAPE, 0],
             Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
             Self::Joined(id) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
@@ -84,6 +87,10 @@ impl<'a> Ticket<'a> {
             [1, front, ticket @ ..] => Self::Single(FrontId(*front), ticket),
             [2, id @ ..] => Self::Joined(u64::from_le_bytes(id.try_into().ok()?)),
             [3, id @ ..] => Self::Staged(u64::from_le_bytes(id.try_into().ok()?)),
+            [4, rest @ ..] => {
+                let (id, ticket) = rest.split_first_chunk()?;
+                Self::Overflowing(u64::from_le_bytes(*id), ticket)
+            }
             _ => Self::Unawaited,
         })
     }
@@ -95,6 +102,7 @@ pub(crate) struct InFlight {
     last_id: u64,
     joined: HashMap<u64, Join>,
     staged: HashMap<u64, Staged>,
+    overflowing: HashMap<u64, (StreamRef, DeadLetter)>,
 }
 
 struct Join {
@@ -174,6 +182,14 @@ impl Shared {
         Ticket::Staged(id).encode()
     }
 
+    pub(crate) fn overflowing(&self, ticket: &[u8], queue: &StreamRef, letter: DeadLetter) -> Vec<u8> {
+        let mut in_flight = lock(&self.in_flight);
+        in_flight.last_id += 1;
+        let id = in_flight.last_id;
+        in_flight.overflowing.insert(id, (queue.clone(), letter));
+        Ticket::Overflowing(id, ticket).encode()
+    }
+
     pub(crate) fn complete(&self, account: &str, waiter: Waiter<'_>, outcome: Outcome) {
         self.send(account, answer(waiter, outcome).as_slice());
     }
@@ -217,6 +233,20 @@ impl Shared {
                 let outcome = self.review(account, stream, result);
                 let join = lock(&self.in_flight).settle(id, outcome)?;
                 answer(join.waiter, join.outcome)
+            }
+            Ticket::Overflowing(id, ticket) => {
+                let (queue, letter) = lock(&self.in_flight).overflowing.remove(&id)?;
+                if let (Err(Error::StoreFailed(_)), Some(overflow)) = (&result, self.overflow()) {
+                    self.runtime.spawn(overflow.take(queue, letter));
+                }
+                self.settle(
+                    account,
+                    Published {
+                        ticket,
+                        stream,
+                        result,
+                    },
+                )
             }
             Ticket::Staged(id) => {
                 let staged = lock(&self.in_flight).staged.remove(&id)?;
@@ -369,6 +399,7 @@ mod tests {
             Ticket::Single(FrontId::AMQP, b" x"),
             Ticket::Joined(u64::MAX),
             Ticket::Staged(7),
+            Ticket::Overflowing(8, b"x"),
         ] {
             assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));
         }

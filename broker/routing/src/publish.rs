@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::capture::RouteTap;
 use crate::dispatch::{collector, flush};
 use crate::outcomes::{NEW, Outcome, Waiter};
+use crate::pressure::Client;
 use crate::table::marked;
 use crate::{Message, Routes};
 
@@ -107,11 +108,15 @@ impl Authorized {
             ..*message
         };
         let waiter = ack.map_or(Waiter::None, |ack| Waiter::Front(ack.front, ack.ticket.into()));
-        if routes.submit(&message, waiter).is_some() {
+        let client = Client {
+            worker: sender.worker.index(),
+            conn: sender.conn.id(),
+        };
+        if routes.submit(&message, waiter, Some(client)).is_some() {
             return false;
         }
         sender.worker.collect_with(Some(collector()));
-        if routes.is_congested() {
+        if routes.held.is_active() && routes.is_congested() {
             sender
                 .conn
                 .pause_while_full(Arc::new(RouteTap(Arc::clone(routes))));
@@ -203,7 +208,7 @@ impl Routes {
         let mut live = Injection::new(&self.account);
         let message = self.push_live(&mut live, message);
         let (task, outcome) = oneshot::channel();
-        if let Some(waiter) = self.submit(&message, Waiter::Task(task)) {
+        if let Some(waiter) = self.submit(&message, Waiter::Task(task), None) {
             self.shared.complete(&self.account.name, waiter, Ok(NEW));
         }
         flush();
@@ -234,9 +239,10 @@ impl Routes {
         self: &Arc<Self>,
         message: &Message<'_>,
         waiter: Waiter<'w>,
+        client: Option<Client>,
     ) -> Option<Waiter<'w>> {
-        if !self.held.is_active() && (!waiter.is_some() || self.is_current()) {
-            return self.dispatch(message, waiter, None);
+        if !self.held.is_active() && (!waiter.is_some() || (self.is_current() && !self.may_lack_streams())) {
+            return self.dispatch(message, waiter, client, None);
         }
         // Live-only traffic must not depend on a quorum.
         if !waiter.is_some() && self.table.load().resolve(message).0.is_empty() {
@@ -244,7 +250,7 @@ impl Routes {
         }
         // This thread's earlier messages go first.
         flush();
-        match self.buffer(message, false) {
+        match self.buffer(message, client, false) {
             Ok(buffered) => buffered.enqueue(|routes| &routes.held, waiter.into_owned()),
             Err(error) => self.refuse(waiter, error),
         }

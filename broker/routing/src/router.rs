@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::failures::Failures;
 use crate::outcomes::InFlight;
-use crate::{Admission, BoxFuture, Routes, lock};
+use crate::{Admission, BoxFuture, Overflow, Routes, lock};
 
 /// There is one for each start of the stream service. It is created first, to learn of the existing streams.
 pub struct Router {
@@ -26,10 +26,15 @@ pub(crate) struct Shared {
     pub(crate) is_clustered: bool,
     pub(crate) in_flight: Mutex<InFlight>,
     pub(crate) failures: Failures,
+    overflow: OnceLock<Weak<dyn Overflow>>,
     service: OnceLock<(Weak<Streams>, Weak<dyn Outlet>)>,
 }
 
 impl Shared {
+    pub(crate) fn overflow(&self) -> Option<Arc<dyn Overflow>> {
+        self.overflow.get()?.upgrade()
+    }
+
     pub(crate) fn streams(&self) -> Option<Arc<Streams>> {
         self.service.get()?.0.upgrade()
     }
@@ -53,6 +58,7 @@ impl Router {
             is_clustered,
             in_flight: Mutex::default(),
             failures: Failures::default(),
+            overflow: OnceLock::new(),
             service: OnceLock::new(),
         });
         Arc::new(Self {
@@ -66,6 +72,10 @@ impl Router {
         self.shared
             .service
             .get_or_init(|| (Arc::downgrade(streams), Arc::downgrade(streams.outlet())));
+    }
+
+    pub fn set_overflow(&self, overflow: Weak<dyn Overflow>) {
+        self.shared.overflow.get_or_init(|| overflow);
     }
 
     /// Streams were turned off while the broker keeps running.

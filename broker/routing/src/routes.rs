@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use foldhash::HashMap;
 use mainstem_core::account::Account;
 use mainstem_core::{Tap, TapId, subject};
@@ -30,8 +30,6 @@ pub struct Routes {
     pub(crate) buffered_bytes: AtomicUsize,
     /// JetStream publishes in flight that arrived while the table was not current.
     pub(crate) early: AtomicUsize,
-    /// The destination that last asked for backpressure.
-    pub(crate) congested: ArcSwapOption<StreamRef>,
     registry: Mutex<Registry>,
     is_closed: AtomicBool,
 }
@@ -64,7 +62,7 @@ impl Routes {
             committed: Backlog::default(),
             buffered_bytes: AtomicUsize::new(0),
             early: AtomicUsize::new(0),
-            congested: ArcSwapOption::empty(),
+
             registry: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
@@ -112,7 +110,7 @@ impl Routes {
     /// # Errors
     /// The routes or the sessions cannot be read.
     pub async fn find_receiver(self: &Arc<Self>, message: &Message<'_>) -> Result<bool, Error> {
-        self.ready().await?;
+        self.ready_with_streams().await?;
         if self.has_receiver(message) {
             return Ok(true);
         }
@@ -214,7 +212,6 @@ impl Routes {
             *registry = Registry::default();
             *table = Table::default();
         });
-        self.congested.store(None);
     }
 
     fn change(&self, change: impl FnOnce(&mut Registry, &mut Table)) {

@@ -209,7 +209,7 @@ impl Broker {
         let streams = streams::start(&options, &front, &others, cluster.as_ref()).await?;
         let guest = match &streams {
             Some(_) => None,
-            None => streams::hand_over(cluster.as_ref(), &front),
+            None => streams::hand_over(cluster.as_ref(), &front, &others),
         };
         let bound = early.map_or_else(bind, Ok)?;
         let is_public = access.users().admits_anonymous();

@@ -1,5 +1,8 @@
 //! Reporting the bindings of `amq.topic`, whose keys other protocols publish to.
 
+use mainstem_streams::ROUTE_LEASE;
+use tokio::time::{Instant, sleep_until};
+
 use crate::row::{self, To};
 use crate::topology::Topology;
 use crate::view::{Change, Writer};
@@ -45,9 +48,12 @@ impl TopicChange {
 impl Topology {
     /// Routes by these changes from now on.
     pub(crate) async fn apply(&self, writer: &mut Writer, changes: Vec<Change>) {
-        if changes.iter().any(|change| matches!(change, Change::Name { .. })) {
-            // Publishers skip a queue that they do not know. If this fails, their own lease on the routes has expired.
-            let _ = self.hub.streams.refresh_account(&self.account).await;
+        if changes.iter().any(|change| matches!(change, Change::Bind { .. })) {
+            // Publishers skip a queue that they do not know, so this node must learn of it or lose its lease on the routes.
+            let expiry = Instant::now() + ROUTE_LEASE;
+            if self.hub.streams.refresh_account(&self.account).await.is_err() {
+                sleep_until(expiry).await;
+            }
         }
         let of_topic: Vec<_> = changes.iter().filter_map(TopicChange::of).collect();
         writer.apply(changes).await;

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use mainstem_streams::command::Conditions;
@@ -25,6 +25,8 @@ const LOOK: Duration = Duration::from_secs(5);
 const SHARE: u32 = 20;
 /// Messages stay for so many looks at least: for clients whose sessions end with their connections.
 const LOOKS_KEPT: usize = 12;
+/// Stored wills that are published at once. The others wait for the next pass.
+const MAX_WILLS: usize = 4_096;
 /// Below the prefix of sessions: one token more than any of them has.
 const NODES: &str = "$MQTT.sess.node.";
 
@@ -80,7 +82,7 @@ pub(crate) async fn run(store: Weak<Store>) {
 }
 
 impl Store {
-    async fn look_after(self: &Arc<Self>, shelf: &Shelf, seen: &mut Seen) -> Result<(), Error> {
+    async fn look_after(self: &Arc<Self>, shelf: &Arc<Shelf>, seen: &mut Seen) -> Result<(), Error> {
         let account = &*shelf.account.name;
         // Two nodes may lead these streams: each looks after its own.
         let has_sessions = self.streams.place_of(&shelf.sessions) == Place::Here;
@@ -186,8 +188,8 @@ impl Store {
 
     /// Does what is due for a session whose client is gone. `living` is as [`Store::living`] says.
     async fn review(
-        &self,
-        shelf: &Shelf,
+        self: &Arc<Self>,
+        shelf: &Arc<Shelf>,
         stored: &StoredMessage,
         mut record: Record,
         living: Option<&HashSet<u64>>,
@@ -195,7 +197,6 @@ impl Store {
         if record.attached != 0 && living.is_none_or(|living| living.contains(&record.attached)) {
             return;
         }
-        let account = &*shelf.account.name;
         let is_orphan = record.attached != 0;
         if is_orphan {
             (record.attached, record.detached_ms) = (0, now_ms());
@@ -214,16 +215,35 @@ impl Store {
         if !is_orphan && !is_over && will.is_none() {
             return;
         }
-        if let Some(will) = will
-            && !self.announce_stored(shelf, stored, &record.user, will).await
-        {
-            return;
+        let Some(will) = will else {
+            return self.conclude(shelf, stored, &record, is_over).await;
+        };
+        let key = (shelf.sessions.id(), stored.seq);
+        let mut wills = self.wills.lock().unwrap_or_else(PoisonError::into_inner);
+        if wills.len() < MAX_WILLS && wills.insert(key) {
+            // An unavailable destination must not hold up other sessions.
+            let (store, shelf, stored) = (Arc::clone(self), Arc::clone(shelf), stored.clone());
+            self.runtime.spawn(async move {
+                if store.announce_stored(&shelf, &stored, &record.user, will).await {
+                    store.conclude(&shelf, &stored, &record, is_over).await;
+                }
+                store
+                    .wills
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .remove(&key);
+            });
         }
+    }
+
+    /// Removes a reviewed session if it is over, and otherwise updates its record.
+    async fn conclude(&self, shelf: &Shelf, stored: &StoredMessage, record: &Record, is_over: bool) {
+        let account = &*shelf.account.name;
         if is_over {
             self.expired.fetch_add(1, Ordering::Relaxed);
             return self.forget(account, stored.seq).await;
         }
-        if let Err(error) = self.rewrite(shelf, stored, &record).await {
+        if let Err(error) = self.rewrite(shelf, stored, record).await {
             tracing::debug!(account, "failed to update a session record: {error}");
         }
     }

@@ -12,7 +12,7 @@ use mainstem_core::auth::Access;
 use mainstem_front::address;
 use mainstem_record::{Native, Origin};
 use mainstem_routing::Routes;
-use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::command::{Conditions, Publish, StreamId};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
 use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
@@ -111,6 +111,8 @@ pub struct Store {
     pub(crate) expired: AtomicU64,
     /// Messages that were too many for a session.
     pub(crate) overflowed: AtomicU64,
+    /// The session records whose wills are being published.
+    pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
     shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
     /// Sessions whose clients have gone, as it is still to be written, by their subjects.
     parting: Mutex<HashSet<Vec<u8>>>,
@@ -154,6 +156,7 @@ impl Store {
             max_waiting_bytes: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             overflowed: AtomicU64::new(0),
+            wills: Mutex::default(),
             shelves: Mutex::default(),
             parting: Mutex::default(),
             opening: Mutex::default(),

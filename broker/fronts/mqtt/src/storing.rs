@@ -1,6 +1,7 @@
 //! Storing what clients publish: at its durable destinations, and as a retained message.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_record::Origin;
@@ -13,11 +14,14 @@ use wire_mqtt::{ReasonCode, Version};
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, code_of};
 use crate::publish;
+use crate::session::{Step, Then};
 use crate::store::{self, RETAINED, Shelf};
 use crate::tickets::{Kind, Ticket};
 
 /// No answer waits under this number.
 const NOBODY: u64 = u64::MAX;
+/// An MQTT 3 client resends a refused message as soon as it is disconnected, and the other destinations store it each time.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// A message that the client may publish, on its way to the streams.
 pub(crate) struct Accepted {
@@ -150,8 +154,17 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
             };
             let version = connection.with_client(|client| client.version);
             // Nobody knows what became of it, or the client has no word for it: it sends again when it is back.
-            if code == ReasonCode::SERVER_UNAVAILABLE || version != Some(Version::V5) {
-                return connection.close(CloseReason::told(code, error.to_string()));
+            let reason = CloseReason::told(code, error.to_string());
+            if code == ReasonCode::SERVER_UNAVAILABLE {
+                return connection.close(reason);
+            }
+            if version != Some(Version::V5) {
+                connection.session.borrow_mut().step = Some(Step::new(async move {
+                    tokio::time::sleep(REFUSAL_DELAY).await;
+                    let then: Then = Box::new(|_, _| Err(reason));
+                    then
+                }));
+                return connection.wake();
             }
             code
         }

@@ -17,7 +17,7 @@ use crate::publish::{API_PREFIX, is_reserved};
 use crate::record::{number, text};
 
 /// Retries while a destination of a will is unavailable.
-const RETRIES: usize = 5;
+const RETRIES: usize = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Authorized {
         let is_final = |outcome| {
             !matches!(
                 outcome,
-                Err(Error::NotAvailable | Error::OutcomeUnknown | Error::TooManyRequests)
+                Err(Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests)
             )
         };
         let mut publication = routes.send(&message);

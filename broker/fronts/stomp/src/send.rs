@@ -268,6 +268,19 @@ fn publish(
         return Ok(false);
     };
     let routes = routes(connection);
+    if ack.is_some()
+        && routes.is_none()
+        && connection
+            .local
+            .front
+            .stored_elsewhere
+            .load()
+            .contains(&conn.account())
+    {
+        return Err(Refusal::session(
+            "cannot confirm the message: connect to a node that has streams",
+        ));
+    }
     let sender = Sender {
         buffer,
         is_delegated: message.from_exchange,

@@ -310,13 +310,21 @@ pub(super) fn is_new(options: &Options) -> bool {
 }
 
 /// What a node of a cluster hands to others because it has no streams itself; `None`: it has some, or is alone.
-pub(super) fn hand_over(cluster: Option<&Clustered>, front: &Arc<Front>) -> Option<Arc<GuestFront>> {
+pub(super) fn hand_over(
+    cluster: Option<&Clustered>,
+    front: &Arc<Front>,
+    others: &Others,
+) -> Option<Arc<GuestFront>> {
     let transport = &cluster?.transport;
     let of_front = GuestFront::new(front);
     let told = Arc::clone(&of_front);
+    let stomp = Arc::clone(&others.stomp.front);
     of_front.open(Guest::new(
         transport,
-        Box::new(move |captured| told.captured(captured)),
+        Box::new(move |captured| {
+            stomp.note_remote_stream(&captured.account);
+            told.captured(captured);
+        }),
     ));
     Some(of_front)
 }

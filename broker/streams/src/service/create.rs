@@ -56,7 +56,8 @@ impl Streams {
                     // The name may be there before its data.
                     self.make_missing(&placed).await?;
                     drop(turn);
-                    self.spread(placed.id).await;
+                    let is_new = self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS;
+                    self.spread_subjects(&placed, is_new).await;
                 }
                 self.describe_at_leader(&placed).await
             }
@@ -68,7 +69,7 @@ impl Streams {
                 let stream = Arc::from(&*placed.config.name);
                 self.outlet.advisory(account, Advisory::StreamCreated { stream });
                 drop(turn);
-                self.spread(placed.id).await;
+                self.spread_subjects(&placed, true).await;
                 self.describe_new(&placed).await
             }
         }

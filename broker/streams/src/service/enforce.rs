@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Streams;
 use crate::command::StreamId;
 use crate::error::Error;
+use crate::meta::Placed;
 use crate::peers::{Answered, Question};
 
 /// How long a node may acknowledge publishes after it last asked for the current routes.
@@ -16,7 +17,29 @@ pub const ROUTE_LEASE: Duration = Duration::from_secs(3);
 const MARGIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The streams whose messages define routes. Every acknowledgement in their account depends on them.
+pub(super) const ROUTE_STREAMS: [&str; 2] = ["$EXCHANGES", "$MQTT_sess"];
+
 impl Streams {
+    /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without
+    /// [`ROUTE_STREAMS`] need not wait: only its JetStream publishes rely on a lease, and those need their stream to be known.
+    pub(super) async fn spread_subjects(&self, placed: &Placed, are_new: bool) {
+        let since = Instant::now();
+        self.spread(placed.id).await;
+        if are_new
+            && placed
+                .config
+                .subjects
+                .iter()
+                .any(|subject| !subject.starts_with('$'))
+            && ROUTE_STREAMS
+                .iter()
+                .any(|name| self.config(&placed.account, name).is_some())
+        {
+            self.enforce(placed.id, since).await;
+        }
+    }
+
     /// Returns when every node either knows what was committed before `since`, or has lost its [lease](ROUTE_LEASE). That covers
     /// the configurations of all streams, and the [routes in this one](crate::Outlet::catch_up).
     #[crate::boxed]

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde::Serialize;
 
 use super::Streams;
+use super::enforce::ROUTE_STREAMS;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::{MetaCommand, Placed};
@@ -25,6 +26,8 @@ const MANAGED: [&str; 6] = [
     "$POLICIES",
     "$MAINSTEM_",
 ];
+/// Replicas of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive whatever any stream of their account does.
+const MAX_REPLICAS: i32 = 5;
 const MAX_LISTED: usize = 100;
 
 /// The cluster's replica shortfall, from this node's metadata. A replica on a node that is only offline still counts.
@@ -89,9 +92,17 @@ impl Streams {
     /// the stream and holds its turn.
     #[crate::boxed]
     pub(super) async fn grow(&self, placed: &Placed) -> Result<(), Error> {
-        let replicas = wanted(&placed.config);
+        let mut replicas = wanted(&placed.config);
+        if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*placed.config.name) {
+            let members = self.node_ids().len() as i32;
+            if members >= MAX_REPLICAS && placed.config.num_replicas >= REPLICAS {
+                replicas = MAX_REPLICAS;
+            } else if members < replicas {
+                replicas = REPLICAS;
+            }
+        }
         let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
-        if !self.is_clustered() || replicas <= placed.config.num_replicas || nodes() < replicas {
+        if !self.is_clustered() || replicas == placed.config.num_replicas.max(1) || nodes() < replicas {
             return Ok(());
         }
         let mut config = StreamConfig::clone(&placed.config);
@@ -105,7 +116,7 @@ impl Streams {
             account = &*placed.account,
             stream = &*config.name,
             replicas,
-            "adding replicas to stream"
+            "changing the replica count of stream"
         );
         let grown = self
             .change_stream(&MetaCommand::Update {

@@ -81,7 +81,8 @@ impl Streams {
         }
         let described = self.describe_updated(&placed).await;
         drop(turn);
-        self.spread(placed.id).await;
+        self.spread_subjects(&placed, placed.config.subjects != before.config.subjects)
+            .await;
         described
     }
 

@@ -22,11 +22,13 @@ use crate::store::{SESSIONS, Store};
 const PREFIX: &[u8] = b"$MQTT.sess.level.";
 const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
 /// How long subscribers rely on an announcement. Far less than [`ANNOUNCED_FOR`], so that their sessions are stored in time.
-const RELIED_ON_FOR: Duration = Duration::from_secs(600);
+const RELIED_ON_FOR: Duration = Duration::from_secs(120);
 /// A starting node takes an older row as expired, whatever the clocks' skew.
 const EXPIRED_MS: u64 = 24 * 3_600_000;
 /// A SUBSCRIBE with more filters announces all levels.
 const MAX_FILTERS: usize = 256;
+/// While a node is unreachable, each new level would wait for its lease. Beyond this many, all are announced at once.
+const MAX_SLOW_LEVELS: usize = 32;
 const ATTEMPTS: usize = 3;
 
 /// This node's latest announcement of a level.
@@ -49,7 +51,14 @@ impl SessionRoute {
             None => some.iter().map(|filter| self.levels.load().key(filter)).collect(),
         };
         let (mut announcements, mut pending) = (lock(&self.announcements), Vec::new());
-        for key in keys {
+        for mut key in keys {
+            if announcements.len() >= MAX_SLOW_LEVELS
+                && !announcements.contains_key(key)
+                && !key.starts_with(b"$")
+                && store.streams.others().len() + 1 < store.streams.node_ids().len()
+            {
+                key = ANY;
+            }
             if announcements
                 .get(key)
                 .is_none_or(|last| last.started.elapsed() >= RELIED_ON_FOR)

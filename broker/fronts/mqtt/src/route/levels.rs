@@ -14,7 +14,7 @@ const ANY_SYSTEM: &[u8] = b"$";
 const MAX_LEVELS: usize = 10_000;
 const MAX_LEVEL_BYTES: usize = 256;
 /// How long an announced level is routed without a stored session or a live subscriber.
-pub(super) const ANNOUNCED_FOR: Duration = Duration::from_secs(3600);
+pub(super) const ANNOUNCED_FOR: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Default)]
 pub(super) struct Levels {

@@ -189,8 +189,10 @@ impl SessionRoute {
     async fn require_end(&self) -> Result<u64, Error> {
         let store = self.store()?;
         let end = store.end_of(&self.account.name, &SESSIONS).await?;
-        self.has_old_peers
-            .store(store.streams.cluster_level() < 4, Ordering::Relaxed);
+        self.has_old_peers.store(
+            store.streams.load_level() < 4 && store.streams.cluster_level() < 4,
+            Ordering::Relaxed,
+        );
         self.progress
             .send_modify(|progress| progress.required_seq = progress.required_seq.max(end));
         Ok(end)

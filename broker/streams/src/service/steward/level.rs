@@ -119,7 +119,7 @@ impl Streams {
     }
 
     /// Reads the active version from the local metadata.
-    pub(in crate::service) fn load_level(&self) -> u32 {
+    pub fn load_level(&self) -> u32 {
         let level = self.meta.with_members(|members| members.level);
         self.gate.active.fetch_max(level, Ordering::Relaxed).max(level)
     }

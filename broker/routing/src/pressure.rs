@@ -1,0 +1,40 @@
+//! Pausing only the publishers of a destination that cannot keep up.
+
+use std::sync::Arc;
+
+use mainstem_core::{Node, Run, Source, Tap};
+use mainstem_streams::StreamRef;
+
+/// A connection of this node.
+#[derive(Clone, Copy)]
+pub(crate) struct Client {
+    pub(crate) worker: usize,
+    pub(crate) conn: u64,
+}
+
+impl Client {
+    pub(crate) fn of(source: Source) -> Option<Self> {
+        (source.node == 0 && source.conn != 0).then_some(Self {
+            worker: source.worker,
+            conn: source.conn,
+        })
+    }
+
+    pub(crate) fn pause_while_full(self, node: &Node, stream: StreamRef) {
+        node.call(self.worker, move |worker| {
+            if let Some(conn) = worker.conn(self.conn) {
+                conn.pause_while_full(Arc::new(Full(stream)));
+            }
+        });
+    }
+}
+
+struct Full(StreamRef);
+
+impl Tap for Full {
+    fn take(&self, _: Source, _: &Run<'_>) {}
+
+    fn is_full(&self) -> bool {
+        self.0.is_full()
+    }
+}
