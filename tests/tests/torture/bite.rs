@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future;
+use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
 use mainstem_tests::random::Random;
 use mainstem_tests::wire::Wire;
 use tokio::time::timeout;
 
 use crate::append::{Kind, Producer};
-use crate::nemesis::{FAULTS, FREE_BYTES, Fault, Nemesis};
+use crate::nemesis::{FREE_BYTES, Fault, Nemesis};
 use crate::nodes::{Nodes, Options};
 use crate::run::{Plan, prepare, run};
 use crate::signs::{Eyes, Signs};
@@ -68,8 +69,16 @@ async fn await_signs(nemesis: &Nemesis, eyes: &Eyes, fault: Fault) -> Result<usi
 async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     nemesis.await_recovery().await?;
     let (leader, taken) = (nemesis.leader().await?, nemesis.lost_bytes + nemesis.lost_names);
+    let pids = [0, 1, 2].map(|node| nemesis.nodes.pid(node));
     let ids = nemesis.nodes.ids()?;
     nemesis.begin(fault).await?;
+    if fault == Fault::RollingRestart {
+        ensure!(
+            (0..3).all(|node| nemesis.nodes.pid(node) != pids[node]),
+            "a node was not restarted"
+        );
+        return Ok(());
+    }
     if fault == Fault::SlowLinks {
         let network = nemesis.nodes.network.as_ref().context("a network")?;
         ensure!(network.has_throttled()?, "no packet was delayed");
@@ -92,6 +101,11 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
         0 | 1 => await_working(nemesis, 2).await?,
         _ => await_working(nemesis, 0).await?,
     }
+    if fault == Fault::ClockSkew {
+        let earlier = clock(&nemesis.nodes, (victim + 2) % 3).await?;
+        let later = clock(&nemesis.nodes, (victim + 1) % 3).await?;
+        ensure!(later < earlier, "{later} is not behind {earlier}");
+    }
     if fault.is_damage() {
         return is_noticed(nemesis, fault, victim, &ids).await;
     }
@@ -102,6 +116,14 @@ async fn bites(nemesis: &mut Nemesis, eyes: &Eyes, fault: Fault) -> Result<()> {
     }
     goes_on(nemesis, &signs).await?;
     nemesis.await_bulk().await
+}
+
+/// A node's wall clock in RFC 3339, which sorts by time.
+async fn clock(nodes: &Nodes, node: usize) -> Result<String> {
+    let mut api = Api::login_at(nodes.address(node), r#""user":"sys","pass":"secret""#).await?;
+    let filter = format!(r#"{{"server_name":"n{node}"}}"#);
+    let varz = api.put("$SYS.REQ.SERVER.PING.VARZ", &[], filter).await?;
+    Ok(varz["server"]["time"].as_str().context("a time")?.to_owned())
 }
 
 /// Who stands still says nothing, and goes on from there.
@@ -144,7 +166,7 @@ async fn is_noticed(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn faults_do_what_they_say() -> Result<()> {
-    all_bite(&FAULTS.map(|(fault, _)| fault), true).await
+    all_bite(&crate::faults(), true).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

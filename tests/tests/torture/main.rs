@@ -2,7 +2,7 @@
 //! acknowledged is there, once, in order and on every node, and reads show it.
 //!
 //! `TORTURE_MINUTES`, `TORTURE_SEED` and `TORTURE_NODES` make a run longer, or another one (`make torture`).
-//! `TORTURE_FAULTS` picks kinds of faults by a part of their names.
+//! `TORTURE_FAULTS` picks kinds of faults by a part of their names. `TORTURE_REPORT` names a directory for reports.
 
 mod acks;
 mod append;
@@ -10,6 +10,7 @@ mod appended;
 mod bite;
 mod bucket;
 mod cas;
+mod crossings;
 mod damage;
 mod look;
 mod nemesis;
@@ -21,6 +22,7 @@ mod report;
 mod run;
 mod sessions;
 mod signs;
+mod timeline;
 mod transactions;
 mod work;
 mod world;
@@ -70,6 +72,14 @@ async fn loses_nothing(nodes: usize, minutes: f64, small_disks: bool) -> Result<
     };
     let report = run::run(&plan).await?;
     println!("{report}");
+    if let Some(directory) = std::env::var_os("TORTURE_REPORT") {
+        let suffix = if small_disks { "-small-disks" } else { "" };
+        let file = report.write(
+            directory.as_ref(),
+            &format!("{nodes}-nodes-seed-{}{suffix}", plan.seed),
+        )?;
+        println!("report: {}", file.display());
+    }
     report.must_be_clean()
 }
 

@@ -15,6 +15,7 @@ use crate::append;
 use crate::damage::Damage;
 use crate::net::pairs;
 use crate::nodes::Nodes;
+use crate::timeline::Strike;
 use crate::world::{World, Wrong, login, within};
 
 /// How long the cluster may take until all nodes work again: what takes so long never ends, also on a machine that has much
@@ -23,6 +24,8 @@ const RECOVERY: Duration = Duration::from_secs(120);
 const ANSWER: Duration = Duration::from_secs(5);
 /// The free space on a small disk.
 pub const FREE_BYTES: u64 = 64 << 20;
+/// Below the duplicate windows and timeouts that the clients rely on.
+const SKEW_SECONDS: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -30,6 +33,8 @@ pub enum Fault {
     KillLeader,
     KillMajority,
     KillAll,
+    RollingRestart,
+    ClockSkew,
     PauseOne,
     PauseLeader,
     PauseMajority,
@@ -48,11 +53,13 @@ pub enum Fault {
     PowerAll,
 }
 
-pub const FAULTS: [(Fault, &str); 20] = [
+pub const FAULTS: [(Fault, &str); 22] = [
     (Fault::KillOne, "kill -9 of one"),
     (Fault::KillLeader, "kill -9 of the leader"),
     (Fault::KillMajority, "kill -9 of a majority"),
     (Fault::KillAll, "kill -9 of all"),
+    (Fault::RollingRestart, "rolling restart"),
+    (Fault::ClockSkew, "clock skew, then a failover"),
     (Fault::PauseOne, "SIGSTOP of one"),
     (Fault::PauseLeader, "SIGSTOP of the leader"),
     (Fault::PauseMajority, "SIGSTOP of a majority"),
@@ -78,10 +85,10 @@ impl Fault {
 
     /// It strikes whoever leads.
     pub fn is_for_leader(self) -> bool {
-        use Fault::{IsolateLeader, KillLeader, LeaderDeaf, LeaderMute, PauseLeader};
+        use Fault::{ClockSkew, IsolateLeader, KillLeader, LeaderDeaf, LeaderMute, PauseLeader};
         matches!(
             self,
-            KillLeader | PauseLeader | IsolateLeader | LeaderDeaf | LeaderMute
+            ClockSkew | KillLeader | PauseLeader | IsolateLeader | LeaderDeaf | LeaderMute
         )
     }
 
@@ -113,6 +120,7 @@ pub struct Tally {
 pub struct Nemesis {
     pub nodes: Nodes,
     pub tallies: BTreeMap<Fault, Tally>,
+    pub strikes: Vec<Strike>,
     pub lost_bytes: u64,
     pub lost_names: u64,
     pub faults: Vec<Fault>,
@@ -141,6 +149,7 @@ impl Nemesis {
             frail: random.within(0..nodes.len() as u64) as usize,
             nodes,
             tallies: BTreeMap::new(),
+            strikes: Vec::new(),
             lost_bytes: 0,
             lost_names: 0,
             random,
@@ -161,7 +170,8 @@ impl Nemesis {
     pub async fn strike(&mut self) -> Result<()> {
         sleep(Duration::from_millis(self.random.within(200..2000))).await;
         let fault = self.fault();
-        println!("{:>8} ms: {}", self.world.now_ms(), fault.name());
+        let begun_ms = self.world.now_ms();
+        println!("{begun_ms:>8} ms: {}", fault.name());
         self.world.take_gap_ms();
         self.begin(fault).await.with_context(|| fault.name())?;
         sleep(Duration::from_millis(self.random.within(100..5000))).await;
@@ -171,7 +181,7 @@ impl Nemesis {
         self.nodes
             .heal()
             .with_context(|| format!("after {}", fault.name()))?;
-        let healed = Instant::now();
+        let healed_ms = self.world.now_ms();
         let mut recovered = self.await_recovery().await;
         if recovered.is_ok() && fault.is_damage() {
             recovered = self.await_whole().await;
@@ -179,10 +189,17 @@ impl Nemesis {
         if recovered.is_ok() {
             recovered = self.await_bulk().await;
         }
+        let recovered_ms = self.world.now_ms();
+        self.strikes.push(Strike {
+            fault,
+            begun_ms,
+            healed_ms,
+            recovered_ms,
+        });
         let tally = self.tallies.entry(fault).or_default();
         tally.times += 1;
         tally.gap_ms = tally.gap_ms.max(self.world.take_gap_ms());
-        tally.recovery_ms = tally.recovery_ms.max(healed.elapsed().as_millis() as u64);
+        tally.recovery_ms = tally.recovery_ms.max(recovered_ms - healed_ms);
         if let Err(error) = recovered {
             let what = format!(
                 "{} ms: {RECOVERY:?} after {}: {error:#}",
@@ -203,6 +220,20 @@ impl Nemesis {
             Fault::KillOne | Fault::KillLeader => self.kill(&[victim], None),
             Fault::KillMajority => self.kill(&majority, None),
             Fault::KillAll => self.kill(&all, None),
+            Fault::RollingRestart => {
+                for node in all {
+                    self.nodes.restart((victim + node) % count)?;
+                    self.await_recovery().await?;
+                }
+                Ok(())
+            }
+            Fault::ClockSkew => {
+                self.nodes.skew_clock(victim, SKEW_SECONDS)?;
+                self.nodes.skew_clock((victim + 1) % count, -SKEW_SECONDS)?;
+                // The next leader inherits timestamps from its future.
+                self.await_recovery().await?;
+                self.kill(&[victim], None)
+            }
             Fault::PauseOne | Fault::PauseLeader => self.nodes.signal(victim, Signal::STOP),
             Fault::PauseMajority => majority
                 .iter()

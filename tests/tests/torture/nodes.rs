@@ -1,14 +1,16 @@
 //! The nodes of the cluster, as processes.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::cluster::free_ports;
-use mainstem_tests::faultfs::{Loss, Lost, Power};
+use mainstem_tests::faultfs::{self, Loss, Lost, Power};
 use mainstem_tests::mount::Mount;
 use mainstem_tests::random::Random;
 use mainstem_tests::server::{Launch, Server, Signal};
@@ -38,6 +40,8 @@ const USERS: &str = "auth:
 
 /// The size of a tmpfs between faults.
 const DISK_MIB: u64 = 512;
+/// See `faultfs/clock.c`.
+const SKEW_FILE: &str = "clock-skew";
 
 /// What nodes need besides their network.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +94,7 @@ impl Nodes {
             let store = launch.folder().join("store");
             let config = launch.folder().join("mainstem.yaml");
             std::fs::write(&config, USERS)?;
+            std::fs::write(launch.folder().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
             for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {
                 let (host, port) = (address.ip().to_string(), address.port().to_string());
@@ -97,6 +102,7 @@ impl Nodes {
             }
             let launch = launch
                 .args(["--admin-port", "off", "--set", "nats.max_payload=8MiB"])
+                .args(["--drain-timeout", "1s"])
                 .args(["--server-name", &format!("n{number}")])
                 .args(["--cluster-listen", &peers[number]])
                 .args(["--cluster-peers", &peers.join(",")]);
@@ -152,6 +158,25 @@ impl Nodes {
 
     pub fn signal(&self, number: usize, signal: Signal) -> Result<()> {
         self.nodes[number].server.signal(signal)
+    }
+
+    /// Stops a node gracefully, and starts it again.
+    pub fn restart(&mut self, number: usize) -> Result<()> {
+        self.signal(number, Signal::TERM)?;
+        let node = &mut self.nodes[number];
+        node.server.await_exit()?;
+        node.power.iter().try_for_each(Power::forget)?;
+        self.start_again(&[number])?;
+        self.await_ready(&[number])
+    }
+
+    pub fn skew_clock(&self, number: usize, seconds: i64) -> Result<()> {
+        // The node has mapped the file, so it must not be truncated.
+        let path = self.nodes[number].server.folder().join(SKEW_FILE);
+        Ok(File::options()
+            .write(true)
+            .open(path)?
+            .write_all_at(&seconds.to_ne_bytes(), 0)?)
     }
 
     /// Kills nodes at one moment. What they wrote is kept, or lost as `loss` says.
@@ -292,6 +317,7 @@ impl Nodes {
         for disk in &self.disks {
             disk.resize(DISK_MIB << 20)?;
         }
+        (0..self.len()).try_for_each(|number| self.skew_clock(number, 0))?;
         let down = self.down();
         for number in (0..self.len()).filter(|number| !down.contains(number)) {
             self.signal(number, Signal::CONT)?;
@@ -324,14 +350,19 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
         launch = launch.args(["ip", "netns", "exec", space, "env"]);
     }
     let mut power = None;
+    let mut preload = format!("LD_PRELOAD={}", faultfs::library("clock")?.display());
     if options.with_power {
         let failing = Power::new(&launch.folder().join("store"), launch.folder())?;
         // Behind `ip`, which is none of those whose writes are watched.
         for (name, value) in failing.environment()? {
-            launch = launch.arg(format!("{name}={}", value.display()));
+            match name {
+                "LD_PRELOAD" => preload = format!("{preload}:{}", value.display()),
+                _ => launch = launch.arg(format!("{name}={}", value.display())),
+            }
         }
         power = Some(failing);
     }
+    launch = launch.arg(preload).arg(format!("CLOCK_SKEW={SKEW_FILE}"));
     let program = std::fs::canonicalize(binaries::broker()?)?;
     Ok((launch.arg(program).arg("serve"), power))
 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
 use crate::nemesis::{FAULTS, Fault, Tally};
+use crate::timeline::Timeline;
 use crate::world::{ALL_WRONGS, Findings};
 
 /// What was tried, what was acknowledged, and what was wrong.
@@ -24,12 +26,32 @@ pub struct Report {
     pub of_queues: u64,
     pub receipts: u64,
     pub transactions: u64,
+    pub crossings: u64,
     pub acks: u64,
     pub redelivered: u64,
     pub findings: Findings,
+    pub timeline: Timeline,
 }
 
 impl Report {
+    /// Writes `NAME.svg` and `NAME.md`, and returns the path of the latter.
+    pub fn write(&self, directory: &Path, name: &str) -> Result<PathBuf> {
+        let verdict = if self.findings.count() == 0 {
+            "passed"
+        } else {
+            "failed"
+        };
+        let mut text = format!("# Torture run: {verdict}\n![Timeline]({name}.svg)\n\n```text\n{self}```\n\n");
+        for (wrong, what) in self.findings.described() {
+            text.push_str(&format!("- {wrong:?}: {what}\n"));
+        }
+        let file = directory.join(format!("{name}.md"));
+        std::fs::create_dir_all(directory)?;
+        std::fs::write(file.with_extension("svg"), self.timeline.to_string())?;
+        std::fs::write(&file, text)?;
+        Ok(file)
+    }
+
     pub fn must_be_clean(&self) -> Result<()> {
         let first = self.findings.first();
         ensure!(
@@ -74,6 +96,7 @@ impl fmt::Display for Report {
             ("AMQP messages confirmed", self.of_queues),
             ("STOMP messages with a receipt", self.receipts),
             ("Kafka transactions committed", self.transactions),
+            ("crossing messages acknowledged", self.crossings),
             ("deliveries' acks confirmed", self.acks),
             ("messages delivered again", self.redelivered),
         ];

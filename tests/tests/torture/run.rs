@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::append::{Kind, Producer};
 use crate::bucket::Bucket;
+use crate::crossings::Crossings;
 use crate::look::look;
 use crate::nemesis::{BULK, Fault, Nemesis, PROBE};
 use crate::nodes::{Nodes, Options};
@@ -19,6 +20,7 @@ use crate::queues::Queues;
 use crate::receipts::Receipts;
 use crate::report::Report;
 use crate::sessions::Sessions;
+use crate::timeline::Timeline;
 use crate::transactions::Transactions;
 use crate::work::Work;
 use crate::world::{World, Wrong, login, within};
@@ -86,14 +88,21 @@ async fn torture(
     let receipts = is_honest
         .then(|| Receipts::begin(addresses("stomp"), world))
         .transpose()?;
+    let crossings = is_honest
+        .then(|| Crossings::begin(&nemesis.nodes, world))
+        .transpose()?;
     let mut clients = Clients::start(nemesis, world, random);
     clients.join(sessions.clients(random));
     clients.join(queues.clients(random));
     let begun = Instant::now();
     while begun.elapsed() < plan.time && !world.findings.are_many() && !world.is_stuck() {
         nemesis.strike().await?;
+        if let Some(crossings) = &crossings {
+            crossings.check_progress().await;
+        }
     }
     world.end();
+    let end_ms = world.now_ms();
     // Waiting in vain for what lying disks have lost holds up no other run.
     let _alone = is_honest.then_some(alone);
     let producers = clients.end(world).await?;
@@ -103,6 +112,7 @@ async fn torture(
     looked.context("what is left can not be read")?;
     sessions.check().await;
     queues.check().await;
+    let (crossings, lanes) = crossings.map(Crossings::finish).transpose()?.unwrap_or_default();
     let updates = clients.bucket.history().acknowledged;
     let (acks, redelivered) = clients.work.counts();
     Ok(Report {
@@ -119,9 +129,15 @@ async fn torture(
         of_queues: queues.count(),
         receipts: receipts.map_or(Ok(0), Receipts::check)?,
         transactions,
+        crossings,
         acks,
         redelivered,
         findings: world.findings.clone(),
+        timeline: Timeline {
+            end_ms,
+            strikes: nemesis.strikes.clone(),
+            lanes,
+        },
     })
 }
 

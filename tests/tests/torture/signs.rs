@@ -52,7 +52,7 @@ impl Signs {
     fn of(fault: Fault) -> Signs {
         match fault {
             Fault::KillOne | Fault::KillLeader | Fault::PowerOne | Fault::SmallDisks => Signs::gone([0]),
-            Fault::FlipOne | Fault::CutOne | Fault::LoseOne => Signs::gone([0]),
+            Fault::FlipOne | Fault::CutOne | Fault::LoseOne | Fault::ClockSkew => Signs::gone([0]),
             Fault::KillMajority => Signs::gone([0, 1]),
             Fault::KillAll | Fault::PowerAll => Signs::gone([0, 1, 2]),
             Fault::PauseOne | Fault::PauseLeader => Signs::still([0]),
@@ -62,7 +62,7 @@ impl Signs {
             Fault::LeaderDeaf => Signs::cut([(1, 0), (2, 0)]),
             Fault::LeaderMute => Signs::cut([(0, 1), (0, 2)]),
             Fault::OneWay => Signs::cut([(0, 1)]),
-            Fault::SlowLinks => Signs::default(),
+            Fault::SlowLinks | Fault::RollingRestart => Signs::default(),
         }
     }
 

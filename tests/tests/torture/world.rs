@@ -38,9 +38,11 @@ pub enum Wrong {
     Backwards,
     /// Nothing is wrong with the cluster any more, and it does not work.
     Stuck,
+    /// A connected consumer receives nothing, although messages for it are acknowledged.
+    Stalled,
 }
 
-pub const ALL_WRONGS: [(Wrong, &str); 9] = [
+pub const ALL_WRONGS: [(Wrong, &str); 10] = [
     (Wrong::Lost, "lost"),
     (Wrong::Twice, "duplicated"),
     (Wrong::Disorder, "out of order"),
@@ -50,6 +52,7 @@ pub const ALL_WRONGS: [(Wrong, &str); 9] = [
     (Wrong::Stale, "stale reads"),
     (Wrong::Backwards, "gone backwards"),
     (Wrong::Stuck, "stuck after healing"),
+    (Wrong::Stalled, "stalled while connected"),
 ];
 
 /// What was wrong, collected from all who look.
@@ -92,6 +95,11 @@ impl Findings {
 
     pub fn first(&self) -> Option<(Wrong, String)> {
         self.all().first().cloned()
+    }
+
+    /// Those that were kept with a description.
+    pub fn described(&self) -> Vec<(Wrong, String)> {
+        self.all().iter().take(MANY).cloned().collect()
     }
 
     pub fn are_many(&self) -> bool {

@@ -1,0 +1,37 @@
+/*
+ * Shifts the wall clock of a process by the seconds in the file that CLOCK_SKEW names: one native 64-bit integer, which may change
+ * at any time. Monotonic clocks are unaffected, as when a real clock is stepped. Loaded by LD_PRELOAD.
+ */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <stdint.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+static int (*real)(clockid_t, struct timespec *);
+static const volatile int64_t *skew;
+
+__attribute__((constructor)) static void start(void) {
+    const char *path = getenv("CLOCK_SKEW");
+    FILE *file = path ? fopen(path, "r") : NULL;
+    void *mapped = file ? mmap(NULL, sizeof *skew, PROT_READ, MAP_SHARED, fileno(file), 0) : MAP_FAILED;
+    if (mapped == MAP_FAILED)
+        abort();
+    fclose(file);
+    skew = mapped;
+    real = dlsym(RTLD_NEXT, "clock_gettime");
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    /* Constructors of other libraries may run first. */
+    if (!real)
+        return syscall(SYS_clock_gettime, clock, time);
+    int result = real(clock, time);
+    if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE))
+        time->tv_sec += *skew;
+    return result;
+}

@@ -1,0 +1,230 @@
+//! Every durable writer-reader pair: one writer per protocol publishes to subjects that all readers subscribe to.
+//!
+//! Each protocol has two durable destinations. One is read throughout, and must make progress after every fault. The other is read
+//! once at the end, over one connection, where a duplicate can be told from a redelivery. Writers never resend.
+
+mod ledger;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use mainstem_tests::protocols::{Client, Endpoint, Message, Protocol, pause, retry};
+
+use self::ledger::{Ledger, Received};
+use crate::nodes::Nodes;
+use crate::timeline::Lane;
+use crate::world::{World, Wrong};
+
+const NAMESPACE: &str = "crossing";
+const FILTER: &str = "crossing.>";
+/// Between a writer's messages, and between connection attempts.
+const INTERVAL: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a reader may go without its messages in a healthy cluster.
+const STALL_TIMEOUT: Duration = Duration::from_secs(45);
+
+pub struct Crossings {
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<()>>,
+    /// Reported at the end, so that a build without one protocol's routes is still tested on the others.
+    setup_errors: Vec<String>,
+}
+
+struct Shared {
+    nodes: Vec<Endpoint>,
+    world: Arc<World>,
+    ledger: Mutex<Ledger>,
+}
+
+impl Crossings {
+    pub fn begin(nodes: &Nodes, world: &Arc<World>) -> Result<Self> {
+        let endpoint = |node: usize| Endpoint {
+            addresses: Protocol::ALL.map(|protocol| nodes.addresses(protocol.name())[node]),
+            user: "a".to_owned(),
+            replicas: nodes.len().min(5),
+            timeout: RESPONSE_TIMEOUT,
+        };
+        let (mut protocols, mut setup_errors) = (Vec::new(), Vec::new());
+        for protocol in Protocol::ALL {
+            let node = Endpoint {
+                timeout: STALL_TIMEOUT,
+                ..endpoint(0)
+            };
+            match join(thread::spawn(move || set_up(&node, protocol)))? {
+                Ok(()) => protocols.push(protocol),
+                Err(error) => {
+                    setup_errors.push(format!("{protocol} took no part in the crossings: {error:#}"))
+                }
+            }
+        }
+        let shared = Arc::new(Shared {
+            nodes: (0..nodes.len()).map(endpoint).collect(),
+            world: Arc::clone(world),
+            ledger: Mutex::new(Ledger::new(&protocols)),
+        });
+        let mut clients = Vec::new();
+        for protocol in protocols {
+            for work in [Shared::write, Shared::read, Shared::read_backlog] {
+                let shared = Arc::clone(&shared);
+                clients.push(thread::spawn(move || work(&shared, protocol)));
+            }
+        }
+        Ok(Self {
+            shared,
+            clients,
+            setup_errors,
+        })
+    }
+
+    /// In a healed cluster, every reader must receive a new message from every writer.
+    pub async fn check_progress(&self) {
+        let (shared, start) = (&self.shared, Instant::now());
+        let mark = shared.ledger().mark(shared.world.now_ms());
+        while !shared.ledger().without_progress(&mark).is_empty() && start.elapsed() < STALL_TIMEOUT {
+            shared.world.pause().await;
+        }
+        for (wrong, what) in shared.ledger().without_progress(&mark) {
+            shared.world.findings.add(wrong, what);
+        }
+    }
+
+    /// Waits until all destinations are drained. Returns the number of acknowledged messages, and each client's history.
+    pub fn finish(mut self) -> Result<(u64, Vec<Lane>)> {
+        self.clients.drain(..).try_for_each(join)?;
+        for error in self.setup_errors.drain(..) {
+            self.shared.world.findings.add(Wrong::Stuck, error);
+        }
+        let ledger = self.shared.ledger();
+        Ok((ledger.acknowledged(), ledger.lanes()))
+    }
+}
+
+impl Drop for Crossings {
+    /// Stops the threads of a run that ended with an error.
+    fn drop(&mut self) {
+        self.shared.world.end();
+    }
+}
+
+fn join<T>(thread: JoinHandle<T>) -> Result<T> {
+    thread.join().map_err(|_| anyhow!("a client panicked"))
+}
+
+fn set_up(node: &Endpoint, protocol: Protocol) -> Result<()> {
+    node.connect(protocol)?.prepare(NAMESPACE)?;
+    node.connect(protocol)?
+        .create_durable(&format!("{protocol}-online"), FILTER)?;
+    node.connect(protocol)?
+        .create_durable(&format!("{protocol}-offline"), FILTER)
+}
+
+impl Shared {
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Moves to the next node after each error.
+    fn roam(&self, first: usize, mut work: impl FnMut(&Endpoint) -> Result<()>) {
+        for node in self.nodes.iter().cycle().skip(first) {
+            if work(node).is_ok() {
+                return;
+            }
+            pause(INTERVAL);
+        }
+    }
+
+    fn write(&self, protocol: Protocol) {
+        let subject = format!("{NAMESPACE}.{protocol}");
+        self.roam(protocol as usize, |node| {
+            if self.world.is_over() {
+                return Ok(());
+            }
+            let mut client = node.connect(protocol)?;
+            while !self.world.is_over() {
+                let body = self.ledger().send(protocol);
+                client.store(&subject, &Message::new(body))?;
+                self.ledger().acknowledge(protocol, self.world.now_ms());
+                pause(INTERVAL);
+            }
+            Ok(())
+        });
+        self.ledger().stop(protocol);
+    }
+
+    /// Reconnects only after an error, never because of silence.
+    fn read(&self, protocol: Protocol) {
+        let name = format!("{protocol}-online");
+        let mut stopped = None;
+        let mut is_done = || {
+            let ledger = self.ledger();
+            ledger.is_stopped()
+                && (stopped.get_or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT
+                    || ledger.is_complete(&ledger.readers[&protocol]))
+        };
+        self.roam(protocol as usize + 1, |node| {
+            if is_done() {
+                return Ok(());
+            }
+            let mut client = node
+                .resume(protocol, &name, FILTER)
+                .inspect_err(|error| self.failed(protocol, error))?;
+            while !is_done() {
+                match client
+                    .poll(POLL)
+                    .inspect_err(|error| self.failed(protocol, error))
+                {
+                    Ok(message) => self
+                        .ledger()
+                        .polled(protocol, message.as_ref(), self.world.now_ms()),
+                    // This client keeps its offset and reconnects by itself.
+                    Err(_) if protocol == Protocol::Kafka => pause(INTERVAL),
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(())
+        });
+        let ledger = self.ledger();
+        ledger.check_delivery(&name, &ledger.readers[&protocol], &self.world.findings);
+    }
+
+    fn failed(&self, reader: Protocol, error: &anyhow::Error) {
+        self.ledger().disconnect(reader, format!("{error:#}"));
+    }
+
+    fn read_backlog(&self, protocol: Protocol) {
+        while !self.ledger().is_stopped() {
+            pause(POLL);
+        }
+        let (name, findings) = (format!("{protocol}-offline"), &self.world.findings);
+        let mut received = Received::default();
+        let drained = retry(STALL_TIMEOUT, || {
+            received.reconnect();
+            let mut client = self.nodes[0].resume(protocol, &name, FILTER)?;
+            self.drain(&mut *client, &mut received).context("draining")
+        });
+        match drained {
+            Ok(()) => self.ledger().check_delivery(&name, &received, findings),
+            Err(error) => findings.add(Wrong::Stuck, format!("{name}: {error:#}")),
+        }
+        received.check_duplicates(&name, findings);
+    }
+
+    fn drain(&self, client: &mut dyn Client, received: &mut Received) -> Result<()> {
+        let mut last = Instant::now();
+        loop {
+            match client.poll(POLL)? {
+                Some(message) => {
+                    received.add(&message, self.world.now_ms());
+                    last = Instant::now();
+                }
+                None if last.elapsed() > STALL_TIMEOUT || self.ledger().is_complete(received) => {
+                    return Ok(());
+                }
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! A run as an SVG picture: one row per kind of fault, and one per client of the crossings.
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Formatter};
+
+use crate::nemesis::Fault;
+
+const LABEL_WIDTH: u64 = 230;
+const PLOT_WIDTH: u64 = 1200;
+const ROW_HEIGHT: usize = 18;
+/// A longer time without events shows as a gap.
+const GAP_MS: u64 = 500;
+
+const FAULT: &str = "#444";
+const RECOVERY: &str = "#e69f00";
+const ACTIVE: &str = "#56b4e9";
+const LOST: &str = "#d00";
+
+#[derive(Clone, Copy)]
+pub struct Strike {
+    pub fault: Fault,
+    pub begun_ms: u64,
+    pub healed_ms: u64,
+    pub recovered_ms: u64,
+}
+
+pub struct Lane {
+    pub name: String,
+    pub events_ms: Vec<u64>,
+    /// When messages that never arrived were acknowledged.
+    pub lost_ms: Vec<u64>,
+}
+
+pub struct Timeline {
+    pub end_ms: u64,
+    pub strikes: Vec<Strike>,
+    pub lanes: Vec<Lane>,
+}
+
+impl Timeline {
+    fn x(&self, ms: u64) -> u64 {
+        LABEL_WIDTH + ms.min(self.end_ms) * PLOT_WIDTH / self.end_ms.max(1)
+    }
+
+    fn bar(
+        &self,
+        f: &mut Formatter<'_>,
+        row: usize,
+        (from_ms, to_ms): (u64, u64),
+        color: &str,
+    ) -> fmt::Result {
+        let (x, y) = (self.x(from_ms), row * ROW_HEIGHT + 4);
+        let width = (self.x(to_ms) - x).max(1);
+        let title = format!("<title>{from_ms} to {to_ms} ms</title>");
+        writeln!(
+            f,
+            r#"<rect x="{x}" y="{y}" width="{width}" height="12" fill="{color}">{title}</rect>"#
+        )
+    }
+}
+
+fn label(f: &mut Formatter<'_>, x: u64, row: usize, color: &str, text: &str) -> fmt::Result {
+    writeln!(
+        f,
+        r#"<text x="{x}" y="{}" fill="{color}">{text}</text>"#,
+        row * ROW_HEIGHT + 14
+    )
+}
+
+/// Merges events into periods of activity.
+fn periods(events_ms: &[u64]) -> Vec<(u64, u64)> {
+    let mut sorted = events_ms.to_vec();
+    sorted.sort_unstable();
+    let runs = sorted.chunk_by(|earlier, later| later - earlier <= GAP_MS);
+    runs.map(|run| (run[0], run[run.len() - 1])).collect()
+}
+
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let faults: BTreeSet<Fault> = self.strikes.iter().map(|strike| strike.fault).collect();
+        let first_lane = faults.len() + 3;
+        let (width, height) = (
+            LABEL_WIDTH + PLOT_WIDTH + 50,
+            (first_lane + self.lanes.len() + 1) * ROW_HEIGHT,
+        );
+        let style = r#"font-family="sans-serif" font-size="12""#;
+        writeln!(
+            f,
+            r#"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" {style}>"#
+        )?;
+        writeln!(f, r#"<rect width="100%" height="100%" fill="white"/>"#)?;
+        let legend = [
+            (FAULT, "fault"),
+            (RECOVERY, "recovery"),
+            (ACTIVE, "messages"),
+            (LOST, "acknowledged and lost"),
+        ];
+        for (column, (color, name)) in (0..).zip(legend) {
+            label(f, LABEL_WIDTH + 100 * column, 0, color, &format!("■ {name}"))?;
+        }
+        let tick_ms = (self.end_ms / 15).max(1).next_multiple_of(10_000);
+        for ms in (0..=self.end_ms).step_by(tick_ms as usize) {
+            writeln!(
+                f,
+                r#"<path d="M{} {ROW_HEIGHT}V{height}" stroke="lightgray"/>"#,
+                self.x(ms)
+            )?;
+            label(f, self.x(ms) + 3, 1, "black", &format!("{} s", ms / 1000))?;
+        }
+        for (row, fault) in (2..).zip(faults) {
+            label(f, 5, row, "black", fault.name())?;
+            for strike in self.strikes.iter().filter(|strike| strike.fault == fault) {
+                self.bar(f, row, (strike.healed_ms, strike.recovered_ms), RECOVERY)?;
+                self.bar(f, row, (strike.begun_ms, strike.healed_ms), FAULT)?;
+            }
+        }
+        for (row, lane) in (first_lane..).zip(&self.lanes) {
+            label(f, 5, row, "black", &lane.name)?;
+            for (events_ms, color) in [(&lane.events_ms, ACTIVE), (&lane.lost_ms, LOST)] {
+                periods(events_ms)
+                    .into_iter()
+                    .try_for_each(|period| self.bar(f, row, period, color))?;
+            }
+        }
+        writeln!(f, "</svg>")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_split_periods() {
+        assert_eq!(periods(&[2000, 100, 0, 600]), [(0, 600), (2000, 2000)]);
+        assert_eq!(periods(&[]), []);
+    }
+}
