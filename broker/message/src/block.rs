@@ -51,12 +51,21 @@ impl<'a> Line<'a> {
         self.rest.iter().take_while(|&&byte| byte == b' ').count()
     }
 
+    /// Padding that no encoder writes is no tag: an earlier release stored it as a NATS client sent it.
     pub(crate) fn tag(self) -> Tag {
+        let Self { name, rest } = self;
         match self.padding() {
-            0 | 1 => Tag::Plain,
-            2 => Tag::Property,
-            3 => Tag::User,
-            _ => Tag::Literal,
+            2 if table::is_property(name) || crate::deaths::is_history(name) => Tag::Property,
+            3 if table::is_property(name) || name.contains(&b'%') || rest.contains(&b'%') => Tag::User,
+            4.. if (Self {
+                name,
+                rest: &rest[LITERAL_PADDING.len()..],
+            })
+            .is_ambiguous() =>
+            {
+                Tag::Literal
+            }
+            _ => Tag::Plain,
         }
     }
 

@@ -18,6 +18,6 @@ mod tests;
 
 pub use routing::{
     due_ms, is_stored, priority, route, ttl_ms, with_delay_elapsed, with_due, with_key, with_offset,
-    with_qos, with_reply, with_route,
+    with_qos, with_reply, with_route, with_via,
 };
 pub use table::{DELAY, OFFSET};

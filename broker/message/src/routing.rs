@@ -6,6 +6,7 @@ use crate::block::{self, Tag, Writer};
 use crate::reply;
 use crate::table::{
     DELAY, DUE, EXCHANGE, EXPIRATION, KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY,
+    VIA,
 };
 
 /// Marks a message that MQTT sessions receive from their stream, at QoS 1 or 2.
@@ -70,6 +71,16 @@ pub fn with_key(block: &[u8], key: &[u8]) -> Vec<u8> {
     let mut writer = Writer::without(block, |line| line.is(KEY));
     writer.property(KEY, key);
     writer.finish()
+}
+
+/// Records that a topic forwards the message; `None` if it has done so before.
+pub fn with_via(block: &[u8], topic: u64) -> Option<Vec<u8>> {
+    if block::lines(block).any(|line| line.is_trusted(VIA) && line.decode().number() == Some(topic)) {
+        return None;
+    }
+    let mut writer = Writer::without(block, |_| false);
+    writer.property(VIA, topic.to_string());
+    Some(writer.finish())
 }
 
 /// Sets the position in a stream queue.

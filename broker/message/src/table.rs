@@ -13,6 +13,8 @@ pub(crate) const MESSAGE_ID: &str = "message-id";
 pub(crate) const PRIORITY: &str = "priority";
 pub(crate) const USER_ID: &str = "user-id";
 pub(crate) const KEY: &str = "Kafka-Key";
+/// The ID of a topic that has forwarded the message; one line for each.
+pub(crate) const VIA: &str = "Mainstem-Via";
 
 pub(crate) const MQTT_CONTENT_TYPE: &str = "MQTT-Content-Type";
 pub(crate) const MQTT_CORRELATION: &str = "MQTT-Correlation-Data";
@@ -40,7 +42,7 @@ pub(crate) const STOMP_MESSAGE_ID: &str = "amqp-message-id";
 const NATS_MESSAGE_ID: &str = "Nats-Msg-Id";
 
 /// Properties that the broker acts on or vouches for. A user header never sets them.
-const PROTECTED: [&str; 4] = [EXPIRATION, PRIORITY, USER_ID, DEATHS];
+const PROTECTED: [&str; 5] = [EXPIRATION, PRIORITY, USER_ID, DEATHS, VIA];
 
 /// Properties that only describe a message. A user header of the same name is the fallback for a missing native field.
 const DESCRIPTIVE: [&str; 11] = [

@@ -410,3 +410,9 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn padding_that_an_earlier_release_stored_is_kept() {
+    let stored = b"NATS/1.0\r\nA:  x%41%2F\r\nB:   y\r\nC:     z\r\n\r\n";
+    assert_eq!(*nats::decode(stored), *stored);
+}

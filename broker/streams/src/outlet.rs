@@ -45,7 +45,7 @@ pub trait Outlet: Send + Sync + 'static {
     fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status);
 
     /// Bytes that the front adds to a delivery: they count for requests that are bounded in bytes.
-    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> usize;
+    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize;
 
     /// Somebody subscribes to the subject.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;

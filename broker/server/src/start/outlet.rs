@@ -46,7 +46,7 @@ impl Outlet for Fronts {
         }
     }
 
-    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> usize {
+    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize {
         self.jetstream.added_bytes(consumer, delivery)
     }
 

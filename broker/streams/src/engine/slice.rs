@@ -325,7 +325,7 @@ impl<'a> Slice<'a> {
 
     fn wire_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'a>) -> u64 {
         let own = delivery.subject.len() + delivery.headers.len() + delivery.payload.len();
-        (own + self.parts.outlet.added_bytes(consumer, delivery)) as u64
+        own.saturating_add_signed(self.parts.outlet.added_bytes(consumer, delivery)) as u64
     }
 
     /// The request whose turn it is ends: after its messages, with a word.

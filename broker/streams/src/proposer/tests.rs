@@ -36,7 +36,7 @@ impl Outlet for Ear {
 
     fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
 
-    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> usize {
+    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
     }
 

@@ -27,7 +27,7 @@ impl Outlet for Front {
 
     fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
 
-    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> usize {
+    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
     }
 

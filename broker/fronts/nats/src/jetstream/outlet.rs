@@ -59,8 +59,10 @@ impl Outlet for JetStream {
         self.front.node.inject(injection);
     }
 
-    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> usize {
-        ack::Replies::of(consumer).next(delivery).len()
+    fn added_bytes(&self, consumer: &ConsumerRef, delivery: &Delivery<'_>) -> isize {
+        let sent = ack::Replies::of(consumer).next(delivery).len()
+            + mainstem_message::nats::decode(delivery.headers).len();
+        sent as isize - delivery.headers.len() as isize
     }
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {

@@ -209,7 +209,7 @@ impl Outlet for Recorder {
         self.change(|state| state.statuses.push((text(&to.subject), status.clone())));
     }
 
-    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> usize {
+    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
         0
     }
 
