@@ -78,7 +78,10 @@ fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()
     // Only the stream has it, as after a crash between the two steps.
     nats.store(SUBJECT, &message)?;
     create_destinations(&node)?;
-    nats.store(SUBJECT, &message)?;
+    nats.store(
+        SUBJECT,
+        &Message::new("not stored").with_header("Nats-Msg-Id", "1"),
+    )?;
     assert!(
         nats.store(
             SUBJECT,
@@ -123,10 +126,15 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
         &[
             ("destination", "/queue/full"),
             ("x-max-length", "1"),
-            ("x-overflow", "reject-publish"),
+            ("x-overflow", "reject-publish-dlx"),
+            ("x-dead-letter-exchange", ""),
+            ("x-dead-letter-routing-key", "overflow"),
         ],
     )?;
-    Amqp::connect(&node)?.bind_queue("full", "amq.topic", FILTER)?;
+    let mut amqp = Amqp::connect(&node)?;
+    amqp.declare_queue("overflow", &[])?;
+    amqp.consume("overflow")?;
+    amqp.bind_queue("full", "amq.topic", FILTER)?;
     Nats::connect(&node)?.prepare("orders")?;
     for (writer, text) in
         Protocol::LIVE
@@ -138,13 +146,28 @@ fn a_full_destination_refuses_every_publisher() -> Result<()> {
             .store(SUBJECT, &Message::default())
             .unwrap_err();
         assert!(format!("{error:#}").contains(text), "{writer}: {error:#}");
+        amqp.receive()?;
     }
     brokers.server(0).await_log("failed to store a routed message")?;
     assert!(
         watch::text(brokers.server(0), "/metrics")?
             .contains("mainstem_routing_failures_total{reason=\"full\"} 3")
     );
-    Ok(())
+    block_on(async {
+        let mut old = Login::new(Version::V3_1_1, "old")
+            .user(ADMIN, ADMIN)
+            .connect(address(&node, Protocol::Mqtt))
+            .await?;
+        old.send(
+            Publish {
+                packet_id: 1,
+                ..Publish::new("orders/new", "").qos(1)
+            }
+            .encode(Version::V3_1_1),
+        )
+        .await?;
+        old.end().await.map(drop)
+    })
 }
 
 #[test]
