@@ -147,7 +147,8 @@ impl Endpoint {
         })
     }
 
-    fn address(&self, protocol: Protocol) -> SocketAddr {
+    #[must_use]
+    pub fn address(&self, protocol: Protocol) -> SocketAddr {
         self.addresses[protocol as usize]
     }
 }

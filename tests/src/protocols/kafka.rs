@@ -27,6 +27,7 @@ const INIT_PRODUCER_ID: Api = (22, 0);
 const SASL_AUTHENTICATE: Api = (36, 0);
 const INCREMENTAL_ALTER_CONFIGS: Api = (44, 0);
 
+const TOPIC_ALREADY_EXISTS: &[u8] = &36_i16.to_be_bytes();
 const NULL: &[u8] = &[0xFF; 2];
 const ONE_ITEM: &[u8] = &1_i32.to_be_bytes();
 const TIMEOUT_MS: &[u8] = &30_000_i32.to_be_bytes();
@@ -45,7 +46,7 @@ pub struct Kafka {
     pending: VecDeque<Message>,
 }
 
-/// The leader is unknown or elsewhere.
+/// An error code that stock clients retry.
 #[derive(Debug)]
 struct Retriable(i16);
 
@@ -87,9 +88,15 @@ impl Kafka {
             TIMEOUT_MS,
             &[0],
         ];
-        let response = self.call(CREATE_TOPICS, &request)?;
-        let mut result = skip(&response, 10 + topic.len())?;
-        check(&mut result).with_context(|| text(result.bytes(2).unwrap_or_default()))
+        let mut is_retry = false;
+        self.retrying(|client| {
+            let response = client.call(CREATE_TOPICS, &request)?;
+            let mut result = skip(&response, 10 + topic.len())?;
+            if std::mem::replace(&mut is_retry, true) && result.0.starts_with(TOPIC_ALREADY_EXISTS) {
+                return Ok(());
+            }
+            check(&mut result).with_context(|| text(result.bytes(2).unwrap_or_default()))
+        })
     }
 
     pub fn configure(&mut self, topic: &str, name: &str, value: &str) -> Result<()> {
@@ -126,11 +133,17 @@ impl Kafka {
     }
 
     fn at_leader<T>(&mut self, topic: &str, request: impl Fn(&mut Self) -> Result<T>) -> Result<T> {
+        self.retrying(|client| {
+            let outcome = client.find_leader(topic).and_then(|()| request(client));
+            client.led = outcome.is_ok().then(|| topic.to_owned());
+            outcome
+        })
+    }
+
+    fn retrying<T>(&mut self, mut request: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + self.endpoint.timeout;
         loop {
-            let outcome = self.find_leader(topic).and_then(|()| request(self));
-            self.led = outcome.is_ok().then(|| topic.to_owned());
-            match outcome {
+            match request(self) {
                 Err(error) if error.is::<Retriable>() && Instant::now() > deadline => {
                     return Err(timed_out(&error.to_string()));
                 }

@@ -76,6 +76,10 @@ impl Cell {
 
     fn expect(&self, reader: &mut dyn Client, body: &str) -> Result<Message> {
         let message = reader.receive().with_context(|| format!("expected {body:?}"))?;
+        // Leadership moves in a new cluster, which may redeliver an earlier message.
+        if message.redelivered && message.body != body {
+            return self.expect(reader, body);
+        }
         let (got, wanted) = ((&message.subject, &message.body[..]), (&self.subject, body));
         ensure!(got == wanted, "expected {wanted:?}, got {got:?}");
         Ok(message)

@@ -11,6 +11,7 @@ mod rules;
 mod writes;
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Instant;
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -77,7 +78,7 @@ fn config(users: impl Iterator<Item = Value>) -> Value {
 }
 
 fn run_batch(brokers: &Brokers, cases: &[Case]) -> Result<Vec<Result<()>>> {
-    brokers.reload(&config(cases.iter().map(|case| user(&case.user))))?;
+    brokers.reload(&config(cases.iter().filter_map(Case::initial_user)))?;
     std::thread::scope(|scope| {
         let spawn = |case| {
             let (ours, theirs) = Turn::pair();
@@ -114,12 +115,14 @@ fn rules_hold(nodes: usize) -> Result<()> {
     let mut results = Vec::new();
     for paths in table.0.chunks(PATHS_PER_BATCH) {
         let cases = Case::all(paths, results.len());
+        let start = Instant::now();
         results.extend(
             cases
                 .iter()
                 .map(Case::to_string)
                 .zip(run_batch(&brokers, &cases)?),
         );
+        println!("{:.1?} for the batch from {:?}", start.elapsed(), paths[0].name);
     }
     brokers.report(results)
 }
