@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use mainstem_core::auth::Principal;
 use mainstem_core::{Gate, Injection};
 use mainstem_record::Origin;
-use mainstem_streams::command::{Link, StreamId};
+use mainstem_streams::command::{Link, SourceSeq, StreamId};
 use mainstem_streams::{Error, Level4, StreamRef};
 use tokio::sync::oneshot;
 
@@ -23,7 +23,7 @@ const BACKPRESSURE: Duration = Duration::from_millis(10);
 /// A message of the source stream.
 #[derive(Clone, Debug)]
 pub struct Forwarded {
-    pub seq: u64,
+    pub seq: SourceSeq,
     pub origin: Origin,
     pub subject: Bytes,
     pub headers: Bytes,
@@ -41,12 +41,12 @@ pub enum ForwardError {
 
 /// The last sequence in flight to each destination.
 #[derive(Default)]
-pub(crate) struct Chains(HashMap<StreamId, u64>);
+pub(crate) struct Chains(HashMap<StreamId, SourceSeq>);
 
 impl Chains {
     pub(crate) fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<Link> {
         let (source, seq) = message.forwarded?;
-        let previous = self.0.insert(destination.id(), seq).unwrap_or(0);
+        let previous = self.0.insert(destination.id(), seq).unwrap_or_default();
         Some(Link {
             source,
             previous,
@@ -91,7 +91,7 @@ impl Forwarder {
     /// # Errors
     /// The owner lacks a right, or the routes are not known.
     pub async fn send(&mut self, owner: &Principal, messages: Vec<Forwarded>) -> Result<(), ForwardError> {
-        let Some(last_seq) = messages.last().map(|last| last.seq) else {
+        let Some(last_seq) = messages.last().map(|last| last.seq.seq) else {
             return Ok(());
         };
         if !messages.iter().all(|message| owner.may_publish(&message.subject)) {
@@ -155,7 +155,7 @@ impl Forwarder {
         }
         Ok(self.batches.pop_front().map(|batch| {
             node.inject(batch.live);
-            self.chains.0.retain(|_, seq| *seq > batch.last_seq);
+            self.chains.0.retain(|_, sent| sent.seq > batch.last_seq);
             batch.last_seq
         }))
     }

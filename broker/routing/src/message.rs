@@ -1,7 +1,7 @@
 //! A message on its way to its destinations.
 
 use mainstem_record::Origin;
-use mainstem_streams::command::StreamId;
+use mainstem_streams::command::{SourceSeq, StreamId};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Message<'a> {
@@ -15,7 +15,7 @@ pub struct Message<'a> {
     /// QoS 1 or an equivalent: MQTT sessions keep the message.
     pub at_least_once: bool,
     /// Its stream and sequence, if a [`Forwarder`](crate::Forwarder) sends it.
-    pub forwarded: Option<(StreamId, u64)>,
+    pub forwarded: Option<(StreamId, SourceSeq)>,
     /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
     pub from_exchange: bool,
     /// Streams that must not get a copy.

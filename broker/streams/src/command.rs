@@ -15,7 +15,7 @@ mod write;
 
 pub use moving::{Step, Summary, TakeIn};
 pub use progress::{Pending, Progress, SeqPair};
-pub use publish::{Conditions, Link, Publish, Rollup};
+pub use publish::{Conditions, Link, Publish, Rollup, SourceSeq};
 pub use share::Share;
 pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
 

@@ -4,7 +4,7 @@ use anyhow::Result;
 use mainstem_tests::clients::Client::Python;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::kafka::{kcat, on_one_and_three, start, start_cluster};
-use mainstem_tests::protocols::{Client, Kafka, Message, Protocol, retry};
+use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Property, Protocol, retry};
 use mainstem_tests::server::{PATIENCE, Server, Signal};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -183,6 +183,30 @@ fn a_missing_partition_refuses_publishers_until_creation_is_retried() -> Result<
     publish()?;
     assert!(kcat(&server, &["-t", "t", "-C", "-e", "-q"], "")?.contains("captured"));
     Ok(())
+}
+
+#[test]
+fn a_record_that_returns_as_a_dead_letter_is_not_forwarded_again() -> Result<()> {
+    let server = start("")?;
+    let guest = endpoint(&server, "guest");
+    let (mut kafka, mut amqp) = (Kafka::connect(&guest)?, Amqp::connect(&guest)?);
+    amqp.declare_queue(
+        "q",
+        &[
+            ("x-dead-letter-exchange", "amq.topic"),
+            ("x-dead-letter-routing-key", "in.dead"),
+        ],
+    )?;
+    kafka.create_topic("t", &[("mainstem.from", "in.*"), ("mainstem.to", "$QUEUE.q")])?;
+    amqp.publish("in.new", &Message::new("x").with(Property::Expiry, "1"))?;
+    await_metric(&server, r#"skipped_records_total{reason="loop"} 1"#)?;
+    let headers = kcat(&server, &["-t", "t", "-C", "-e", "-q", "-o", "1", "-f", "%h"], "")?;
+    let mark = headers
+        .split(',')
+        .find(|header| header.starts_with("Mainstem-Via="))
+        .unwrap();
+    kcat(&server, &["-t", "t", "-P", "-H", mark], "copied\n")?;
+    await_metric(&server, "forwarded_records_total 2")
 }
 
 fn set_metadata(server: &Server, stream: &str, key: &str, value: &str) -> Result<Value> {

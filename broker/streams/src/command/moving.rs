@@ -5,7 +5,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{ConsumerId, InvalidCommand, StreamId, begin, text};
+use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, begin, text};
 use crate::config::StreamConfig;
 
 /// What a stream holds, to be compared when all of it has arrived.
@@ -50,7 +50,7 @@ pub enum Step {
     /// The ledger, as its row has it. Level 2.
     Ledger { row: Box<[u8]> },
     /// A forwarding mark. Format 4.
-    Mark { source: StreamId, seq: u64 },
+    Mark { source: StreamId, seq: SourceSeq },
     /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
     Settle { summary: Summary, config: StreamConfig },
     /// It is in this group from now on.
@@ -169,7 +169,7 @@ impl Step {
             Self::Mark { source, seq } => {
                 out.put_u8(MARK);
                 out.put_varint(source.0);
-                out.put_varint(*seq);
+                seq.encode(out);
             }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
@@ -218,7 +218,7 @@ impl Step {
             },
             MARK => Self::Mark {
                 source: StreamId(reader.varint()?),
-                seq: reader.varint()?,
+                seq: SourceSeq::decode(reader)?,
             },
             CUT_OVER => Self::CutOver,
             FREEZE => Self::Freeze,

@@ -39,10 +39,35 @@ pub struct Conditions<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub source: StreamId,
-    /// The mark must have reached this: the last sequence in flight to the same destination, or 0.
-    pub previous: u64,
+    /// The mark must have reached this: the last sequence in flight to the same destination, or the default.
+    pub previous: SourceSeq,
     /// At or below the mark, the message is a duplicate.
+    pub seq: SourceSeq,
+}
+
+/// A message's sequence in its source, and when it was stored there. A repair can reuse sequences, but only at a later time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SourceSeq {
     pub seq: u64,
+    pub stored_ns: u64,
+}
+
+impl SourceSeq {
+    pub(crate) fn covers(self, other: Self) -> bool {
+        other.seq <= self.seq && other.stored_ns <= self.stored_ns
+    }
+
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        out.put_varint(self.seq);
+        out.put_varint(self.stored_ns);
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, mainstem_record::Truncated> {
+        Ok(Self {
+            seq: reader.varint()?,
+            stored_ns: reader.varint()?,
+        })
+    }
 }
 
 /// A message to store, under conditions.
@@ -130,8 +155,8 @@ impl<'a> Conditions<'a> {
         if let Some(link) = self.link {
             out.put_u8(LINK);
             out.put_varint(link.source.0);
-            out.put_varint(link.previous);
-            out.put_varint(link.seq);
+            link.previous.encode(out);
+            link.seq.encode(out);
         }
         out.put_u8(self.flags());
         if !self.msg_id.is_empty() {
@@ -164,8 +189,8 @@ impl<'a> Conditions<'a> {
         if flags == LINK {
             link = Some(Link {
                 source: StreamId(reader.varint()?),
-                previous: reader.varint()?,
-                seq: reader.varint()?,
+                previous: SourceSeq::decode(reader)?,
+                seq: SourceSeq::decode(reader)?,
             });
             flags = reader.u8()?;
         }

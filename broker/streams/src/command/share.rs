@@ -144,7 +144,8 @@ mod tests {
                 let (stream, subject, payload) = (StreamId(ordinal as u64), &[ordinal as u8], &[first as u8; 9]);
                 let record = Record::Native(Native { subject, payload, ..Native::default() });
                 let mut whole = Vec::new();
-                let link = seq.map(|seq| crate::command::Link { source: stream, previous: seq / 2, seq });
+                let at = |seq| crate::command::SourceSeq { seq, stored_ns: !seq };
+                let link = seq.map(|seq| crate::command::Link { source: stream, previous: at(seq / 2), seq: at(seq) });
                 let (conditions, mut encoded) = (Conditions { link, ..Conditions::default() }, Vec::new());
                 if link.is_some() {
                     conditions.encode(&mut encoded);

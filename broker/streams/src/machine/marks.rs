@@ -11,7 +11,7 @@ use super::remove::limit;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Link, Outcome, Publish, Step, StreamId};
+use crate::command::{Command, Link, Outcome, Publish, SourceSeq, Step, StreamId};
 use crate::error::Error;
 use crate::keys::{Kind, mark, of_stream};
 
@@ -24,12 +24,12 @@ impl StreamState {
         link: Link,
     ) -> Result<Outcome, StorageError> {
         let row = cx.rows.get(&mark::key(cx.rows.group(), self.id, link.source))?;
-        let last = row.map_or(Ok(0), |row| decode(&cx.rows, &row))?;
-        if link.seq <= last {
+        let last = row.map_or(Ok(SourceSeq::default()), |row| decode(&cx.rows, &row))?;
+        if last.covers(link.seq) {
             return Ok(Outcome::Duplicate { seq: self.last_seq });
         }
-        if link.previous > last {
-            return Ok(Outcome::Refused(Error::WrongLastSequence { last }));
+        if !last.covers(link.previous) {
+            return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
         }
         publish.conditions.link = None;
         let size = Message::of(&publish.record).map_or(0, |message| message.size(self.config.storage));
@@ -44,12 +44,20 @@ impl StreamState {
                 | Outcome::Duplicate { .. }
                 | Outcome::Refused(Error::MessageTooLarge | Error::HeaderTooLarge)
         ) {
-            self.set_mark(cx, link.source, link.seq);
+            let stored_ns = link.seq.stored_ns.max(last.stored_ns);
+            self.set_mark(
+                cx,
+                link.source,
+                SourceSeq {
+                    stored_ns,
+                    ..link.seq
+                },
+            );
         }
         Ok(outcome)
     }
 
-    pub(super) fn set_mark(&self, cx: &mut Context, source: StreamId, seq: u64) {
+    pub(super) fn set_mark(&self, cx: &mut Context, source: StreamId, seq: SourceSeq) {
         cx.rows
             .put(mark::key(cx.rows.group(), self.id, source), mark::encode(seq));
     }
@@ -71,6 +79,6 @@ impl Leaving {
     }
 }
 
-fn decode(rows: &Rows, value: &[u8]) -> Result<u64, StorageError> {
+fn decode(rows: &Rows, value: &[u8]) -> Result<SourceSeq, StorageError> {
     mark::decode(value).map_err(|error| rows.damaged("forwarding mark", error))
 }

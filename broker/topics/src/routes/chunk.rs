@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mainstem_core::auth::Reach;
 use mainstem_record::Origin;
 use mainstem_routing::Forwarded;
+use mainstem_streams::command::SourceSeq;
 use mainstem_streams::{Error, Fetched, Kept, StreamRef, Streams};
 use wire_kafka::{InvalidRecords, Seen};
 
@@ -26,6 +27,8 @@ pub(super) struct Chunk {
     pub(super) skipped: Vec<(u64, Skip, u64)>,
     /// Every sequence up to this one is a message, skipped, or has no record.
     pub(super) last_seq: u64,
+    /// When the latest record was stored; 0 without records.
+    pub(super) stored_ns: u64,
     bytes: usize,
 }
 
@@ -63,6 +66,7 @@ impl Chunk {
         };
         for record in found {
             chunk.last_seq = record.last_seq.min(last);
+            chunk.stored_ns = record.timestamp_ns;
             match record.kept.clone() {
                 Kept::Message { subject, .. } if outbound.owner.denies_any(&subject, Reach::All) => {
                     chunk.skipped.push((record.first_seq, Skip::Denied, 1))
@@ -110,6 +114,7 @@ impl Chunk {
     ) -> Result<Self, InvalidRecords> {
         let mut chunk = Self {
             last_seq: seqs.start() - 1,
+            stored_ns: stored.timestamp_ns,
             ..Self::default()
         };
         let read = decode::read(data, limit, &mut |number, seen| {
@@ -150,6 +155,14 @@ impl Chunk {
     fn push(&mut self, outbound: &Outbound, seq: u64, key: Option<&[u8]>, headers: Bytes, payload: Bytes) {
         let bytes = headers.len() + payload.len();
         self.bytes += bytes;
+        let headers = match outbound
+            .via
+            .map(|topic| mainstem_message::with_via(&headers, topic))
+        {
+            None => headers,
+            Some(Some(marked)) => marked.into(),
+            Some(None) => return self.skipped.push((seq, Skip::Loop, 1)),
+        };
         match outbound.template.subject_for(key) {
             Err(reason) => self.skipped.push((seq, reason, 1)),
             Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, Skip::TooLarge, 1)),
@@ -157,7 +170,10 @@ impl Chunk {
             Ok(subject) => {
                 self.bytes += subject.len();
                 self.messages.push(Forwarded {
-                    seq,
+                    seq: SourceSeq {
+                        seq,
+                        stored_ns: self.stored_ns,
+                    },
                     origin: Origin::KAFKA,
                     subject: subject.into(),
                     headers,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use foldhash::HashMap;
 use mainstem_routing::{ForwardError, Forwarder};
+use mainstem_rpc::topics::Position;
 use mainstem_streams::{Error, Level4, Place, StreamRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -47,7 +48,7 @@ pub(crate) async fn supervise(store: Arc<Topics>) {
                                 store: Arc::clone(&store),
                                 topic: route.topic.clone(),
                                 stream,
-                                offset: watch::Sender::default(),
+                                position: watch::Sender::default(),
                             }
                             .run(stopped),
                         );
@@ -71,8 +72,8 @@ struct Partition {
     store: Arc<Topics>,
     topic: Topic,
     stream: StreamRef,
-    /// The next offset, which equals the last forwarded sequence; `None` until it is loaded.
-    offset: watch::Sender<Option<u64>>,
+    /// Its offset equals the last forwarded sequence; `None` until it is loaded.
+    position: watch::Sender<Option<Position>>,
 }
 
 /// What one attempt leaves to the next.
@@ -125,7 +126,7 @@ impl Partition {
     async fn step(&self, max_records: usize, state: &mut State) -> Result<(), ForwardError> {
         let Topics { streams, routes, .. } = &*self.store;
         let (account, name) = (self.stream.account(), self.stream.name());
-        let (level, offset) = (self.level().await?, self.load().await?);
+        let (level, Position { offset, stored_ns }) = (self.level().await?, self.load().await?);
         let (mut changes, mut growth) = (routes.changes.subscribe(), streams.growth(account, name)?);
         let ends = streams.ends(account, name)?;
         if ends.stable_seq <= offset {
@@ -177,7 +178,10 @@ impl Partition {
         for (seq, reason, records) in chunk.skipped {
             routes.stats.skip(account, name, seq - 1, reason, records);
         }
-        self.offset.send_replace(Some(chunk.last_seq));
+        self.position.send_replace(Some(Position {
+            offset: chunk.last_seq,
+            stored_ns: stored_ns.max(chunk.stored_ns),
+        }));
         Ok(())
     }
 
@@ -189,33 +193,36 @@ impl Partition {
     }
 
     /// Without a committed offset, forwarding starts at the earliest record.
-    async fn load(&self) -> Result<u64, Error> {
-        if let Some(offset) = *self.offset.borrow() {
-            return Ok(offset);
+    async fn load(&self) -> Result<Position, Error> {
+        if let Some(position) = *self.position.borrow() {
+            return Ok(position);
         }
         let (streams, stream) = (&self.store.streams, &self.stream);
         let committed = position::exchange(&self.store, self.level().await?, stream, None).await?;
         streams.catch_up(stream.account(), stream.name()).await?;
         let ends = streams.ends(stream.account(), stream.name())?;
-        if committed.is_some_and(|offset| offset > ends.last_seq) {
-            tracing::error!(
-                ?stream,
-                committed,
-                end = ends.last_seq,
-                "mainstem.to is beyond the end of the partition: if a repair lost records, recreate the topic, \
-                 or destinations drop the reused offsets as duplicates"
-            );
-        }
-        let offset = committed
-            .unwrap_or(ends.start_seq.saturating_sub(1))
-            .min(ends.last_seq);
-        self.offset.send_replace(Some(offset));
-        Ok(offset)
+        let earliest = ends.start_seq.saturating_sub(1);
+        let mut position = committed.unwrap_or(Position {
+            offset: earliest,
+            stored_ns: 0,
+        });
+        // After a repair, records that are newer than the position can have lower offsets.
+        let newer_seq = match position.stored_ns {
+            0 => ends.last_seq + 1,
+            stored_ns => {
+                streams
+                    .seq_at(stream.account(), stream.name(), stored_ns.saturating_add(1))
+                    .await?
+            }
+        };
+        position.offset = position.offset.min(newer_seq.saturating_sub(1).max(earliest));
+        self.position.send_replace(Some(position));
+        Ok(position)
     }
 
-    async fn keep_committing(&self, committed: &mut Option<u64>) {
-        let mut offset = self.offset.subscribe();
-        while offset.wait_for(|offset| offset != committed).await.is_ok() {
+    async fn keep_committing(&self, committed: &mut Option<Position>) {
+        let mut position = self.position.subscribe();
+        while position.wait_for(|position| position != committed).await.is_ok() {
             let delay = self
                 .commit(committed)
                 .await
@@ -224,10 +231,10 @@ impl Partition {
         }
     }
 
-    async fn commit(&self, committed: &mut Option<u64>) -> Result<(), Error> {
-        let offset = *self.offset.borrow();
-        if offset != *committed {
-            *committed = position::exchange(&self.store, self.level().await?, &self.stream, offset).await?;
+    async fn commit(&self, committed: &mut Option<Position>) -> Result<(), Error> {
+        let position = *self.position.borrow();
+        if position != *committed {
+            *committed = position::exchange(&self.store, self.level().await?, &self.stream, position).await?;
         }
         Ok(())
     }

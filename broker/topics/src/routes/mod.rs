@@ -62,6 +62,8 @@ struct Entry {
 
 struct Outbound {
     template: Pattern,
+    /// The topic's ID, if it also captures: its records are marked with it, in case they return.
+    via: Option<u64>,
     owner: Principal,
     chunks: Semaphore,
 }
@@ -211,6 +213,7 @@ impl TopicRoutes {
             Arc::new(Outbound {
                 template,
                 owner,
+                via: route.is_relay().then(|| topic::first_of(&route.topic.id).0),
                 chunks: Semaphore::new(TOPIC_CHUNKS),
             })
         });

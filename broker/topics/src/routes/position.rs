@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_rpc::topics::{PositionRequest, PositionResponse};
+use mainstem_rpc::topics::{Position, PositionRequest, PositionResponse};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, Level4, Place, StreamRef};
 use wire_kafka::ErrorCode;
@@ -16,13 +16,13 @@ use crate::topic;
 
 const GROUP_PREFIX: &str = "mainstem.to.";
 
-/// Commits `offset` if there is one, and returns the committed offset.
+/// Commits `position` if there is one, and returns the committed one.
 pub(super) async fn exchange(
     store: &Arc<Topics>,
     level: Level4,
     partition: &StreamRef,
-    offset: Option<u64>,
-) -> Result<Option<u64>, Error> {
+    position: Option<Position>,
+) -> Result<Option<Position>, Error> {
     let (streams, account) = (&store.streams, partition.account());
     let _permit = store.routes.position_requests.acquire().await;
     let table = match streams.find(account, offsets::STREAM) {
@@ -31,7 +31,7 @@ pub(super) async fn exchange(
     };
     let request = PositionRequest {
         stream: partition.id().0,
-        offset,
+        position,
     };
     let response = match streams.place_when_led(&table).await {
         Place::There(node) => streams
@@ -42,31 +42,31 @@ pub(super) async fn exchange(
             .await
             .ok_or(Error::NotAvailable)?,
     };
-    Ok(response.offset)
+    Ok(response.position)
 }
 
 /// The coordinator's side.
 pub(crate) async fn serve(
     store: Arc<Topics>,
-    PositionRequest { stream, offset }: PositionRequest,
+    PositionRequest { stream, position }: PositionRequest,
 ) -> Option<PositionResponse> {
     let source = store.streams.by_id(StreamId(stream))?;
     let partition = topic::partition_of(source.name())?;
     let group = store
         .group(source.account(), &format!("{GROUP_PREFIX}{}", partition.0))
         .ok()?;
-    if let Some(next) = offset {
+    if let Some(Position { offset, stored_ns }) = position {
         let committed = Committed {
-            offset: next as i64,
+            offset: offset as i64,
             leader_epoch: -1,
-            metadata: String::new(),
+            metadata: stored_ns.to_string(),
             stream,
         };
         group
             .commit(&store, [(partition, committed)].into(), u64::MAX)
             .await
             .ok()?;
-        return Some(PositionResponse { offset });
+        return Some(PositionResponse { position });
     }
     let mut cached = group.offsets.lock().await;
     let loaded = group.loaded(&store, cached.take()).await.ok()?;
@@ -76,7 +76,12 @@ pub(crate) async fn serve(
         .get(&partition)
         .filter(|(_, committed)| committed.stream == stream);
     Some(PositionResponse {
-        offset: found.and_then(|(_, committed)| committed.offset.try_into().ok()),
+        position: found.and_then(|(_, committed)| {
+            Some(Position {
+                offset: committed.offset.try_into().ok()?,
+                stored_ns: committed.metadata.parse().unwrap_or(0),
+            })
+        }),
     })
 }
 

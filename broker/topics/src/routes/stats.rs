@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-const LABELS: [&str; 6] = [
+const LABELS: [&str; 7] = [
     "no_key",
     "invalid_key",
     "too_large",
     "unreadable",
     "denied",
     "retention",
+    "loop",
 ];
 
 /// Why a record is left out, in the order of [`LABELS`].
@@ -24,6 +25,7 @@ pub(crate) enum Skip {
     Unreadable,
     Denied,
     Retention,
+    Loop,
 }
 
 #[derive(Default)]

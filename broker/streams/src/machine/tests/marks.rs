@@ -2,7 +2,7 @@
 
 use super::moving::{move_over, tell};
 use super::*;
-use crate::command::{Link, Share};
+use crate::command::{Link, Share, SourceSeq};
 use crate::config::Discard;
 use crate::error::{Error, StoreRefusal};
 
@@ -40,6 +40,14 @@ fn entry(bench: &Bench, conditions: Conditions<'_>, payload: &[u8]) -> EntryBuil
 }
 
 fn forward(bench: &mut Bench, previous: u64, seq: u64, payload: &[u8]) -> Outcome {
+    forward_at(bench, 1, [previous, seq], payload)
+}
+
+fn forward_at(bench: &mut Bench, stored_ns: u64, seqs: [u64; 2], payload: &[u8]) -> Outcome {
+    let [previous, seq] = seqs.map(|seq| SourceSeq {
+        seq,
+        stored_ns: if seq == 0 { 0 } else { stored_ns },
+    });
     let link = Some(Link {
         source: StreamId(9),
         previous,
@@ -123,4 +131,17 @@ fn each_stream_of_a_shared_message_deduplicates_by_itself() {
         });
         assert_eq!(bench.apply(entry), [Outcome::Duplicate { seq: 1 }, second]);
     }
+}
+
+#[test]
+fn a_sequence_that_is_reused_later_is_new() {
+    let bench = &mut bench();
+    forward(bench, 0, 9, b"");
+    assert_eq!(
+        forward_at(bench, 2, [4, 5], b""),
+        Outcome::Refused(Error::WrongLastSequence { last: 9 })
+    );
+    assert_eq!(forward(bench, 0, 3, b""), Outcome::Duplicate { seq: 1 });
+    assert_eq!(forward_at(bench, 2, [0, 4], b""), Outcome::Stored { seq: 2 });
+    assert_eq!(forward_at(bench, 2, [0, 4], b""), Outcome::Duplicate { seq: 2 });
 }
