@@ -159,6 +159,8 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
                 return connection.close(reason);
             }
             if version != Some(Version::V5) {
+                // Reading more retained messages would replace this step.
+                connection.with_client(|client| client.retained.clear());
                 connection.session.borrow_mut().step = Some(Step::new(async move {
                     tokio::time::sleep(REFUSAL_DELAY).await;
                     let then: Then = Box::new(|_, _| Err(reason));
