@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::account::AccountId;
 use crate::auth::{Guards, Principal};
 use crate::config::{ResponsePermission, UserConfig};
-use crate::message::{Entry, Run};
+use crate::message::{Entry, Run, Span};
 use crate::outbound::{BufferPool, Outbound};
 use crate::permissions::Permissions;
 use crate::subject;
@@ -267,6 +267,24 @@ impl Conn {
             Some(rights) => rights.principal.may_subscribe(filter, queue),
             None => !subject::is_internal(filter),
         }
+    }
+
+    /// The run's entries without the reply subjects that the user is denied; `None` if there are none.
+    pub(crate) fn without_denied_replies(&self, run: &Run<'_>) -> Option<Vec<Entry>> {
+        let rights = self.rights.borrow();
+        let principal = &rights.as_ref()?.principal;
+        let is_denied = |entry: &Entry| !entry.reply.is_empty() && !principal.may_reply_to(run.reply(entry));
+        let strip = |entry: &Entry| match is_denied(entry) {
+            true => Entry {
+                reply: Span::default(),
+                ..*entry
+            },
+            false => *entry,
+        };
+        run.entries
+            .iter()
+            .any(is_denied)
+            .then(|| run.entries.iter().map(strip).collect())
     }
 
     pub(crate) fn may_request(&self, guards: &Guards, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {

@@ -83,6 +83,16 @@ impl Worker {
             worker: self.index,
             conn: publisher.id(),
         };
+        // All taps must see the same replies: they decide by them which one routes a message.
+        let stripped = match publisher.restricts_publish() && route.taps.iter().any(|tap| tap.sends_replies())
+        {
+            true => publisher.without_denied_replies(run),
+            false => None,
+        };
+        let run = &Run {
+            entries: stripped.as_deref().unwrap_or(run.entries),
+            ..*run
+        };
         let is_stored_apart = self.is_stored_apart.get();
         for tap in &route.taps {
             if is_stored_apart && tap.stores() {

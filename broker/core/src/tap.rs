@@ -43,6 +43,11 @@ pub trait Tap: Send + Sync + 'static {
         true
     }
 
+    /// Whether the broker itself publishes to the reply subjects. Those that the publisher is denied are then removed.
+    fn sends_replies(&self) -> bool {
+        false
+    }
+
     /// It stores what it takes: a publisher that has it stored by itself leaves it out.
     fn stores(&self) -> bool {
         false

@@ -36,6 +36,8 @@ pub struct Asked {
     pub account: AccountId,
     /// The requester, if it is a client of this node to which permissions apply.
     pub principal: Option<Principal>,
+    /// The requester's name, if it is a configured user connected to this node.
+    pub user: Option<Box<str>>,
     pub reply: Box<[u8]>,
     pub body: Bytes,
 }
@@ -113,6 +115,7 @@ impl<C: Clerk> Tap for DeskTap<C> {
                 verb,
                 account: source.account,
                 principal: conn.as_ref().and_then(|conn| conn.restricted_principal()),
+                user: conn.as_ref().and_then(|conn| conn.user()),
                 reply: run.reply(entry).into(),
                 body: Bytes::copy_from_slice(body),
             });

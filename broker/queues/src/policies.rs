@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use mainstem_core::auth::Principal;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
+use mainstem_topology::Owners;
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
@@ -24,6 +25,8 @@ pub(crate) const STREAM: &str = "$POLICIES";
 /// The policy that a queue has, in the metadata of its stream, and before what it tells the queue.
 const APPLIED: &str = "mainstem.policy";
 const TOLD: &str = "mainstem.policy.";
+/// The user who set that policy.
+const OWNER: &str = "mainstem.policy_owner";
 /// Queues that are looked at together.
 const PAGE: usize = 256;
 const MAX_PATTERN_BYTES: usize = 64 << 10;
@@ -43,6 +46,9 @@ pub struct Policy {
     /// A queue has one policy: that with the highest number.
     #[serde(default)]
     pub priority: i64,
+    /// The user who set it last. It is neither taken from requests nor listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<Box<str>>,
 }
 
 fn all() -> Box<str> {
@@ -130,9 +136,10 @@ fn govern(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
     });
     let chosen = fitting.max_by_key(|(policy, _)| policy.priority);
     let mut metadata = config.metadata.clone();
-    metadata.retain(|name, _| &**name != APPLIED && !name.starts_with(TOLD));
+    metadata.retain(|name, _| ![APPLIED, OWNER].contains(&&**name) && !name.starts_with(TOLD));
     if let Some((policy, rule)) = chosen {
         metadata.insert(APPLIED.into(), policy.name.clone());
+        metadata.extend(policy.owner.clone().map(|owner| (OWNER.into(), owner)));
         let told = rule.arguments.iter();
         metadata.extend(told.map(|(name, value)| (format!("{TOLD}{name}").into(), value.to_string().into())));
     }
@@ -168,9 +175,24 @@ pub(crate) fn applied(metadata: &Metadata) -> Option<Box<str>> {
     metadata.get(APPLIED).cloned()
 }
 
+/// The owner of the policy that a queue has.
+pub(crate) fn owner_of(metadata: &Metadata) -> Owners {
+    Owners::of(metadata.get(OWNER).map(|owner| &**owner))
+}
+
 impl Queues {
     /// An account's policies, as far as this node has heard.
     pub fn policies(&self, account: &str) -> Vec<Policy> {
+        let stored = self.stored_policies(account).into_iter();
+        stored
+            .map(|policy| Policy {
+                owner: None,
+                ..policy
+            })
+            .collect()
+    }
+
+    fn stored_policies(&self, account: &str) -> Vec<Policy> {
         let streams = self.streams().ok();
         let metadata = streams.and_then(|streams| streams.metadata(account, STREAM));
         metadata.iter().flat_map(of_metadata).collect()
@@ -191,6 +213,10 @@ impl Queues {
             ..StreamConfig::default()
         };
         let stream = self.streams()?.provide(account, &config).await?;
+        let policy = &Policy {
+            owner: who.user().map(Box::from),
+            ..policy.clone()
+        };
         // Strings and numbers always serialize.
         let text = serde_json::to_string(policy).unwrap_or_default();
         self.ask_with(&stream, Order::Policy, &[policy.name.as_bytes(), text.as_bytes()])
@@ -217,7 +243,7 @@ impl Queues {
 
     /// What a new queue is told by its policy.
     pub(crate) fn govern_new(&self, account: &str, queue: &str, config: &mut StreamConfig) {
-        govern(&self.policies(account), queue, config);
+        govern(&self.stored_policies(account), queue, config);
     }
 
     async fn govern_all(&self, account: &str) -> Result<(), Error> {
@@ -251,7 +277,11 @@ impl Queues {
         let found = streams.find(account, stream)?;
         let config = streams.config(account, stream).ok_or(Error::StreamNotFound)?;
         let mut config = (*config).clone();
-        if govern(&self.policies(account), &names::name_of(&found), &mut config) {
+        if govern(
+            &self.stored_policies(account),
+            &names::name_of(&found),
+            &mut config,
+        ) {
             streams.update_stream(account, config, false).await?;
         }
         Ok(())

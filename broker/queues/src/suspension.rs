@@ -13,10 +13,10 @@ use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_topology::{Authorizer, Link, Owners};
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::orders::Order;
 use crate::queues::Queues;
-use crate::{names, permissions};
+use crate::{names, permissions, policies};
 
 /// The users who declared a queue, in its stream's metadata.
 const OWNERS: &str = "mainstem.queue.users";
@@ -175,25 +175,54 @@ impl Queues {
             &self.suspensions.subscriptions,
             "durable subscription",
             queue,
-            |owner, config| {
-                names::collected_topics(config)
-                    .iter()
-                    .all(|filter| permissions::collect(owner, filter).is_ok())
+            |config| {
+                let topics = names::collected_topics(config);
+                self.revoked(queue, owners_of(&config.metadata), |owner| {
+                    topics
+                        .iter()
+                        .all(|filter| permissions::collect(owner, filter).is_ok())
+                })
             },
         );
     }
 
-    /// Returns whether the dead-letter exchange in the queue's own arguments is suspended.
+    /// Returns whether dead-lettering is suspended. The queue's owners answer for its own arguments, and the policy's owner
+    /// for a target that the policy sets or completes.
     pub(crate) fn review_dead_letters(&self, queue: &StreamRef) -> bool {
+        let revoked = |owners, arguments: &Arguments| {
+            self.revoked(queue, owners, |owner| {
+                permissions::dead_letter(owner, &names::name_of(queue), arguments).is_ok()
+            })
+        };
         self.review(
             &self.suspensions.dead_letters,
             "dead-lettering of queue",
             queue,
-            |owner, config| {
-                let arguments = Arguments::of_metadata(&config.metadata).unwrap_or_default();
-                permissions::dead_letter(owner, &names::name_of(queue), &arguments).is_ok()
+            |config| {
+                let own = Arguments::of_metadata(&config.metadata)?;
+                revoked(owners_of(&config.metadata), &own).or_else(|| {
+                    let target = [DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY];
+                    let changed = Arguments::in_force(&config.metadata)
+                        .filter(|in_force| target.iter().any(|name| in_force.text(name) != own.text(name)))?;
+                    revoked(policies::owner_of(&config.metadata), &changed)
+                })
             },
         )
+    }
+
+    /// Returns the owners if there are any, and none of them has the permission.
+    fn revoked(
+        &self,
+        queue: &StreamRef,
+        owners: Owners,
+        permits: impl Fn(&Principal) -> bool,
+    ) -> Option<Owners> {
+        let mut principals = self.suspensions.principals(queue.account(), &owners);
+        // A queue that forwards nothing needs no permission, even if its owners were deleted.
+        principals.push(Principal::unauthenticated(
+            self.suspensions.node.accounts.global(),
+        ));
+        (!owners.is_empty() && !principals.iter().any(permits)).then_some(owners)
     }
 
     fn review(
@@ -201,7 +230,7 @@ impl Queues {
         suspended: &Suspended,
         what: &str,
         queue: &StreamRef,
-        permits: impl Fn(&Principal, &StreamConfig) -> bool,
+        revoked: impl FnOnce(&StreamConfig) -> Option<Owners>,
     ) -> bool {
         suspended.update(queue.id(), |was_suspended| {
             let account = queue.account();
@@ -212,15 +241,10 @@ impl Queues {
             else {
                 return false;
             };
-            let owners = owners_of(&config.metadata);
-            let mut principals = self.suspensions.principals(account, &owners);
-            // A queue that forwards nothing needs no permission, even if its owners were deleted.
-            principals.push(Principal::unauthenticated(
-                self.suspensions.node.accounts.global(),
-            ));
-            let is_suspended = !owners.is_empty() && !principals.iter().any(|owner| permits(owner, &config));
+            let owners = revoked(&config);
+            let is_suspended = owners.is_some();
             if is_suspended != was_suspended {
-                owners.log_change(
+                owners.unwrap_or_default().log_change(
                     account,
                     &format_args!("{what} {:?}", names::name_of(queue)),
                     is_suspended,

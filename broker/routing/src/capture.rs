@@ -124,6 +124,10 @@ impl StreamTap {
 }
 
 impl Tap for StreamTap {
+    fn sends_replies(&self) -> bool {
+        true
+    }
+
     fn take(&self, source: Source, run: &Run<'_>) {
         let path = if has_replies(run) {
             self.path(run.subject)

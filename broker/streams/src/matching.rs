@@ -1,12 +1,50 @@
 //! Filters of consumers and requests: which subjects match.
 
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
 use bytes::Bytes;
+use mainstem_core::interest::{Trie, Value};
+use mainstem_core::subject::is_insertable;
 pub use mainstem_core::subject::{collide, is_literal, is_subset, is_valid_filter, is_valid_literal, tokens};
 
+/// Larger sets are indexed.
+const MAX_LINEAR: usize = 16;
+
 /// A set of filters, of which one has to match. Empty, or with `>`: everything matches.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Default)]
 pub struct Filters {
     filters: Box<[Bytes]>,
+    index: Option<Trie<Present>>,
+}
+
+#[derive(Clone, Default)]
+struct Present(bool);
+
+impl Value for Present {
+    fn is_empty(&self) -> bool {
+        !self.0
+    }
+}
+
+impl PartialEq for Filters {
+    fn eq(&self, other: &Self) -> bool {
+        self.filters == other.filters
+    }
+}
+
+impl Eq for Filters {}
+
+impl Hash for Filters {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.filters.hash(state);
+    }
+}
+
+impl fmt::Debug for Filters {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.filters.fmt(out)
+    }
 }
 
 impl Filters {
@@ -22,8 +60,17 @@ impl Filters {
         if filters.iter().any(|filter| &filter[..] == b">") {
             return Self::all();
         }
+        let is_indexed = filters.len() > MAX_LINEAR && filters.iter().all(|filter| is_insertable(filter));
+        let index = is_indexed.then(|| {
+            let mut index = Trie::<Present>::default();
+            for filter in &filters {
+                index.update(filter, |present| present.0 = true);
+            }
+            index
+        });
         Self {
             filters: filters.into(),
+            index,
         }
     }
 
@@ -50,7 +97,12 @@ impl Filters {
     }
 
     pub fn matches(&self, subject: &[u8]) -> bool {
-        self.is_all() || self.filters.iter().any(|filter| matches(subject, filter))
+        let Some(index) = &self.index else {
+            return self.is_all() || self.filters.iter().any(|filter| matches(subject, filter));
+        };
+        let mut is_found = false;
+        index.visit(subject, &mut |_| is_found = true);
+        is_found
     }
 }
 

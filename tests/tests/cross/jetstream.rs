@@ -148,3 +148,50 @@ fn a_request_to_oneself_opens_neither_a_denied_subject_nor_the_api() -> Result<(
     }
     Ok(())
 }
+
+#[test]
+fn a_pull_is_refused_through_nodes_without_a_replica() -> Result<()> {
+    let brokers = Brokers::start(3, &config(Some(json!({"subscribe": {"deny": ["s.secret"]}}))))?;
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    admin.call(
+        "STREAM.CREATE.s",
+        &json!({"name": "s", "subjects": ["s.>"], "num_replicas": 1}),
+    )?;
+    admin.store("s.secret", &Message::new("secret"))?;
+    create(&mut admin, "all", json!({"ack_policy": "none"}))?;
+    create(
+        &mut admin,
+        "open",
+        json!({"ack_policy": "none", "filter_subject": "s.open"}),
+    )?;
+    let (next, one) = ("$JS.API.CONSUMER.MSG.NEXT.s.all", Message::new("1"));
+    for node in 0..3 {
+        let mut app = connect(&brokers, node, "app")?;
+        admin.store("s.open", &Message::new("open"))?;
+        assert_eq!(app.request("$JS.API.CONSUMER.MSG.NEXT.s.open", &one)?, "open");
+        assert!(is_violation(app.request(next, &one)));
+        assert!(is_violation(
+            app.request(next, &one.clone().with_header("Mainstem-Puller", ADMIN))
+        ));
+        assert!(is_violation(
+            app.request("$JS.ACK.s.all.1.1.1.1.0", &Message::new("+NXT"))
+        ));
+    }
+    assert_eq!(admin.request(next, &one)?, "secret");
+    Ok(())
+}
+
+#[test]
+fn a_puback_is_not_sent_to_a_denied_subject() -> Result<()> {
+    let brokers = Brokers::start(1, &config(Some(json!({"publish": {"deny": ["reply.denied"]}}))))?;
+    let (mut admin, mut app) = (connect(&brokers, 0, ADMIN)?, connect(&brokers, 0, "app")?);
+    admin.create_stream("s", json!({}))?;
+    admin.subscribe("s.x")?;
+    app.subscribe("reply.*")?;
+    for reply in ["reply.denied", "reply.open"] {
+        app.publish("s.x", &Message::new("").with(Property::ReplyTo, reply))?;
+        assert_eq!(admin.receive()?.get(Property::ReplyTo).as_deref(), Some(reply));
+    }
+    assert_eq!(serde_json::from_str::<Value>(&app.receive()?.body)?["seq"], 2);
+    Ok(())
+}

@@ -2,6 +2,7 @@
 
 mod brokers;
 mod budget;
+mod filters;
 mod headers;
 mod jetstream;
 mod limits;

@@ -39,8 +39,6 @@ pub(crate) struct Counts {
     pub(crate) dropped: AtomicU64,
     /// Messages whose time was over before their client took them.
     pub(crate) expired: AtomicU64,
-    /// Messages of shared subscriptions that no member was allowed to receive.
-    pub(crate) unclaimed: AtomicU64,
     pub(crate) wills: AtomicU64,
     /// Connections at once, at most.
     pub(crate) most_clients: AtomicU64,

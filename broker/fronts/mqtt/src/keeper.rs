@@ -37,6 +37,8 @@ struct Seen {
     ends: VecDeque<u64>,
     /// Every session was done with all messages below this.
     lowest: Option<u64>,
+    /// As [`Waiting::unclaimed`].
+    unclaimed: Vec<Vec<u8>>,
     /// Groups without members.
     empty_groups: HashSet<Box<str>>,
     /// Since when processes could say here that they live, in milliseconds since the Unix epoch; 0: this node did not listen.
@@ -111,7 +113,7 @@ impl Store {
         let sweeps_below = seen.ends.front().filter(|_| seen.ends.len() >= LOOKS_KEPT);
         let sweeps_below = sweeps_below.map(|old| old + 1);
         let mut waiting = match sweeps_below.filter(|most| seen.lowest.is_some_and(|lowest| lowest < *most)) {
-            Some(most) => Waiting::for_subjects(self.fullest(account).await, most),
+            Some(most) => Waiting::for_subjects(self.subjects_to_sweep(account, &seen.unclaimed).await, most),
             None => Waiting::default(),
         };
         let (mut sessions, mut away) = (self.sessions(account), 0);
@@ -139,6 +141,7 @@ impl Store {
         self.look_at_groups(shelf, &mut waiting, &mut seen.empty_groups)
             .await?;
         seen.lowest = waiting.lowest();
+        seen.unclaimed = std::mem::take(&mut waiting.unclaimed);
         let Some(most) = sweeps_below else {
             seen.ends.push_back(end);
             return Ok(());

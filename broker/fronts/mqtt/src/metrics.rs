@@ -68,10 +68,9 @@ impl MetricSource for Metrics {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let dropped = Family::counter(
             "mainstem_mqtt_dropped_messages_total",
-            "Messages dropped: larger than the client's maximum packet size, expired, denied to all members of a share, or over the offline session limit.",
+            "Messages dropped: larger than the client's maximum packet size, expired, or over the offline session limit.",
         )
         .with(&[("reason", "too_large")], read(&counts.dropped))
-        .with(&[("reason", "denied")], read(&counts.unclaimed))
         .with(&[("reason", "expired")], read(&counts.expired));
         Box::pin(async move {
             let held = summary::held(front).await;

@@ -14,7 +14,6 @@ use wire_mqtt::QoS;
 
 use crate::client::{Client, Options};
 use crate::connection::{Connection, Local, WithClient};
-use crate::front::count;
 use crate::message::{Message, OF_SHARED, Way};
 use crate::outbox;
 use crate::requests::{Requests, STANDS, request_of};
@@ -28,8 +27,6 @@ const IS_INBOX: u8 = 0x80;
 pub(crate) const AGAIN: &[u8] = b"again";
 /// The same, because there is no such consumer.
 pub(crate) const GONE: &[u8] = b"gone";
-/// Deliveries after which a message that members may not receive is dropped: about 50 minutes.
-const MAX_DECLINES: u64 = 64;
 /// The delay before a declined message is offered again doubles between these.
 const FIRST_DECLINE_DELAY_NS: u64 = 5_000_000;
 const MAX_DECLINE_DELAY_NS: u64 = 60_000_000_000;
@@ -343,23 +340,13 @@ pub(crate) fn done(connection: &Connection, id: u16) {
     settle(connection, id, |_| AckKind::Ack);
 }
 
-/// Leaves a message that this member may not receive to the others. If none takes it, it is dropped, because it would keep
-/// all later messages of the group in the stream.
+/// Leaves a message that this member may not receive to the others. The keeper removes it if no member, connected or
+/// not, may receive it.
 pub(crate) fn decline(connection: &Connection, id: u16) {
-    settle(connection, id, |held| {
-        if held.delivered < MAX_DECLINES {
-            let delay_ns = FIRST_DECLINE_DELAY_NS
-                .saturating_mul(1 << held.delivered)
-                .min(MAX_DECLINE_DELAY_NS);
-            return AckKind::Nak { delay_ns };
-        }
-        count(&connection.local.front.counts.unclaimed);
-        tracing::warn!(
-            consumer = &*held.consumer,
-            seq = held.seq,
-            "dropped a message that no connected member of a shared subscription may receive"
-        );
-        AckKind::Ack
+    settle(connection, id, |held| AckKind::Nak {
+        delay_ns: FIRST_DECLINE_DELAY_NS
+            .saturating_mul(1 << held.delivered.min(63))
+            .min(MAX_DECLINE_DELAY_NS),
     });
 }
 

@@ -1,6 +1,6 @@
 //! Which stored messages sessions still wait for.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use mainstem_core::interest::{Trie, Value};
 use mainstem_streams::error::Error;
@@ -28,8 +28,10 @@ pub(crate) struct Waiting {
     added: usize,
     /// Every session is done with all messages below this; `None`: there are no sessions.
     lowest: Option<u64>,
-    /// Filters of shared subscriptions.
-    groups: HashSet<Box<str>>,
+    /// Filters of shared subscriptions, and whether any member of `a/#` may receive `a`.
+    groups: HashMap<Box<str>, bool>,
+    /// Subject filters that a group's consumer delivers, but none of its members may receive.
+    pub(crate) unclaimed: Vec<Vec<u8>>,
 }
 
 /// The lowest sequence that a session at this filter still needs.
@@ -72,7 +74,7 @@ impl Waiting {
                 self.need(&subjects.filters, floor);
                 continue;
             }
-            self.groups.insert(filter.clone());
+            *self.groups.entry(filter.clone()).or_default() |= !options.is_below;
             // What a group's consumer gave to the session for good.
             if let Some(seq) = of_groups {
                 self.need(&subjects.filters, seq & !OF_SHARED);
@@ -82,12 +84,15 @@ impl Waiting {
 
     /// Some session is a member of the group.
     pub(crate) fn has_members(&self, filter: &str) -> bool {
-        self.groups.contains(filter)
+        self.groups.contains_key(filter)
     }
 
     /// A group needs the messages from `floor` on.
     pub(crate) fn add_group(&mut self, filter: &str, floor: u64) {
-        if let Some(subjects) = Subjects::of(filter, usize::MAX) {
+        if let Some(mut subjects) = Subjects::of(filter, usize::MAX) {
+            if self.groups.get(filter) == Some(&false) && subjects.filters.len() > 1 {
+                self.unclaimed.extend(subjects.filters.pop());
+            }
             self.need(&subjects.filters, floor);
         }
     }
@@ -127,10 +132,22 @@ impl Waiting {
 }
 
 impl Store {
+    /// The subjects to sweep one by one. Even a single unclaimed message counts: it keeps its group's later ones stored.
+    pub(crate) async fn subjects_to_sweep(&self, account: &str, unclaimed: &[Vec<u8>]) -> Vec<Box<str>> {
+        let mut subjects = self.fullest(account, ">").await;
+        for filter in unclaimed {
+            if !(SUBJECTS..2 * SUBJECTS).contains(&subjects.len()) {
+                break;
+            }
+            subjects.extend(self.fullest(account, &String::from_utf8_lossy(filter)).await);
+        }
+        subjects
+    }
+
     /// The subjects with the most messages; none where they can not be told now.
-    pub(crate) async fn fullest(&self, account: &str) -> Vec<Box<str>> {
+    async fn fullest(&self, account: &str, filter: &str) -> Vec<Box<str>> {
         let options = InfoOptions {
-            subjects_filter: Some(format!("{}>", MESSAGES.prefix).into()),
+            subjects_filter: Some(format!("{}{filter}", MESSAGES.prefix).into()),
             ..InfoOptions::default()
         };
         let info = self.streams.stream_info(account, MESSAGES.name, &options).await;

@@ -77,12 +77,14 @@ pub fn add(table: &mut Table) {
             Amqp::connect(user)?.bind_queue(cell.protected, cell.own, "")
         })
     });
-    table.add("operator binding to a queue", QUEUE, Checked, |cell| {
-        let binding = json!({"source": cell.own, "destination": cell.protected});
-        through_own_exchange(cell, &[], |user| {
-            Nats::connect(user)?.call("AMQP.BINDING.ADD", &binding)
-        })
-    });
+    for (name, policy) in [("operator", Checked), ("unrestricted operator", FullAccess)] {
+        table.add(format!("{name} binding to a queue"), QUEUE, policy, |cell| {
+            let binding = json!({"source": cell.own, "destination": cell.protected});
+            through_own_exchange(cell, &[], |user| {
+                Nats::connect(user)?.call("AMQP.BINDING.ADD", &binding)
+            })
+        });
+    }
     for (name, target, policy) in [
         ("an exchange", EXCHANGE, Checked),
         ("amq.topic", SUBJECT, FullAccess),
@@ -229,14 +231,13 @@ fn dead_letters(cell: &Cell, arguments: &[(&str, &str)]) -> Result<bool> {
     })
 }
 
-/// Policies have no owner and outlive a revocation, so only the connection predates the reload.
 fn policy(cell: &Cell) -> Result<bool> {
     let mut admin = Amqp::connect(&cell.admin)?;
     admin.declare_queue(cell.own, &[("x-message-ttl", "1")])?;
     let definition = json!({"dead-letter-exchange": "", "dead-letter-routing-key": cell.protected});
     let policy = json!({"name": cell.own, "pattern": format!("^{}$", cell.own), "definition": definition});
-    cell.writes(Nats::connect, |mut client| {
-        let response = client.call("AMQP.POLICY.SET", &policy);
-        admin.send(cell.own, &cell.probe).and(response)
-    })
+    cell.writes(
+        |user| Nats::connect(user)?.call("AMQP.POLICY.SET", &policy),
+        |_| admin.send(cell.own, &cell.probe),
+    )
 }

@@ -84,13 +84,17 @@ impl desk::Clerk for Clerk {
         let Some(account) = account else {
             return Some(Err("account is ambiguous: specify one with --account".to_owned()));
         };
-        // What an unrestricted user or the system account declares here has no owner.
-        let principal = asked
-            .principal
-            .clone()
-            .filter(|principal| principal.account().id == account.id);
+        let principal = match (asked.account == account.id, &asked.principal, &asked.user) {
+            (true, Some(principal), _) => Some(principal.clone()),
+            (true, None, Some(user)) => front.access.owner(user, &account, None),
+            // What is declared anonymously, or by the system account, has no owner.
+            _ => Some(Principal::service("operator", account, None)),
+        };
+        let Some(principal) = principal else {
+            return Some(Err("permission denied: the user was removed".to_owned()));
+        };
         let asker = Asker {
-            principal: principal.unwrap_or_else(|| Principal::service("operator", account, None)),
+            principal,
             vhost: VHOST.into(),
             owner: "".into(),
         };

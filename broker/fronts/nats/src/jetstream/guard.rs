@@ -11,6 +11,7 @@ use mainstem_core::subject::{is_reserved, tokens};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use mainstem_streams::{CAPTURES_KEY, Streams};
 
+use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
 use super::{is_of_domain, json, tap};
@@ -27,7 +28,7 @@ impl Guard for ApiGuard {
 }
 
 /// What this node knows about streams and consumers.
-trait Catalog {
+pub(super) trait Catalog {
     fn has_streams(&self) -> bool;
     fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
     fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
@@ -58,14 +59,50 @@ pub(super) fn is_managed(stream: &str) -> bool {
     stream.starts_with("$QUEUE_") || INTERNAL_STREAMS.iter().any(|prefix| stream.starts_with(prefix))
 }
 
-fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
-    let request = match is_of_domain(subject) {
+/// An API subject without its prefix.
+fn request_of(subject: &[u8]) -> Option<&[u8]> {
+    match is_of_domain(subject) {
         true => subject.splitn(4, |&byte| byte == b'.').nth(3),
         false => subject.strip_prefix(PREFIX.as_bytes()),
-    };
-    let Some(request) = request else {
+    }
+}
+
+/// The stream and consumer of a pull request, or of an acknowledgement that includes one.
+pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a str, &'a str)> {
+    if subject.starts_with(ack::PREFIX.as_bytes()) {
+        let ack = payload
+            .starts_with(b"+NXT")
+            .then(|| AckSubject::parse(subject))??;
+        return Some((ack.stream, ack.consumer));
+    }
+    match Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)? {
+        Op::Next { stream, consumer } => Some((stream, consumer)),
+        _ => None,
+    }
+}
+
+/// A denied message is withheld from this user, so the consumer must redeliver it for the others. An unknown consumer is
+/// left to the stream's leader.
+pub(super) fn may_pull(
+    principal: &Principal,
+    (stream, consumer): (&str, &str),
+    catalog: &impl Catalog,
+) -> bool {
+    let account = &principal.account().name;
+    let may_read = |filters: &[&str]| may_read(principal, filters, || catalog.stream(account, stream));
+    is_managed(stream)
+        || may_read(&[])
+        || catalog.consumer(account, stream, consumer).is_none_or(|config| {
+            (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
+                || may_read(&config.filters().collect::<Vec<_>>())
+        })
+}
+
+fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
+    let Some(request) = request_of(subject) else {
         let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
-        return stream.is_none_or(|stream| may_use_managed(principal, stream, true));
+        return stream.is_none_or(|stream| may_use_managed(principal, stream, true))
+            && pull_target(subject, payload).is_none_or(|target| may_pull(principal, target, catalog));
     };
     // A domain's prefix is an alias for the plain one.
     if is_of_domain(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
@@ -123,14 +160,7 @@ fn may_access_messages(
                 principal.may_reply_to(config.deliver_subject.as_bytes())
                     && (may_consume(&config) || lookup().is_none())
             }),
-        // A denied message is withheld from this user, so the consumer must redeliver it for the others.
-        Op::Next { consumer, .. } => {
-            may_read(&[])
-                || catalog.consumer(account, stream, consumer).is_none_or(|config| {
-                    (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
-                        || may_consume(&config)
-                })
-        }
+        Op::Next { consumer, .. } => may_pull(principal, (stream, consumer), catalog),
         Op::DirectGetLast { subject, .. } => may_read(&[subject]),
         Op::MessageGet { .. } | Op::DirectGet { .. } => {
             let get: MessageGet = json::read(payload, false).unwrap_or_default();

@@ -9,6 +9,7 @@ use mainstem_core::{Node, Run, Source, Tap, TapId};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Captured, Guest};
 
+use super::puller::Attributed;
 use super::subject::{PREFIX, SERVED, SYSTEM_SERVED};
 use super::tap::{FLOW_CONTROL, GUEST_CHANNEL};
 use super::{ack, status};
@@ -122,7 +123,13 @@ struct GuestTap {
 }
 
 impl Tap for GuestTap {
+    fn sends_replies(&self) -> bool {
+        true
+    }
+
     fn take(&self, source: Source, run: &Run<'_>) {
+        let attributed = Attributed::new(source, run);
+        let run = &attributed.as_ref().map_or(*run, Attributed::run);
         let host = self.guest.host();
         let is_handed_over =
             host.is_some_and(|host| self.node.forward(host, GUEST_CHANNEL, source, run).is_ok());

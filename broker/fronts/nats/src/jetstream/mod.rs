@@ -38,6 +38,7 @@ mod outlet;
 mod owner;
 mod publish;
 mod pull;
+mod puller;
 mod status;
 mod subject;
 mod tap;

@@ -12,6 +12,7 @@ use super::ack::{self, AckSubject};
 use super::api::{Counts, Request};
 use super::asker::Asker;
 use super::headers::{self, Builder};
+use super::puller::{self, Attributed};
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED};
 use super::{API_LEVEL, JetStream, Tapped, owner, pull, status};
 use crate::journey;
@@ -148,6 +149,10 @@ impl Tap for ApiTap {
             true => self.place(&op),
             false => None,
         };
+        let attributed = place
+            .filter(|place| *place != Place::Here)
+            .and_then(|_| Attributed::new(source, run));
+        let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
         }
@@ -161,6 +166,9 @@ impl Tap for ApiTap {
             return;
         }
         for entry in run.entries {
+            if puller::refuse(&self.jetstream, &self.account, run, entry) {
+                continue;
+            }
             let (block, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let asked = Asked {
                 asker: Asker {
@@ -314,6 +322,10 @@ impl Tap for AckTap {
         };
         let stream = stream_of(run.subject).unwrap_or_default();
         let place = streams.place(&self.account.name, stream);
+        let attributed = place
+            .filter(|place| *place != Place::Here)
+            .and_then(|_| Attributed::new(source, run));
+        let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
         }
@@ -328,6 +340,9 @@ impl Tap for AckTap {
         // Where nobody leads now, or somebody else since a moment ago, it waits for whoever does.
         let subject = AckSubject::parse(run.subject);
         for entry in run.entries {
+            if puller::refuse(&self.jetstream, &self.account, run, entry) {
+                continue;
+            }
             let (_, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let reply = run.reply(entry);
             let asker = Asker {

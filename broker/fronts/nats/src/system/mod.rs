@@ -115,6 +115,10 @@ struct Asked {
 }
 
 impl Tap for SystemTap {
+    fn sends_replies(&self) -> bool {
+        true
+    }
+
     fn take(&self, _source: Source, run: &Run<'_>) {
         let subject = run.subject.get(PREFIX.len()..).unwrap_or_default();
         let Some(kind) = std::str::from_utf8(subject).ok().and_then(Kind::parse) else {
