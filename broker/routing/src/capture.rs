@@ -66,7 +66,6 @@ impl StreamTap {
         let is_current = self.routes.is_current();
         let table = self.routes.table.load();
         match is_current {
-            false if self.routes.is_exempt(&table, &self.stream) => Path::Plain,
             false => Path::Early,
             // A plain PubAck must not overtake those of early publishes.
             true if table.has_others(subject) || self.routes.early.load(Ordering::Relaxed) > 0 => {

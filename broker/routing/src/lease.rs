@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use mainstem_streams::{Error, ROUTE_LEASE, StreamRef};
+use mainstem_streams::{Error, ROUTE_LEASE};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Routes;
-use crate::table::Table;
 
 /// Early enough for the rest of the lease to outlast an election.
 const RENEW_AFTER: Duration = Duration::from_millis(500);
@@ -103,15 +102,6 @@ impl Routes {
             self.catch_up().await?;
         }
         self.ready().await
-    }
-
-    /// In an account that uses only JetStream, an unreplicated stream stays writable on a node that has lost the majority.
-    pub(crate) fn is_exempt(&self, table: &Table, stream: &StreamRef) -> bool {
-        table.has_only_streams()
-            && self.shared.streams().is_some_and(|streams| {
-                streams.replicas_of(stream).0.len() == 1
-                    && streams.others().len() < streams.node_ids().len() / 2
-            })
     }
 
     async fn renew(self: Arc<Self>) {

@@ -70,10 +70,6 @@ impl Table {
         self.routes.get(filter).is_some_and(|routes| !routes.is_empty())
     }
 
-    pub(crate) fn has_only_streams(&self) -> bool {
-        self.route_count == 0 && self.sources.is_empty()
-    }
-
     pub(crate) fn is_captured(&self, subject: &[u8]) -> bool {
         let mut found = false;
         self.streams
@@ -205,6 +201,6 @@ mod tests {
         assert!(table.has_filter(b"a"));
         table.remove(b"a", &destination);
         table.remove(b"a", &destination);
-        assert!(!table.has_filter(b"a") && table.has_only_streams());
+        assert!(!table.has_filter(b"a") && table.route_count == 0);
     }
 }
