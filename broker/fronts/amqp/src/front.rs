@@ -10,10 +10,10 @@ use mainstem_core::auth::Access;
 use mainstem_front::Open;
 use mainstem_front::desk::Operator;
 
+use crate::admin::{self, Desk};
 use crate::config::AmqpConfig;
-use crate::get::Returning;
-use crate::operate::{self, Desk};
-use crate::store::Store;
+use crate::consume::get::Returning;
+use crate::session::store::Store;
 
 /// Shared state of the front.
 pub struct Front {
@@ -74,7 +74,7 @@ impl Front {
     /// Answers operators from now on, on the runtime on which this is called.
     pub(crate) fn serve_operators(self: &Arc<Self>, operator: Operator) {
         // A second call would answer everything twice.
-        self.desk.get_or_init(|| operate::open(self, operator));
+        self.desk.get_or_init(|| admin::open(self, operator));
     }
 
     /// Puts a new configuration in force. There may be new accounts.

@@ -6,47 +6,19 @@
 //!
 //! Reference: <https://www.rabbitmq.com/amqp-0-9-1-reference>. Where the text and RabbitMQ differ, RabbitMQ is right.
 
-mod acks;
-mod awaited;
-mod blocked;
-mod channel;
-mod client;
+mod admin;
 pub mod config;
-mod confirms;
 mod connection;
 mod consume;
-mod delayed;
-mod departures;
-mod encoder;
 mod error;
-mod exchanges;
 mod front;
-mod get;
-mod handshake;
-mod leave;
-mod login;
-mod memo;
-mod methods;
-mod metrics;
-mod operate;
-mod outcomes;
-mod presence;
 mod publish;
-mod queue;
-mod reader;
-mod replies;
-mod rights;
-mod route;
 mod serve;
 mod session;
-mod store;
-mod timers;
-mod topic;
-mod transactions;
 
+pub use admin::metrics::register;
 pub use connection::Local;
 pub use error::CloseReason;
 pub use front::Front;
-pub use metrics::register;
-pub use outcomes::published;
-pub use store::Store;
+pub use publish::outcomes::published;
+pub use session::store::Store;

@@ -12,11 +12,11 @@ use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 
 use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};
+use crate::connection::dispatch::Session;
 use crate::connection::{Local, WithClient};
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::rights;
-use crate::session::Session;
+use crate::publish::authorization;
 
 /// Without and with WebSocket.
 pub(crate) const CONNECTION_TYPES: [&str; 2] = ["AMQP"; 2];
@@ -89,5 +89,5 @@ fn recheck(Pair { connection, conn }: &Pair<Session>) -> Result<(), String> {
         }
         Some(Err(error)) => return Err(error.to_string()),
     }
-    consumers::recheck(connection).map_err(|denied| rights::refused(connection, &denied).text)
+    consumers::recheck(connection).map_err(|denied| authorization::refused(connection, &denied).text)
 }

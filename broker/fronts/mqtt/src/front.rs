@@ -9,10 +9,10 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_front::Open;
 
+use crate::admin::sys::{self, Sys};
+use crate::admin::{self, Desk, Operator, fit};
 use crate::config::MqttConfig;
-use crate::operate::sys::{self, Sys};
-use crate::operate::{self, Desk, Operator, fit};
-use crate::store::Store;
+use crate::session::store::Store;
 
 /// Shared state of the front.
 pub struct Front {
@@ -78,7 +78,7 @@ impl Front {
         // A second call would answer everything twice.
         self.desk.get_or_init(|| {
             tokio::spawn(sys::run(Arc::downgrade(self)));
-            operate::open(self, operator)
+            admin::open(self, operator)
         });
     }
 

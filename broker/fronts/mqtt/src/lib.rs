@@ -8,56 +8,23 @@
 //! Deliberate deviations:
 //! - A client of 3.x that publishes what it may not is told that all is well, as it has no word for anything else.
 
-mod client;
+mod admin;
 pub mod config;
-mod connect;
 mod connection;
-mod elsewhere;
-mod encoder;
+mod consume;
 mod error;
-mod feed;
-mod filter_index;
 mod front;
-mod groups;
-mod hello;
-mod inbound;
-mod inside;
-mod keeper;
-mod leave;
-mod limit;
-mod login;
-mod lookup;
-mod message;
-mod metrics;
-mod missed;
-mod operate;
-mod outbox;
 mod publish;
-mod reading;
-mod record;
-mod requests;
-mod retained;
-mod route;
-mod saved;
-mod scram;
 mod serve;
 mod session;
-mod shares;
-mod store;
-mod storing;
-mod subscribe;
-mod takeover;
-mod tickets;
-mod waiting;
-mod will;
 
 use async_recursion::async_recursion as boxed;
 
+pub use admin::Operator;
+pub use admin::metrics::register;
 pub use connection::Local;
+pub use connection::in_process::{Keeper, Kept};
 pub use error::CloseReason;
 pub use front::Front;
-pub use inside::{Keeper, Kept};
-pub use metrics::register;
-pub use operate::Operator;
-pub use store::Store;
-pub use tickets::Tickets;
+pub use publish::outcomes::Tickets;
+pub use session::store::Store;

@@ -10,10 +10,10 @@ use wire_mqtt::ReasonCode;
 
 use crate::config::{DEFAULT_PORT, MqttConfig};
 use crate::connection::Local;
+use crate::connection::authentication;
+use crate::connection::dispatch::Session;
 use crate::error::CloseReason;
 use crate::front::Front;
-use crate::login;
-use crate::session::Session;
 
 /// What browsers have to be told; the second by clients of MQTT 3.1.
 const SUBPROTOCOLS: &[&str] = &["mqtt", "mqttv3.1"];
@@ -56,7 +56,7 @@ impl Served for Front {
 fn reload_worker() {
     let Some(local) = Local::current() else { return };
     for pair in open_pairs::<Session>() {
-        if let Err(reason) = login::recheck(&pair.connection, &pair.conn) {
+        if let Err(reason) = authentication::recheck(&pair.connection, &pair.conn) {
             pair.connection.close(reason);
         }
     }

@@ -13,7 +13,7 @@ use mainstem_front::Open;
 use wire_stomp::Limits;
 
 use crate::config::StompConfig;
-use crate::store::Store;
+use crate::session::store::Store;
 
 /// A frame of who is not let in yet.
 const HELLO_BYTES: usize = 64 << 10;

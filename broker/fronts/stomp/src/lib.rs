@@ -6,34 +6,20 @@
 //!
 //! Reference: <https://stomp.github.io/stomp-specification-1.2.html>; destinations and headers are those of RabbitMQ's adapter.
 
-mod acks;
-mod client;
+mod admin;
 pub mod config;
-mod connect;
 mod connection;
-mod destination;
-mod encoder;
+mod consume;
 mod error;
-mod exchanges;
 mod front;
-mod metrics;
-mod queue;
-mod reader;
-mod receipts;
-mod selection;
-mod send;
+mod publish;
 mod serve;
 mod session;
-mod store;
-mod subscribe;
-mod tickets;
-mod timers;
-mod transactions;
 
+pub use admin::metrics::register;
 pub use connection::Local;
+pub use consume::selectors::selector_of;
 pub use error::CloseReason;
 pub use front::Front;
-pub use metrics::register;
-pub use selection::selector_of;
-pub use store::Store;
-pub use tickets::published;
+pub use publish::outcomes::published;
+pub use session::store::Store;

@@ -10,11 +10,11 @@ use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
 
 use crate::config::{DEFAULT_PORT, StompConfig};
+use crate::connection::dispatch::Session;
 use crate::connection::{Local, WithClient};
+use crate::consume::subscribe;
 use crate::error::{CloseReason, Kind};
 use crate::front::Front;
-use crate::session::Session;
-use crate::subscribe;
 
 /// Without and with WebSocket.
 pub(crate) const CONNECTION_TYPES: [&str; 2] = ["STOMP", "STOMP_WS"];

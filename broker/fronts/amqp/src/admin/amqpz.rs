@@ -1,0 +1,158 @@
+//! `/amqpz`: connections of this node, with what they have.
+
+use std::sync::Arc;
+
+use mainstem_admin::{Handler, Reply, Request, handler as of_function};
+use mainstem_front::Pair;
+use serde::Serialize;
+
+use crate::connection::dispatch::Session;
+use crate::connection::{Local, WithClient};
+use crate::consume::deliver::Kind;
+use crate::front::Front;
+
+/// Connections of a page, unless asked for another number, and at most.
+const PAGE: usize = 256;
+const MAX_PAGE: usize = 1_024;
+/// Consumers that are listed of a connection.
+const MAX_CONSUMERS: usize = 1_024;
+
+#[derive(Serialize)]
+struct Amqpz {
+    node: String,
+    now: String,
+    /// Of this node.
+    connected: usize,
+    connections: Vec<Shown>,
+    /// Where the next page begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Shown {
+    connection: u64,
+    account: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    address: String,
+    tls: bool,
+    since: String,
+    channels: usize,
+    consumers: usize,
+    /// Messages that it has and did not acknowledge.
+    unacknowledged: usize,
+    /// Messages that it published and that are not stored yet.
+    unconfirmed: usize,
+    /// Bytes that wait for its socket.
+    pending_bytes: usize,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    consumer_list: Vec<Consumer>,
+}
+
+#[derive(Serialize)]
+struct Consumer {
+    channel: u16,
+    tag: Box<str>,
+    queue: Box<str>,
+    no_ack: bool,
+    unacknowledged: usize,
+}
+
+#[derive(Clone)]
+struct Wanted {
+    account: Option<Box<str>>,
+    consumers: bool,
+    after: u64,
+    limit: usize,
+}
+
+/// Answers for a front.
+pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
+    let front = Arc::clone(front);
+    of_function(move |request| {
+        let (front, node) = (Arc::clone(&front), node.clone());
+        async move {
+            let wanted = match wanted(&request) {
+                Ok(wanted) => wanted,
+                Err(problem) => return Reply::error(400, problem),
+            };
+            let limit = wanted.limit;
+            let here = front.node.ask_all(move |_| connected(&wanted)).await;
+            let mut connections: Vec<Shown> = here.into_iter().flatten().collect();
+            connections.sort_by_key(|shown| shown.connection);
+            let is_more = connections.len() > limit;
+            connections.truncate(limit);
+            Reply::json(&Amqpz {
+                node,
+                now: jiff::Timestamp::now().to_string(),
+                connected: front.open.count(),
+                next: connections.last().filter(|_| is_more).map(|last| last.connection),
+                connections,
+            })
+        }
+    })
+}
+
+fn wanted(request: &Request) -> Result<Wanted, String> {
+    let query = &request.query;
+    let number = |name| query.uint(name).map_err(|problem| problem.to_string());
+    let limit = usize::try_from(number("limit")?).unwrap_or(usize::MAX);
+    Ok(Wanted {
+        account: query.get("account").map(Into::into),
+        consumers: query.bool("consumers").map_err(|problem| problem.to_string())?,
+        after: number("after")?,
+        limit: match limit {
+            0 => PAGE,
+            limit => limit.min(MAX_PAGE),
+        },
+    })
+}
+
+/// The first connections of this worker that are wanted, and one more than that.
+fn connected(wanted: &Wanted) -> Vec<Shown> {
+    let mut pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
+    pairs.retain(|pair| pair.conn.id() > wanted.after);
+    pairs.sort_by_key(|pair| pair.conn.id());
+    let shown = pairs.iter().filter_map(|pair| describe(pair, wanted));
+    shown.take(wanted.limit + 1).collect()
+}
+
+fn describe(pair: &Pair<Session>, wanted: &Wanted) -> Option<Shown> {
+    let facts = &pair.connection.facts;
+    let shown = pair.connection.with_client(|client| {
+        let account = &client.principal.account().name;
+        if wanted.account.as_deref().is_some_and(|only| only != account) {
+            return None;
+        }
+        let readers = client.readers.values();
+        let consumers = readers.clone().filter_map(|reader| match &reader.kind {
+            Kind::Consumer(tag) => Some(Consumer {
+                channel: reader.channel,
+                tag: tag.clone(),
+                queue: reader.queue.clone(),
+                no_ack: reader.no_ack,
+                unacknowledged: reader.of_queue.open_count(),
+            }),
+            Kind::Cancelled | Kind::Getter => None,
+        });
+        let most = if wanted.consumers { MAX_CONSUMERS } else { 0 };
+        Some(Shown {
+            connection: pair.conn.id(),
+            account: account.clone(),
+            user: client.principal.user().map(str::to_owned),
+            address: facts.peer.to_string(),
+            tls: facts.tls.is_some(),
+            since: jiff::Timestamp::try_from(facts.started_at)
+                .unwrap_or_default()
+                .to_string(),
+            channels: client.channels.len(),
+            consumers: consumers.clone().count(),
+            unacknowledged: readers.map(|reader| reader.of_queue.open_count()).sum(),
+            unconfirmed: client.awaited.len(),
+            pending_bytes: pair.conn.pending_bytes(),
+            consumer_list: consumers.take(most).collect(),
+        })
+    });
+    shown.flatten()
+}

@@ -1,0 +1,119 @@
+//! The front's figures.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mainstem_admin::metrics::{Family, MetricSource};
+use mainstem_admin::{BoxFuture, Registry};
+use mainstem_front::desk::Operator;
+
+use crate::admin::{self, totals};
+use crate::connection::{Local, WithClient};
+use crate::front::Front;
+use crate::session::client::Client;
+
+struct Metrics(Arc<Front>);
+
+/// Adds the metrics of the front and `/amqpz`, and answers operators from now on, on the runtime on which this is called.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, operator: Operator) {
+    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.route("/amqpz", admin::handler(front, operator.node_name.clone()));
+    front.serve_operators(operator);
+}
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        let counts = &self.0.counts;
+        let counters = [
+            (
+                "mainstem_amqp_connections_total",
+                "Client connections accepted.",
+                &counts.connections,
+            ),
+            (
+                "mainstem_amqp_refused_total",
+                "Clients that failed authentication.",
+                &counts.refused,
+            ),
+            (
+                "mainstem_amqp_errors_total",
+                "Connections closed by the broker because of an error.",
+                &counts.errors,
+            ),
+            (
+                "mainstem_amqp_channel_errors_total",
+                "Channels closed by the broker because of an error.",
+                &counts.channel_errors,
+            ),
+            (
+                "mainstem_amqp_slow_consumers_total",
+                "Clients disconnected as slow consumers.",
+                &counts.slow_consumers,
+            ),
+            (
+                "mainstem_amqp_stalled_publishers_total",
+                "Times a publisher was paused by backpressure.",
+                &counts.stalls,
+            ),
+            (
+                "mainstem_amqp_unroutable_messages_total",
+                "Messages not routed to any queue.",
+                &counts.unroutable,
+            ),
+        ];
+        let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
+            Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
+        };
+        let mut families: Vec<Family> = counters.into_iter().map(counter).collect();
+        let gauge =
+            |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
+        let connections = self.0.open.count() as u64;
+        families.push(gauge(
+            "mainstem_amqp_connections",
+            "Open client connections.",
+            connections,
+        ));
+        Box::pin(async move {
+            let here = self.0.node.ask_all(|_| held_here()).await;
+            let sum = here.into_iter().fold([0; 3], add);
+            let names = [
+                ("mainstem_amqp_channels", "Open channels on this node."),
+                ("mainstem_amqp_consumers", "Consumers connected to this node."),
+                (
+                    "mainstem_amqp_unacknowledged_messages",
+                    "Unacknowledged queue messages delivered to clients of this node.",
+                ),
+            ];
+            let of_clients = names.into_iter().zip(sum);
+            families.extend(of_clients.map(|((name, help), value)| gauge(name, help, value)));
+            if let Some(store) = self.0.store() {
+                families.extend(totals::families(&store).await);
+            }
+            families
+        })
+    }
+}
+
+fn add(sum: [u64; 3], of: [u64; 3]) -> [u64; 3] {
+    [sum[0] + of[0], sum[1] + of[1], sum[2] + of[2]]
+}
+
+/// Channels and consumers of this worker's clients, and messages that they have.
+fn held_here() -> [u64; 3] {
+    let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
+    let look = |client: &mut Client| {
+        let held: usize = client
+            .readers
+            .values()
+            .map(|reader| reader.of_queue.open_count())
+            .sum();
+        let consumers: usize = client
+            .channels
+            .values()
+            .map(|channel| channel.consumers.len())
+            .sum();
+        [client.channels.len(), consumers, held].map(|count| count as u64)
+    };
+    let of_pair = |pair: &mainstem_front::Pair<_>| pair.connection.with_client(look).unwrap_or_default();
+    pairs.iter().map(of_pair).fold([0; 3], add)
+}

@@ -1,0 +1,90 @@
+//! What stands in the queues that this node leads, in sum: those of all nodes add up to the cluster's.
+
+use mainstem_admin::metrics::Family;
+use mainstem_queues::Counts;
+use mainstem_streams::Place;
+
+use super::queues::SUBJECTS;
+use crate::session::store::Store;
+
+/// Queues that are looked at for a scrape: those that come first by account and name.
+const MAX_QUEUES: usize = 10_000;
+const PAGE: usize = 1_000;
+
+#[derive(Default)]
+struct Totals {
+    queues: u64,
+    left_out: u64,
+    counts: Counts,
+}
+
+pub(crate) async fn families(store: &Store) -> Vec<Family> {
+    let totals = totals(store).await;
+    let gauge =
+        |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
+    let suspended = Family::gauge(
+        "mainstem_suspended_routes",
+        "Routes suspended on this node because their owners lost permission, by kind.",
+    );
+    let counts = store.queues.suspended_counts().into_iter();
+    vec![
+        counts.fold(suspended, |family, (kind, count)| {
+            family.with(&[("kind", kind)], count as u64)
+        }),
+        gauge("mainstem_queues", "Queues that this node leads.", totals.queues),
+        gauge(
+            "mainstem_queue_left_out",
+            "Queues led by this node that are omitted from the totals because there are too many.",
+            totals.left_out,
+        ),
+        gauge(
+            "mainstem_queue_ready_messages",
+            "Queue messages ready for delivery.",
+            totals.counts.ready,
+        ),
+        gauge(
+            "mainstem_queue_unacknowledged_messages",
+            "Queue messages delivered but not acknowledged.",
+            totals.counts.held,
+        ),
+        gauge(
+            "mainstem_queue_redelivered_messages",
+            "Unacknowledged queue messages that were delivered more than once.",
+            totals.counts.redelivered,
+        ),
+        gauge(
+            "mainstem_queue_consumers",
+            "Queue consumers.",
+            totals.counts.readers,
+        ),
+    ]
+}
+
+async fn totals(store: &Store) -> Totals {
+    let mut totals = Totals::default();
+    for account in store.streams.accounts() {
+        let mut offset = 0;
+        loop {
+            let names = store.streams.stream_names(&account, Some(SUBJECTS), offset, PAGE);
+            if names.items.is_empty() {
+                break;
+            }
+            offset += names.items.len();
+            for name in &names.items {
+                let Ok(stream) = store.streams.find(&account, name) else {
+                    continue;
+                };
+                if store.streams.place_of(&stream) != Place::Here {
+                    continue;
+                }
+                totals.queues += 1;
+                if totals.queues > MAX_QUEUES as u64 {
+                    totals.left_out += 1;
+                } else if let Ok(counts) = store.queues.counts_here(&stream).await {
+                    totals.counts.add(counts);
+                }
+            }
+        }
+    }
+    totals
+}

@@ -1,0 +1,67 @@
+//! A full disk: who publishes is not read from until there is room, and is told.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::Conn;
+use mainstem_streams::Streams;
+use wire_amqp::{ConnectionBlocked, ConnectionUnblocked};
+
+use crate::connection::dispatch::with_streams;
+use crate::connection::{Connection, WithClient, say};
+use crate::error::Refusal;
+use crate::publish::route;
+use crate::publish::{self, Content};
+use crate::session::queue::task;
+
+/// Time between two looks at the disk.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Publishes a message when there is room for it.
+pub(crate) fn publish(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: Content,
+) -> Result<(), Refusal> {
+    if !with_streams(connection, Streams::is_disk_full).unwrap_or_default() {
+        return route::publish(connection, conn, number, content);
+    }
+    let hears_blocked = connection.with_client(|client| client.hears_blocked);
+    let hears_blocked = hears_blocked.unwrap_or_default();
+    if hears_blocked {
+        say(
+            connection,
+            conn,
+            0,
+            ConnectionBlocked {
+                reason: "low on disk",
+            },
+        );
+    }
+    let store = connection.local.front.store().as_ref().map(Arc::downgrade);
+    let work = async move {
+        let is_full = || {
+            store
+                .as_ref()?
+                .upgrade()
+                .map(|store| store.streams.is_disk_full())
+        };
+        while is_full().unwrap_or_default() {
+            tokio::time::sleep(LOOK).await;
+        }
+        Ok(())
+    };
+    task(
+        connection,
+        (number, publish::METHOD),
+        work,
+        move |connection, conn, ()| {
+            if hears_blocked {
+                say(connection, conn, 0, ConnectionUnblocked {});
+            }
+            route::publish(connection, conn, number, content)
+        },
+    )
+}

@@ -1,0 +1,249 @@
+//! The protocol of one connection: frames in, effects out. No IO.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use mainstem_core::Conn;
+use mainstem_front::Progress;
+use mainstem_streams::Streams;
+use wire_amqp::{
+    ConnectionClose, ConnectionCloseOk, Expected, Frame, FrameKind, Greeting, Method, PROTOCOL_HEADER,
+    Parsed, Part, ReplyCode, greeting, parse,
+};
+
+use crate::connection::handshake;
+use crate::connection::{Connection, say};
+use crate::error::{CloseReason, Refusal};
+use crate::session::channel;
+use crate::session::client::{Client, Tuned};
+
+/// Longest frame of who is not let in yet.
+const HELLO_BYTES: usize = 64 << 10;
+
+/// State of one connection's conversation.
+pub struct Session {
+    pub(crate) phase: Phase,
+    /// Since its virtual host is open.
+    pub(crate) client: Option<Box<Client>>,
+    /// What frames wait for.
+    pub(crate) step: Option<Step>,
+    pub(crate) max_frame_bytes: usize,
+    /// How often both sides show that they are there.
+    pub(crate) heartbeat: Option<Duration>,
+    pub(crate) last_inbound: Instant,
+    /// When the client is looked after next; other timers come in between.
+    pub(crate) next_look: Instant,
+    pub(crate) next_beat: Option<Instant>,
+}
+
+/// What is expected of a client.
+#[derive(Default)]
+pub(crate) enum Phase {
+    #[default]
+    Header,
+    StartOk,
+    TuneOk(Box<Tuned>),
+    Open(Box<Tuned>),
+    Running,
+}
+
+/// What is done when a step is over.
+pub(crate) type Then = Box<dyn FnOnce(&Connection, &Rc<Conn>) -> Result<(), CloseReason>>;
+
+/// Something that is done elsewhere, before the next frame has its turn.
+pub(crate) struct Step(Pin<Box<dyn Future<Output = Then>>>);
+
+impl Step {
+    pub(crate) fn new(step: impl Future<Output = Then> + 'static) -> Self {
+        Self(Box::pin(step))
+    }
+}
+
+impl Default for Session {
+    fn default() -> Self {
+        Self {
+            phase: Phase::default(),
+            client: None,
+            step: None,
+            max_frame_bytes: HELLO_BYTES,
+            heartbeat: None,
+            last_inbound: Instant::now(),
+            next_look: Instant::now(),
+            next_beat: None,
+        }
+    }
+}
+
+impl Session {
+    pub(crate) fn is_busy(&self) -> bool {
+        self.step.is_some() || self.client.as_ref().is_some_and(|client| client.is_busy())
+    }
+}
+
+/// Handles all whole frames of `data`.
+///
+/// # Errors
+/// The connection has to end.
+pub(crate) fn process(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    data: &[u8],
+) -> Result<Progress, CloseReason> {
+    let result = frames(connection, conn, data);
+    connection.local.own.batch.borrow_mut().send();
+    channel::confirm(connection, conn);
+    connection.session.borrow_mut().last_inbound = Instant::now();
+    result
+}
+
+fn frames(connection: &Connection, conn: &Rc<Conn>, data: &[u8]) -> Result<Progress, CloseReason> {
+    let (mut used, mut needs) = (0, 0);
+    while used < data.len() && !conn.is_closed() && !connection.is_closing() {
+        let (is_begun, is_busy, max_frame_bytes) = {
+            let session = connection.session.borrow();
+            let is_begun = !matches!(session.phase, Phase::Header);
+            (is_begun, session.is_busy(), session.max_frame_bytes)
+        };
+        if is_busy {
+            break;
+        }
+        if !is_begun {
+            match greeting(&data[used..]) {
+                Greeting::Amqp => {
+                    used += PROTOCOL_HEADER.len();
+                    handshake::start(connection, conn);
+                    continue;
+                }
+                Greeting::Incomplete => {
+                    needs = PROTOCOL_HEADER.len();
+                    break;
+                }
+                Greeting::Other => return Err(CloseReason::OtherProtocol),
+            }
+        }
+        match parse(&data[used..], max_frame_bytes)? {
+            Parsed::Incomplete { total } => {
+                needs = total;
+                break;
+            }
+            Parsed::Frame(frame, len) => {
+                used += len;
+                one(connection, conn, &frame)?;
+            }
+        }
+    }
+    Ok(Progress { used, needs })
+}
+
+fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
+    if frame.kind == FrameKind::HeartBeat {
+        return Ok(());
+    }
+    if frame.channel != 0 {
+        if connection.session.borrow().client.is_none() {
+            let why = "the connection is not open yet";
+            return Err(CloseReason::told(ReplyCode::CHANNEL_ERROR, why));
+        }
+        return channel::frame(connection, conn, frame);
+    }
+    let Part::Method(method) = Expected::Method.read(frame)? else {
+        return Err(CloseReason::told(
+            ReplyCode::UNEXPECTED_FRAME,
+            "content frames are not allowed on channel 0",
+        ));
+    };
+    let id = method.id();
+    let phase = std::mem::replace(&mut connection.session.borrow_mut().phase, Phase::Running);
+    match (phase, method) {
+        (_, Method::ConnectionClose(ConnectionClose { .. })) => {
+            say(connection, conn, 0, ConnectionCloseOk {});
+            connection.close(CloseReason::Closed);
+            Ok(())
+        }
+        (Phase::StartOk, Method::ConnectionStartOk(start)) => handshake::start_ok(connection, conn, &start),
+        (Phase::TuneOk(tuned), Method::ConnectionTuneOk(tune)) => {
+            handshake::tune_ok(connection, conn, *tuned, tune)
+        }
+        (Phase::Open(tuned), Method::ConnectionOpen(open)) => {
+            handshake::open(connection, conn, *tuned, &open)
+        }
+        (Phase::Running, Method::ConnectionUpdateSecret(update)) => {
+            handshake::update_secret(connection, conn, &update)
+        }
+        (_, method) => {
+            let text = format!("unexpected method {}", method.name());
+            Err(Refusal::new(ReplyCode::COMMAND_INVALID, text).of(id))
+        }
+    }
+}
+
+/// Goes on when what frames waited for is there.
+pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+    let then = {
+        let mut session = connection.session.borrow_mut();
+        let Some(step) = &mut session.step else {
+            // Whoever answers the client wakes the connection.
+            return if session.is_busy() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            };
+        };
+        let then = ready!(step.0.as_mut().poll(cx));
+        session.step = None;
+        then
+    };
+    if let Err(reason) = then(connection, conn) {
+        connection.close(reason);
+    }
+    connection.local.own.batch.borrow_mut().send();
+    channel::confirm(connection, conn);
+    connection.local.worker.finish_batch();
+    Poll::Ready(())
+}
+
+/// Has something done where streams are, and goes on with what came of it.
+pub(crate) fn step<T: Send + 'static>(
+    connection: &Connection,
+    work: impl Future<Output = T> + Send + 'static,
+    then: impl FnOnce(&Connection, &Rc<Conn>, Option<T>) -> Result<(), CloseReason> + 'static,
+) -> Result<(), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    // It may look for what was published before it.
+    connection.local.own.batch.borrow_mut().send();
+    let doing = store.runtime.spawn(work);
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let done = doing.await.ok();
+        let then: Then = Box::new(move |connection, conn| then(connection, conn, done));
+        then
+    }));
+    Ok(())
+}
+
+/// Streams, for as long as there are some.
+pub(crate) fn with_streams<R>(connection: &Connection, look: impl FnOnce(&Streams) -> R) -> Option<R> {
+    let store = connection.local.front.store()?;
+    Some(look(&store.streams))
+}
+
+/// The last words.
+pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    match reason {
+        CloseReason::OtherProtocol => {
+            let worker = &connection.local.worker;
+            worker.enqueue(conn, |out| out.extend_from_slice(PROTOCOL_HEADER));
+        }
+        CloseReason::Told(told) => {
+            let close = ConnectionClose {
+                reply_code: told.refusal.code as u16,
+                reply_text: &told.refusal.to_string(),
+                class_id: told.method.class,
+                method_id: told.method.method,
+            };
+            say(connection, conn, 0, close);
+        }
+        _ => {}
+    }
+}

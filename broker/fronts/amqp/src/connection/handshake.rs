@@ -1,0 +1,224 @@
+//! From the protocol header to an open virtual host: what both sides agree on. Who the client is: [`crate::connection::sasl`].
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use mainstem_core::Conn;
+use wire_amqp::{
+    ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
+    ConnectionUpdateSecret, ConnectionUpdateSecretOk, MethodId, ReplyCode, Table, Value,
+};
+
+use crate::connection::dispatch::Phase;
+use crate::connection::heartbeat;
+use crate::connection::sasl::{self, Login};
+use crate::connection::{Connection, WithClient, say};
+use crate::error::{CloseReason, Refusal};
+use crate::front::count;
+use crate::session::client::{Client, Tuned};
+
+/// The least that both sides have to take.
+const MIN_FRAME_BYTES: u32 = 4096;
+
+const OPEN: MethodId = MethodId {
+    class: 10,
+    method: 40,
+};
+const TUNE_OK: MethodId = MethodId {
+    class: 10,
+    method: 31,
+};
+
+/// What of RabbitMQ's extensions is there.
+const CAPABILITIES: [&str; 8] = [
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+];
+
+/// The client speaks AMQP.
+pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
+    let (mut capabilities, mut properties) = (Vec::new(), Vec::new());
+    let capabilities = Table::build(
+        &mut capabilities,
+        CAPABILITIES.map(|name| (name, Value::Bool(true))),
+    );
+    let fields = [
+        ("capabilities", Value::Table(capabilities)),
+        ("product", Value::Text(b"Mainstem")),
+        ("version", Value::Text(env!("CARGO_PKG_VERSION").as_bytes())),
+        ("platform", Value::Text(b"Rust")),
+    ];
+    let start = ConnectionStart {
+        version_major: 0,
+        version_minor: 9,
+        server_properties: Table::build(&mut properties, fields),
+        mechanisms: match sasl::takes_certificates(connection) {
+            true => b"EXTERNAL PLAIN AMQPLAIN",
+            false => b"PLAIN AMQPLAIN",
+        },
+        locales: b"en_US",
+    };
+    say(connection, conn, 0, start);
+    connection.session.borrow_mut().phase = Phase::StartOk;
+}
+
+/// The client says who it is.
+pub(crate) fn start_ok(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    start: &ConnectionStartOk<'_>,
+) -> Result<(), CloseReason> {
+    let capabilities = start.client_properties.get("capabilities");
+    let can = |name: &str| match capabilities {
+        Some(Value::Table(table)) => table.get(name) == Some(Value::Bool(true)),
+        _ => false,
+    };
+    let hears_refusal = can("authentication_failure_close");
+    let hears_cancel = can("consumer_cancel_notify");
+    let hears_blocked = can("connection.blocked");
+    let mechanism: Box<str> = start.mechanism.into();
+    let refused = move |connection: &Connection| {
+        count(&connection.local.front.counts.refused);
+        if !hears_refusal {
+            return CloseReason::Refused;
+        }
+        let text = format!(
+            "Login was refused using authentication mechanism {mechanism}. For details see the broker logfile."
+        );
+        CloseReason::told(ReplyCode::ACCESS_REFUSED, text)
+    };
+    let shown = Login::parse(start.mechanism, start.response).map_err(|refusal| {
+        refusal.of(MethodId {
+            class: 10,
+            method: 11,
+        })
+    })?;
+    sasl::check(connection, conn, &shown, move |connection, conn, principal| {
+        let principal = principal.ok_or_else(|| refused(connection))?;
+        let config = connection.local.front.config.load();
+        let tuned = Tuned {
+            principal,
+            hears_cancel,
+            hears_blocked,
+            max_channels: config.max_channels,
+            max_frame_bytes: config.max_frame_bytes,
+            heartbeat: None,
+        };
+        let tune = ConnectionTune {
+            channel_max: config.max_channels,
+            frame_max: config.max_frame_bytes as u32,
+            heartbeat: config.heartbeat_s,
+        };
+        say(connection, conn, 0, tune);
+        connection.session.borrow_mut().phase = Phase::TuneOk(Box::new(tuned));
+        Ok(())
+    })
+}
+
+pub(crate) fn tune_ok(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    mut tuned: Tuned,
+    tune: ConnectionTuneOk,
+) -> Result<(), CloseReason> {
+    let agree = |what, least, most: u32, wanted: u32| {
+        let (is, bound, value) = match wanted {
+            0 => ("higher", "maximum", most),
+            wanted if wanted < least => ("lower", "minimum", least),
+            wanted if wanted > most => ("higher", "maximum", most),
+            wanted => return Ok(wanted),
+        };
+        let no_limit = if wanted == 0 { " (no limit)" } else { "" };
+        let text = format!(
+            "negotiated {what} = {wanted}{no_limit} is {is} than the {bound} allowed value ({value})"
+        );
+        Err(Refusal::new(ReplyCode::NOT_ALLOWED, text).of(TUNE_OK))
+    };
+    let most = tuned.max_frame_bytes as u32;
+    tuned.max_frame_bytes = agree("frame_max", MIN_FRAME_BYTES, most, tune.frame_max)? as usize;
+    let most = tuned.max_channels.into();
+    tuned.max_channels = agree("channel_max", 1, most, tune.channel_max.into())? as u16;
+    tuned.heartbeat = (tune.heartbeat > 0).then(|| Duration::from_secs(tune.heartbeat.into()));
+    let now = Instant::now();
+    {
+        let mut session = connection.session.borrow_mut();
+        session.max_frame_bytes = tuned.max_frame_bytes;
+        session.heartbeat = tuned.heartbeat;
+        session.next_beat = tuned.heartbeat.map(|heartbeat| now + heartbeat / 2);
+        session.phase = Phase::Open(Box::new(tuned));
+    }
+    heartbeat::look(connection, conn, now);
+    Ok(())
+}
+
+/// The client chooses its virtual host, which is an account; `/` is its user's default one.
+pub(crate) fn open(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    tuned: Tuned,
+    open: &ConnectionOpen<'_>,
+) -> Result<(), CloseReason> {
+    let vhost = open.virtual_host;
+    let front = &connection.local.front;
+    let refuse = |text: String| Refusal::new(ReplyCode::NOT_ALLOWED, text).of(OPEN);
+    let account = if vhost == "/" {
+        &tuned.principal.account().name
+    } else {
+        vhost
+    };
+    let principal = front.access.in_account(&tuned.principal, account).map_err(|_| {
+        let user = tuned.principal.user().unwrap_or("guest");
+        refuse(
+            match front
+                .node
+                .accounts
+                .all()
+                .iter()
+                .any(|known| known.name == account)
+            {
+                true => format!("access to vhost '{vhost}' refused for user '{user}'"),
+                false => format!("vhost {vhost} not found"),
+            },
+        )
+    })?;
+    let principal = principal.connect().map_err(|_| {
+        refuse(format!(
+            "access to vhost '{vhost}' refused: connection limit is reached"
+        ))
+    })?;
+    connection.local.worker.set_principal(conn, &principal);
+    connection.session.borrow_mut().client = Some(Box::new(Client::new(principal, &tuned, vhost)));
+    say(connection, conn, 0, ConnectionOpenOk { known_hosts: "" });
+    tracing::debug!("{} - connected", connection.label(conn));
+    Ok(())
+}
+
+/// A token is to be another one from now on.
+pub(crate) fn update_secret(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    update: &ConnectionUpdateSecret<'_>,
+) -> Result<(), CloseReason> {
+    let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
+    let user = user.flatten();
+    let shown = Login::renewed(user.as_deref().unwrap_or_default(), update.new_secret);
+    sasl::check(connection, conn, &shown, move |connection, conn, principal| {
+        let is_same = principal.is_some_and(|principal| principal.user() == user.as_deref());
+        if !is_same {
+            let method = MethodId {
+                class: 10,
+                method: 70,
+            };
+            let why = "New secret was refused by one of the backends";
+            return Err(Refusal::new(ReplyCode::NOT_ALLOWED, why).of(method));
+        }
+        say(connection, conn, 0, ConnectionUpdateSecretOk {});
+        Ok(())
+    })
+}

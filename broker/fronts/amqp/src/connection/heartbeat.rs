@@ -1,0 +1,81 @@
+//! What is due for a connection: signs of life both ways, and what waits for its socket.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use mainstem_core::Conn;
+use mainstem_queues::consumers;
+use wire_amqp::ReplyCode;
+use wire_amqp::encode::HEART_BEAT;
+
+use crate::connection::Connection;
+use crate::consume::get;
+use crate::error::CloseReason;
+
+/// Time between two looks at a client that wants no heartbeats.
+const SELDOM: Duration = Duration::from_secs(300);
+/// The same while a password is being checked.
+const SOON: Duration = Duration::from_secs(1);
+
+/// A time that was scheduled has come; which one is seen by looking.
+pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
+    let now = Instant::now();
+    if connection
+        .write_deadline()
+        .is_some_and(|deadline| now >= deadline)
+    {
+        return connection.close(CloseReason::WriteDeadline);
+    }
+    connection.watch_write(conn.id());
+    let next_look = connection.session.borrow().next_look;
+    if now >= next_look {
+        look(connection, conn, now);
+    }
+    consumers::pump(connection, conn);
+    get::ask_again(connection);
+}
+
+/// Looks whether the client is still there, shows that the broker is, and says when that is done next.
+pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+    let (is_open, is_waiting, heartbeat, last_inbound, next_beat) = {
+        let session = connection.session.borrow();
+        // What it sends is not read meanwhile.
+        let is_waiting = session.is_busy();
+        let last_inbound = if is_waiting { now } else { session.last_inbound };
+        let is_open = session.client.is_some();
+        (
+            is_open,
+            is_waiting,
+            session.heartbeat,
+            last_inbound,
+            session.next_beat,
+        )
+    };
+    let mut next = now + SELDOM;
+    if !is_open {
+        let limit = connection.local.front.config.load().connect_timeout_ms;
+        let deadline = connection.facts.start + Duration::from_millis(limit);
+        if now >= deadline && !is_waiting {
+            // As RabbitMQ: without a word.
+            return connection.close(CloseReason::Refused);
+        }
+        next = deadline.max(now + SOON);
+    }
+    if let Some(heartbeat) = heartbeat {
+        let until = last_inbound + 2 * heartbeat;
+        if now >= until {
+            let why = "missed heartbeats from client";
+            return connection.close(CloseReason::told(ReplyCode::CONNECTION_FORCED, why));
+        }
+        let mut beat = next_beat.unwrap_or(now);
+        if now >= beat {
+            let worker = &connection.local.worker;
+            worker.enqueue(conn, |out| out.extend_from_slice(HEART_BEAT));
+            beat = now + heartbeat / 2;
+            connection.session.borrow_mut().next_beat = Some(beat);
+        }
+        next = next.min(until).min(beat);
+    }
+    connection.session.borrow_mut().next_look = next;
+    connection.local.timers.schedule(next, conn.id());
+}

@@ -1,0 +1,99 @@
+//! What each method of a channel does.
+
+use std::rc::Rc;
+
+use mainstem_core::Conn;
+use mainstem_streams::AckKind;
+use wire_amqp::{AccessRequestOk, ConfirmSelectOk, Method, ReplyCode};
+
+use crate::connection::{Connection, WithClient, say};
+use crate::consume;
+use crate::consume::{acks, get};
+use crate::error::Refusal;
+use crate::publish;
+use crate::publish::confirms::Confirms;
+use crate::session::channel::{self, Mode};
+use crate::session::{exchanges, queue, transactions};
+
+pub(crate) fn method(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    method: &Method<'_>,
+) -> Result<(), Refusal> {
+    let id = method.id();
+    let answer = |ack, kind: &AckKind| acks::answer(connection, conn, number, ack, kind);
+    match method {
+        Method::BasicPublish(publish) => publish::begin(connection, number, publish),
+        Method::BasicAck(ack) => answer((ack.delivery_tag, ack.multiple), &AckKind::Ack),
+        Method::BasicNack(nack) => answer((nack.delivery_tag, nack.multiple), &acks::kind(nack.requeue)),
+        Method::BasicReject(reject) => answer((reject.delivery_tag, false), &acks::kind(reject.requeue)),
+        Method::BasicRecover(recover) => acks::recover(connection, conn, number, (recover.requeue, true)),
+        Method::BasicRecoverAsync(recover) => {
+            acks::recover(connection, conn, number, (recover.requeue, false))
+        }
+        Method::BasicQos(qos) => consume::qos(connection, conn, number, *qos),
+        Method::BasicConsume(consume) => consume::consume(connection, conn, number, consume, id),
+        Method::BasicCancel(cancel) => {
+            consume::cancel(connection, conn, number, cancel);
+            Ok(())
+        }
+        Method::BasicCancelOk(_) => Ok(()),
+        Method::BasicGet(get) => get::get(connection, conn, number, get, id),
+        Method::QueueDeclare(declare) => queue::declare(connection, conn, number, declare, id),
+        Method::QueueDelete(delete) => queue::delete(connection, conn, number, delete, id),
+        Method::QueuePurge(purge) => queue::purge(connection, conn, number, purge, id),
+        Method::ConfirmSelect(select) => confirm_select(connection, conn, number, select.no_wait),
+        Method::TxSelect(_) => transactions::select(connection, conn, number),
+        Method::TxCommit(_) => transactions::commit(connection, conn, number),
+        Method::TxRollback(_) => transactions::rollback(connection, conn, number),
+        Method::ChannelClose(_) => {
+            channel::close(connection, conn, number);
+            Ok(())
+        }
+        Method::ChannelFlow(flow) => channel::flow(connection, conn, number, flow.active),
+        Method::ChannelFlowOk(_) => Ok(()),
+        Method::ChannelOpen(_) => Err(Refusal::new(
+            ReplyCode::CHANNEL_ERROR,
+            "second 'channel.open' seen",
+        )),
+        Method::AccessRequest(_) => {
+            say(connection, conn, number, AccessRequestOk { ticket: 1 });
+            Ok(())
+        }
+        Method::QueueBind(bind) => exchanges::bind_queue(connection, conn, number, bind, id),
+        Method::QueueUnbind(unbind) => exchanges::unbind_queue(connection, conn, number, unbind, id),
+        Method::ExchangeDeclare(declare) => exchanges::declare(connection, conn, number, declare, id),
+        Method::ExchangeDelete(delete) => exchanges::delete(connection, conn, number, delete, id),
+        Method::ExchangeBind(bind) => exchanges::bind_exchange(connection, conn, number, bind, id),
+        Method::ExchangeUnbind(unbind) => exchanges::unbind_exchange(connection, conn, number, unbind, id),
+        method => {
+            let text = format!("method {} is not valid from a client", method.name());
+            Err(Refusal::new(ReplyCode::COMMAND_INVALID, text))
+        }
+    }
+}
+
+fn confirm_select(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    no_wait: bool,
+) -> Result<(), Refusal> {
+    let refused = connection.with_client(|client| {
+        let channel = client.channels.get_mut(&number)?;
+        match channel.mode {
+            Mode::Transaction(_) => Some(Refusal::precondition("cannot switch from tx to confirm mode")),
+            Mode::Confirm(_) => None,
+            Mode::Plain => {
+                channel.mode = Mode::Confirm(Confirms::default());
+                None
+            }
+        }
+    });
+    refused.flatten().map_or(Ok(()), Err)?;
+    if !no_wait {
+        say(connection, conn, number, ConfirmSelectOk {});
+    }
+    Ok(())
+}

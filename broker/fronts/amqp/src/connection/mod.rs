@@ -1,0 +1,187 @@
+//! AMQP on the connections that all fronts share.
+
+pub(crate) mod blocked;
+pub(crate) mod dispatch;
+pub(crate) mod handshake;
+pub(crate) mod heartbeat;
+pub(crate) mod methods;
+pub(crate) mod sasl;
+pub(crate) mod teardown;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_front::{Ended, Progress};
+use mainstem_queues::consumers::{self, Maintenance};
+use mainstem_streams::{FrontId, PublishBatch};
+use wire_amqp::{Method, encode};
+
+use crate::connection::dispatch::Session;
+use crate::consume::encoder::{self, Id};
+use crate::error::CloseReason;
+use crate::front::{Front, count};
+use crate::publish::header_cache::{Read, Written};
+use crate::publish::replies;
+use crate::session::channel::Channel;
+use crate::session::client::Client;
+
+pub(crate) type Connection = mainstem_front::Connection<Session>;
+/// The front on one worker.
+pub type Local = mainstem_front::Local<Session>;
+
+/// What the front has on each worker.
+pub struct Own {
+    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    pub(crate) batch: RefCell<PublishBatch>,
+    pub(crate) consumers: Maintenance,
+    /// Headers of the last messages that came and went.
+    pub(crate) written: RefCell<Written>,
+    pub(crate) read: RefCell<Read>,
+}
+
+impl Default for Own {
+    fn default() -> Self {
+        Self {
+            batch: RefCell::new(PublishBatch::of(FrontId::AMQP)),
+            consumers: Maintenance::default(),
+            written: RefCell::default(),
+            read: RefCell::default(),
+        }
+    }
+}
+
+/// What sessions add to a connection.
+pub(crate) trait WithClient {
+    /// Looks at the client, if its connection is open. Nothing may be delivered meanwhile.
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+}
+
+impl WithClient for Connection {
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(look)
+    }
+}
+
+/// Sends a method to the client.
+pub(crate) fn say<'a>(connection: &Connection, conn: &Rc<Conn>, channel: u16, method: impl Into<Method<'a>>) {
+    let worker = &connection.local.worker;
+    worker.enqueue(conn, |out| encode::method(out, channel, method));
+}
+
+impl mainstem_front::Session for Session {
+    type Front = Front;
+    type Close = CloseReason;
+    type Greeting = ();
+    type Own = Own;
+
+    fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
+        Self::default()
+    }
+
+    fn encoder() -> &'static dyn Encoder {
+        &encoder::NONE
+    }
+
+    fn kind(_is_websocket: bool) -> &'static str {
+        "aid"
+    }
+
+    fn label(&self) -> String {
+        let client = self.client.as_ref();
+        let user = client.and_then(|client| client.principal.user());
+        user.map_or_else(String::new, |user| format!(" - {user:?}"))
+    }
+
+    fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
+        let front = &connection.local.front;
+        count(&front.counts.connections);
+        tracing::debug!("{} - client connection created", connection.label(conn));
+        let config = front.config.load();
+        if config.max_connections > 0 && front.open.count() > config.max_connections {
+            tracing::error!(
+                "{} - maximum connections exceeded (amqp.max_connections)",
+                connection.label(conn)
+            );
+            return connection.close(CloseReason::Refused);
+        }
+        conn.set_picks(true);
+        let timeout = Duration::from_millis(config.connect_timeout_ms);
+        connection
+            .local
+            .timers
+            .schedule(connection.facts.start + timeout, conn.id());
+    }
+
+    #[inline]
+    fn process(
+        connection: &Connection,
+        conn: &Rc<Conn>,
+        data: &[u8],
+        _shared: Option<&Bytes>,
+    ) -> Result<Progress, CloseReason> {
+        dispatch::process(connection, conn, data)
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.client.as_ref().map_or(0, |client| {
+            client.channels.values().map(Channel::buffered_bytes).sum()
+        })
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_busy()
+    }
+
+    fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+        dispatch::poll_resume(connection, conn, cx)
+    }
+
+    fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
+        heartbeat::on_timer(connection, conn);
+    }
+
+    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        dispatch::farewell(connection, conn, reason);
+    }
+
+    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        let counts = &connection.local.front.counts;
+        if matches!(
+            reason,
+            CloseReason::WriteDeadline | CloseReason::Ended(Ended::Behind { .. })
+        ) {
+            count(&counts.slow_consumers);
+            tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
+        }
+        if let CloseReason::Told(told) = reason {
+            count(&counts.errors);
+            tracing::info!("{} - connection error: {}", connection.label(conn), told.refusal);
+        }
+        tracing::debug!(
+            "{} - connection closed: {}",
+            connection.label(conn),
+            reason.name()
+        );
+        let client = connection.session.borrow_mut().client.take();
+        if let Some(mut client) = client {
+            teardown::leave(connection, conn, &mut client);
+        }
+    }
+
+    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], _own: bool, out: &mut Vec<u8>) -> Picked {
+        match Id::read(id) {
+            Some(Id::Queue(number)) => consumers::arrive(connection, run, number, out),
+            Some(Id::Replies(channel)) => replies::arrive(connection, run, channel, out),
+            Some(Id::Confirmations) => {
+                consumers::confirmed(connection, run);
+                Picked::Written(0)
+            }
+            Some(Id::Owner | Id::Sole(_) | Id::Keeps(_)) | None => Picked::Written(0),
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Who a client is, as PLAIN, AMQPLAIN or its certificate say.
+
+use std::rc::Rc;
+
+use mainstem_core::Conn;
+use mainstem_core::auth::{self, AuthError, Certificate, Credentials, Principal};
+use wire_amqp::{ReplyCode, Table};
+
+use crate::connection::Connection;
+use crate::connection::dispatch::{Step, Then};
+use crate::error::{CloseReason, Refusal};
+use crate::serve::{CONNECTION_TYPES, ports};
+
+/// What a client shows.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Login {
+    user: String,
+    password: String,
+    is_external: bool,
+}
+
+impl Login {
+    pub(crate) fn parse(mechanism: &str, response: &[u8]) -> Result<Self, Refusal> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let bad = |what| Refusal::new(ReplyCode::SYNTAX_ERROR, what);
+        let (user, password) = match mechanism {
+            "PLAIN" => {
+                let mut parts = response.split(|&byte| byte == 0);
+                match (parts.next(), parts.next(), parts.next(), parts.next()) {
+                    (Some(_), Some(user), Some(password), None) => (text(user), text(password)),
+                    _ => return Err(bad("invalid PLAIN response: expected a username and password")),
+                }
+            }
+            "AMQPLAIN" => {
+                let table = Table::new(response).map_err(|error| bad(error.what))?;
+                let field = |name| table.get(name).and_then(|value| Some(value.text()?.to_owned()));
+                match (field("LOGIN"), field("PASSWORD")) {
+                    (Some(user), Some(password)) => (user, password),
+                    _ => return Err(bad("AMQPLAIN auth info lacks LOGIN or PASSWORD field")),
+                }
+            }
+            "EXTERNAL" => (String::new(), String::new()),
+            mechanism => {
+                let what = format!("unknown authentication mechanism '{mechanism}'");
+                return Err(bad(&what));
+            }
+        };
+        Ok(Self {
+            user,
+            password,
+            is_external: mechanism == "EXTERNAL",
+        })
+    }
+
+    /// The same user with another secret.
+    pub(crate) fn renewed(user: &str, secret: &[u8]) -> Self {
+        Self {
+            user: user.to_owned(),
+            password: String::from_utf8_lossy(secret).into_owned(),
+            is_external: false,
+        }
+    }
+}
+
+/// Certificates name users.
+pub(crate) fn takes_certificates(connection: &Connection) -> bool {
+    let config = connection.local.front.config.load();
+    config.tls.as_ref().is_some_and(|tls| tls.verify_and_map)
+}
+
+/// Finds out who it is, and goes on with that; `None`: nobody that is known.
+pub(crate) fn check(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    login: &Login,
+    then: impl FnOnce(&Connection, &Rc<Conn>, Option<Principal>) -> Result<(), CloseReason> + 'static,
+) -> Result<(), CloseReason> {
+    let (front, config) = (&connection.local.front, connection.local.front.config.load());
+    let mut shown = Credentials::password(&login.user, &login.password);
+    if login.is_external {
+        shown.certificate = Certificate::Nobody;
+    }
+    let conclude = move |connection: &Connection, conn: &Rc<Conn>, outcome: Result<Principal, AuthError>| {
+        match outcome {
+            Err(error @ AuthError::Busy) => {
+                Err(CloseReason::told(ReplyCode::RESOURCE_ERROR, error.to_string()))
+            }
+            outcome => then(connection, conn, outcome.ok()),
+        }
+    };
+    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    match endpoint.authenticate(&front.access, &connection.label(conn), shown) {
+        auth::Login::Done(outcome) => conclude(connection, conn, outcome),
+        auth::Login::Pending(pending) => {
+            connection.session.borrow_mut().step = Some(Step::new(async move {
+                let outcome = pending.await;
+                let then: Then = Box::new(move |connection, conn| conclude(connection, conn, outcome));
+                then
+            }));
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire_amqp::Value;
+
+    use super::*;
+
+    #[test]
+    fn what_clients_show() {
+        let expected = Login {
+            user: "guest".to_owned(),
+            password: "pass".to_owned(),
+            is_external: false,
+        };
+        assert_eq!(Login::parse("PLAIN", b"\0guest\0pass").as_ref(), Ok(&expected));
+        let mut buffer = Vec::new();
+        Table::build(
+            &mut buffer,
+            [
+                ("LOGIN", Value::Text(b"guest")),
+                ("PASSWORD", Value::Text(b"pass")),
+            ],
+        );
+        assert_eq!(Login::parse("AMQPLAIN", &buffer), Ok(expected));
+        for (mechanism, response) in [
+            ("PLAIN", &b"guest"[..]),
+            ("PLAIN", b"\0a\0b\0c"),
+            ("AMQPLAIN", b"\0guest\0guest"),
+            ("AMQPLAIN", b""),
+            ("CRAM-MD5", b""),
+        ] {
+            assert!(Login::parse(mechanism, response).is_err(), "{mechanism}");
+        }
+    }
+}

@@ -1,0 +1,250 @@
+//! Consumers: `basic.consume`, `basic.cancel`, and how many messages they may have.
+
+pub(crate) mod acks;
+pub(crate) mod deliver;
+pub(crate) mod encoder;
+pub(crate) mod get;
+
+use std::rc::Rc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use mainstem_core::Conn;
+use mainstem_queues::consumers::{self, Options};
+use mainstem_queues::{MAX_ASKED, OFFSET, Offset, permissions};
+use wire_amqp::{
+    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicQos, BasicQosOk, MethodId, ReplyCode,
+    Value,
+};
+
+use crate::connection::{Connection, WithClient, say};
+use crate::consume::deliver::Kind;
+use crate::consume::encoder::Id;
+use crate::error::Refusal;
+use crate::publish::replies;
+use crate::session::presence;
+use crate::session::queue::{self, Asker, task};
+
+pub(crate) fn qos(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    qos: BasicQos,
+) -> Result<(), Refusal> {
+    if qos.prefetch_size != 0 {
+        let what = format!("prefetch_size!=0 ({})", qos.prefetch_size);
+        return Err(Refusal::not_implemented(&what));
+    }
+    connection.with_client(|client| {
+        if let Some(channel) = client.channels.get_mut(&number) {
+            let prefetch = match qos.global {
+                true => &mut channel.whole_prefetch,
+                false => &mut channel.prefetch,
+            };
+            *prefetch = qos.prefetch_count.into();
+        }
+    });
+    say(connection, conn, number, BasicQosOk {});
+    consumers::pump(connection, conn);
+    Ok(())
+}
+
+pub(crate) fn consume(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    consume: &BasicConsume<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    let tag: Box<str> = match consume.consumer_tag {
+        "" => {
+            let random: [u8; 16] = rand::random();
+            format!("amq.ctag-{}", URL_SAFE_NO_PAD.encode(random)).into()
+        }
+        tag => tag.into(),
+    };
+    let is_known = connection.with_client(|client| {
+        let channel = client.channels.get(&number);
+        channel.is_some_and(|channel| channel.consumers.contains_key(&tag))
+    });
+    if is_known.unwrap_or_default() {
+        let text = format!("attempt to reuse consumer tag '{tag}'");
+        return Err(Refusal::new(ReplyCode::NOT_ALLOWED, text));
+    }
+    if consume.queue == replies::NAME {
+        return replies::consume(connection, conn, number, (tag, consume.no_ack, consume.no_wait));
+    }
+    let offset = consume.arguments.get(OFFSET).map(offset_of).transpose()?;
+    let priority = match consume.arguments.get("x-priority") {
+        None => 0,
+        Some(value) => value
+            .integer()
+            .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
+    };
+    let name = queue::name_of(connection, number, consume.queue)?;
+    let asker = Asker::of(connection, conn)?;
+    asker.check(|who| permissions::read_queue(who, &name))?;
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let of_work = name.clone();
+    let is_alone = consume.exclusive;
+    // To the queue they are readers while they have messages.
+    let cancelled = connection.with_client(|client| {
+        let readers = client.readers.values().filter(|_| is_alone);
+        readers
+            .filter(|reader| reader.kind == Kind::Cancelled && reader.queue == name)
+            .count() as u64
+    });
+    let work = async move {
+        let stream = asker.find(&store, &of_work).await?;
+        let account = store.node.accounts.get_or_create(stream.account());
+        let is_taken = presence::has_sole_reader(&account, &of_work)
+            || is_alone
+                && store
+                    .queues
+                    .counts(&stream)
+                    .await
+                    .is_ok_and(|counts| counts.readers > cancelled.unwrap_or_default());
+        let is_log = store.queues.is_log(&stream);
+        if is_log && !store.queues.is_readable_here(&stream).await {
+            return Err(Refusal::precondition(format!(
+                "queue '{of_work}' in vhost '{}' does not have a running replica on the local node",
+                asker.vhost
+            )));
+        }
+        match is_taken {
+            true => {
+                let text = format!("queue '{of_work}' in vhost '{}' in exclusive use", asker.vhost);
+                Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
+            }
+            false => Ok((store.queues.life_of(&stream).is_auto_delete, stream, is_log)),
+        }
+    };
+    let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
+    task(
+        connection,
+        (number, method),
+        work,
+        move |connection, conn, (is_auto_delete, stream, is_log)| {
+            let most = connection.local.front.config.load().max_prefetch;
+            let prefetch = connection.with_client(|client| Some(client.channels.get(&number)?.prefetch));
+            if is_log {
+                check_log(connection, &name, (no_ack, prefetch.flatten()))?;
+            } else if offset.is_some() {
+                let text = format!("invalid arg '{OFFSET}' for queue '{name}', which is not a stream");
+                return Err(Refusal::precondition(text));
+            }
+            let prefetch = match prefetch.flatten() {
+                _ if no_ack => MAX_ASKED,
+                None | Some(0) => most,
+                Some(prefetch) => prefetch.min(most),
+            };
+            let kind = Kind::Consumer(tag.clone());
+            let options = Options {
+                auto_ack: no_ack,
+                prefetch,
+                priority,
+                offset: offset.unwrap_or_default(),
+                selector: "",
+            };
+            let reader = deliver::begin(connection, conn, (&name, stream.clone()), (number, kind), options)?;
+            if is_auto_delete {
+                presence::keep(connection, conn, &stream, reader)?;
+            }
+            if is_alone {
+                presence::read_alone(connection, conn, &name, reader)?;
+            }
+            if !no_wait {
+                say(connection, conn, number, BasicConsumeOk { consumer_tag: &tag });
+            }
+            connection.with_client(|client| {
+                if let Some(channel) = client.channels.get_mut(&number) {
+                    channel.consumers.insert(tag, reader);
+                }
+            });
+            consumers::pump(connection, conn);
+            Ok(())
+        },
+    )
+}
+
+/// Where a consumer of a log begins.
+fn offset_of(value: Value<'_>) -> Result<Offset, Refusal> {
+    let offset = match value {
+        Value::Timestamp(seconds) => Some(Offset::since_seconds(seconds)),
+        value => match value.integer() {
+            Some(offset) => u64::try_from(offset).ok().map(Offset::At),
+            None => value.text().and_then(Offset::read),
+        },
+    };
+    let what = "first, last, next, an offset, a timestamp or an interval such as 7D";
+    offset.ok_or_else(|| Refusal::precondition(format!("invalid arg '{OFFSET}': expected {what}")))
+}
+
+/// What is asked of those who read a log, as with RabbitMQ.
+fn check_log(
+    connection: &Connection,
+    queue: &str,
+    (no_ack, prefetch): (bool, Option<u32>),
+) -> Result<(), Refusal> {
+    let vhost = connection.with_client(|client| client.vhost.clone());
+    let queue = format!("queue '{queue}' in vhost '{}'", vhost.unwrap_or_default());
+    if prefetch.is_none_or(|prefetch| prefetch == 0) {
+        let text = format!("consumer prefetch count is not set for stream {queue}");
+        return Err(Refusal::precondition(text));
+    }
+    match no_ack {
+        true => {
+            let text = format!("automatic acknowledgement not supported by stream {queue}");
+            Err(Refusal::not_implemented(&text))
+        }
+        false => Ok(()),
+    }
+}
+
+/// A consumer gets nothing more. What the client has of it stays the client's.
+pub(crate) fn cancel(connection: &Connection, conn: &Rc<Conn>, number: u16, cancel: &BasicCancel<'_>) {
+    let consumer_tag = cancel.consumer_tag;
+    let number_of_reader = connection.with_client(|client| {
+        let reader = client.channels.get_mut(&number)?.consumers.remove(consumer_tag)?;
+        if let Some(reader) = client.readers.get_mut(&reader) {
+            reader.kind = Kind::Cancelled;
+        }
+        Some(reader)
+    });
+    if !cancel.no_wait {
+        say(connection, conn, number, BasicCancelOk { consumer_tag });
+    }
+    match number_of_reader.flatten() {
+        Some(reader) => {
+            deliver::stop_listening(connection, conn, Id::Sole(reader));
+            // One that has nothing ends here.
+            consumers::pump(connection, conn);
+        }
+        None => replies::cancel(connection, conn, number, consumer_tag),
+    }
+}
+
+/// The queue of a reader was deleted: its consumer is told.
+pub(crate) fn queue_gone(connection: &Connection, conn: &Rc<Conn>, number: u32) {
+    let told = connection.with_client(|client| {
+        let reader = client.readers.get(&number)?;
+        let (of_channel, kind) = (reader.channel, reader.kind.clone());
+        let channel = client.channels.get_mut(&of_channel)?;
+        channel.getters.retain(|_, reader| *reader != number);
+        match kind {
+            Kind::Consumer(tag) => {
+                channel.consumers.remove(&tag);
+                client.hears_cancel.then_some((of_channel, tag))
+            }
+            _ => None,
+        }
+    });
+    deliver::end(connection, conn, number);
+    if let Some((channel, tag)) = told.flatten() {
+        let cancel = BasicCancel {
+            consumer_tag: &tag,
+            no_wait: true,
+        };
+        say(connection, conn, channel, cancel);
+    }
+}

@@ -1,0 +1,405 @@
+//! `basic.publish`: a message comes in frames, and goes to the queues that its exchange and its key lead to.
+
+pub(crate) mod authorization;
+pub(crate) mod awaited;
+pub(crate) mod confirms;
+pub(crate) mod delayed;
+pub(crate) mod header_cache;
+pub(crate) mod outcomes;
+pub(crate) mod replies;
+pub(crate) mod route;
+pub(crate) mod topic;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::Conn;
+use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
+use mainstem_streams::{Published, StreamRef};
+use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
+
+use crate::connection::blocked;
+use crate::connection::dispatch::{Step, Then};
+use crate::connection::{Connection, WithClient};
+use crate::consume::deliver::write_message;
+use crate::error::Refusal;
+use crate::front::count;
+use crate::publish::awaited::Awaiting;
+use crate::session::channel::{Channel, Mode};
+use crate::session::store;
+
+pub(crate) const METHOD: MethodId = MethodId {
+    class: 60,
+    method: 40,
+};
+
+/// Of the longest messages and transactions, so many may be on their way in on one connection.
+const HELD_AT_ONCE: usize = 4;
+const LITTLE_BYTES: usize = 32 << 10;
+
+/// How often a publisher that is held back looks again.
+const STALL_CHECK: Duration = Duration::from_millis(1);
+
+/// A message.
+#[derive(Default)]
+pub(crate) struct Content {
+    pub(crate) exchange: Box<str>,
+    pub(crate) key: Box<[u8]>,
+    /// Those in its headers.
+    pub(crate) more_keys: Vec<Box<[u8]>>,
+    pub(crate) is_mandatory: bool,
+    /// Set if it reaches `amq.topic`.
+    pub(crate) subject: Option<Vec<u8>>,
+    /// That subject has a subscriber or a destination.
+    pub(crate) has_receiver: bool,
+    /// Who is said to have sent it.
+    user: Option<Box<[u8]>>,
+    /// Its properties have headers of their own.
+    pub(crate) has_headers: bool,
+    /// It was admitted by `allow_responses`.
+    pub(crate) is_response: bool,
+    /// As they came.
+    pub(crate) properties: Vec<u8>,
+    priority: u8,
+    /// How long it is to wait before its exchange sends it to queues.
+    pub(crate) delay_ms: Option<u64>,
+    body_bytes: usize,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Content {
+    /// How many outcomes its acknowledgement waits for.
+    pub(crate) fn parts(&self, queues: &[StreamRef]) -> usize {
+        queues.len() + usize::from(self.subject.is_some())
+    }
+
+    /// With the part of the body that is still to come.
+    pub(crate) fn whole_bytes(&self) -> usize {
+        self.key.len() + self.properties.len() + self.body_bytes
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(&self.key)
+            .chain(&self.more_keys)
+            .map(|key| &**key)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + self.properties.len() + self.body.len()
+    }
+}
+
+/// The message's frames follow.
+pub(crate) fn begin(connection: &Connection, number: u16, publish: &BasicPublish<'_>) -> Result<(), Refusal> {
+    if publish.immediate {
+        return Err(Refusal::not_implemented("immediate=true"));
+    }
+    let content = Content {
+        exchange: String::from_utf8_lossy(publish.exchange.0).into(),
+        key: publish.routing_key.0.into(),
+        is_mandatory: publish.mandatory,
+        ..Content::default()
+    };
+    connection.with_client(|client| {
+        if let Some(channel) = client.channels.get_mut(&number) {
+            channel.content = Some(content);
+        }
+    });
+    Ok(())
+}
+
+pub(crate) fn header(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    header: &ContentHeader<'_>,
+) -> Result<(), Refusal> {
+    let most = connection.local.front.config.load().max_message_bytes;
+    if header.body_bytes > most as u64 {
+        return Err(Refusal::precondition(format!(
+            "message size {} is larger than configured max size {most}",
+            header.body_bytes
+        )));
+    }
+    if let Some(expiration) = header
+        .properties
+        .expiration
+        .map(|text| String::from_utf8_lossy(text.0))
+        && expiration.parse::<u64>().is_err()
+    {
+        let text = format!("invalid expiration '{expiration}': expected a number of milliseconds");
+        return Err(Refusal::precondition(text));
+    }
+    let len = header.body_bytes as usize;
+    authorization::of_payload(connection, len)?;
+    check_held(connection, number, len)?;
+    take_in(connection, conn, number, |content| {
+        encode::properties(&mut content.properties, &header.properties);
+        content.user = header.properties.user_id.map(|user| user.0.into());
+        content.has_headers = header.properties.headers.is_some();
+        content.priority = header.properties.priority.unwrap_or_default();
+        content.body_bytes = len;
+        content.body.reserve_exact(len.min(LITTLE_BYTES));
+    })
+}
+
+/// Channels could hold a message and a transaction each, all at once. Those with little are not looked at.
+fn check_held(connection: &Connection, number: u16, len: usize) -> Result<(), Refusal> {
+    let config = connection.local.front.config.load();
+    let most = HELD_AT_ONCE * (config.max_message_bytes + config.max_transaction_bytes);
+    let is_over = connection.with_client(|client| {
+        let held = client.channels.get(&number).map_or(0, Channel::held_bytes);
+        let all = || client.channels.values().map(Channel::held_bytes).sum::<usize>();
+        held + len > LITTLE_BYTES && all() + len > most
+    });
+    match is_over {
+        Some(true) => Err(Refusal::new(
+            ReplyCode::RESOURCE_ERROR,
+            format!(
+                "connection buffer limit of {most} bytes exceeded (derived from amqp.max_message and amqp.max_transaction)"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn body(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    piece: &[u8],
+) -> Result<(), Refusal> {
+    take_in(connection, conn, number, |content| {
+        content.body.extend_from_slice(piece)
+    })
+}
+
+/// Takes in a frame, and publishes the message if it was the last one.
+fn take_in(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    take: impl FnOnce(&mut Content),
+) -> Result<(), Refusal> {
+    let whole = connection.with_client(|client| {
+        let channel = client.channels.get_mut(&number)?;
+        let content = channel.content.as_mut()?;
+        take(content);
+        (content.body.len() == content.body_bytes).then(|| channel.content.take())?
+    });
+    match whole.flatten() {
+        Some(content) => {
+            check_user(connection, &content)?;
+            blocked::publish(connection, conn, number, content)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Who says whose message it is has to be that user.
+fn check_user(connection: &Connection, content: &Content) -> Result<(), Refusal> {
+    let Some(named) = &content.user else {
+        return Ok(());
+    };
+    let user = connection.with_client(|client| client.principal.user().map(str::to_owned));
+    let user = user.flatten();
+    let user = user.as_deref().unwrap_or("guest");
+    match **named == *user.as_bytes() {
+        true => Ok(()),
+        false => Err(Refusal::precondition(format!(
+            "user_id property set to '{}' but authenticated user was '{user}'",
+            String::from_utf8_lossy(named)
+        ))),
+    }
+}
+
+/// It is known which queues get the message.
+pub(crate) fn routed(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: Content,
+    queues: Vec<StreamRef>,
+) -> Result<(), Refusal> {
+    let most = connection.local.front.config.load().max_transaction_bytes;
+    let copied = copied_bytes(connection, &content, &queues);
+    check_copied(copied)?;
+    let parts = content.parts(&queues);
+    let mut content = Some(content);
+    let awaited = connection.with_client(|client| {
+        let channel = client.channels.get_mut(&number)?;
+        match &mut channel.mode {
+            Mode::Plain => None,
+            Mode::Transaction(transaction) => {
+                let taken = content
+                    .take()
+                    .map(|content| transaction.publish(content, (queues.clone(), copied), most));
+                taken.map(|taken| taken.map(|()| None))
+            }
+            Mode::Confirm(confirms) => {
+                let publish = confirms.next();
+                if parts == 0 {
+                    return Some(Ok(Some(Err(publish))));
+                }
+                let size = (parts, content.as_ref().map_or(0, Content::bytes));
+                let waits = client.awaited.expect(number, Awaiting::Confirm(publish), size);
+                Some(Ok(Some(Ok(waits))))
+            }
+        }
+    });
+    let awaited = awaited.flatten().transpose()?.flatten();
+    let Some(content) = content else { return Ok(()) };
+    send(
+        connection,
+        conn,
+        number,
+        &content,
+        &queues,
+        awaited.and_then(Result::ok),
+    );
+    if let Some(Err(publish)) = awaited {
+        // No queue is to have it, and it was returned if it had to be.
+        connection.with_client(|client| {
+            if let Some(channel) = client.channels.get_mut(&number)
+                && let Mode::Confirm(confirms) = &mut channel.mode
+            {
+                confirms.done(publish, false);
+            }
+        });
+    }
+    Ok(())
+}
+
+/// What a message takes besides itself, for those of its queues that can not share it.
+fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]) -> usize {
+    let Some(store) = connection.local.front.store().filter(|_| queues.len() > 1) else {
+        return 0;
+    };
+    let is_shared = store.streams.try_level_2().is_some();
+    let is_apart = |queue: &&StreamRef| !is_shared || store.queues.keeps_refused(queue);
+    queues.iter().filter(is_apart).count().min(queues.len() - 1) * content.bytes()
+}
+
+pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
+    match bytes > MAX_COPIED_BYTES {
+        true => Err(Refusal::precondition(format!(
+            "per-queue message copies exceed the limit of {MAX_COPIED_BYTES} bytes"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// Hands a message to its queues, whose answers come under `awaited`. Without any it goes back, if it is mandatory.
+pub(crate) fn send(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: &Content,
+    queues: &[StreamRef],
+    awaited: Option<u64>,
+) {
+    if queues.is_empty() && !content.has_receiver {
+        count(&connection.local.front.counts.unroutable);
+        if content.is_mandatory {
+            give_back(connection, conn, number, content);
+        }
+    }
+    let ticket = awaited.map(|number| Ticket {
+        worker: connection.local.worker.index() as u16,
+        conn: conn.id(),
+        number,
+    });
+    let ticket = ticket.map(Ticket::encode);
+    let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
+    if content.subject.is_some() {
+        let is_stored = topic::publish(connection, conn, content, queues, ticket);
+        if let Some(awaited) = awaited.filter(|_| is_stored != Some(true)) {
+            outcomes::answered(connection, conn, awaited, is_stored.is_none());
+        }
+    }
+    if queues.is_empty() {
+        return;
+    }
+    let is_direct = content.exchange.is_empty() && queues.len() == 1;
+    let place = (!is_direct).then_some((&*content.exchange, &*content.key));
+    let headers = {
+        let mut written = connection.local.own.written.borrow_mut();
+        written.block(place, &content.properties)
+    };
+    let headers = match content.delay_ms {
+        Some(delay_ms) => delayed(&headers, delay_ms).into(),
+        None => headers,
+    };
+    let store = connection.local.front.store();
+    let streams = store.as_ref().map(|store| &*store.streams);
+
+    let level = store
+        .as_ref()
+        .filter(|_| queues.len() > 1)
+        .and_then(|store| store.streams.try_level_2());
+    let sharing = level.map(|level| connection.local.own.batch.borrow_mut().share(level));
+    for stream in queues {
+        let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
+        let message = store::message(store.as_deref(), &subject, &headers, &content.body);
+        if let Some(store) = store.as_ref().filter(|store| store.queues.keeps_refused(stream)) {
+            let node = Arc::clone(&store.node);
+            let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {
+                outcomes::published(&node, outcomes);
+            };
+            store
+                .queues
+                .offer(&store.runtime, (stream, &message, ticket), tell);
+            continue;
+        }
+        let bytes = subject.len() + headers.len() + content.body.len();
+        let refused = {
+            let mut batch = connection.local.own.batch.borrow_mut();
+            match batch.to(stream, 1, bytes) {
+                Ok(mut publishing) => {
+                    publishing.push_shared(sharing, &message, ticket);
+                    None
+                }
+                Err(error) => Some(error),
+            }
+        };
+        if let Some(error) = refused {
+            tracing::info!(
+                "{} - {stream:?} rejected a message: {error}",
+                connection.label(conn)
+            );
+            if let Some(awaited) = awaited {
+                outcomes::answered(connection, conn, awaited, true);
+            }
+        }
+    }
+    if let Some(full) = queues.iter().find(|stream| stream.is_full()).cloned() {
+        connection.session.borrow_mut().step = Some(Step::new(async move {
+            while full.is_full() {
+                tokio::time::sleep(STALL_CHECK).await;
+            }
+            let then: Then = Box::new(|_, _| Ok(()));
+            then
+        }));
+    }
+}
+
+/// No queue takes a message whose sender wants to know that.
+fn give_back(connection: &Connection, conn: &Rc<Conn>, number: u16, content: &Content) {
+    let max_frame_bytes = connection.with_client(|client| client.max_frame_bytes);
+    let carrier = BasicReturn {
+        reply_code: ReplyCode::NO_ROUTE as u16,
+        reply_text: ReplyCode::NO_ROUTE.name(),
+        exchange: ShortBytes(content.exchange.as_bytes()),
+        routing_key: ShortBytes(&content.key),
+    };
+    connection.local.worker.enqueue(conn, |out| {
+        let message = (&content.properties[..], &content.body[..]);
+        write_message(
+            out,
+            (number, carrier.into()),
+            message,
+            max_frame_bytes.unwrap_or_default(),
+        );
+    });
+}

@@ -1,0 +1,258 @@
+//! Which queues a message goes to.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use mainstem_queues::{stream_of, topics};
+use mainstem_streams::StreamRef;
+use mainstem_streams::error::Error;
+use mainstem_topology::{Message, Topology};
+use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
+
+use crate::connection::{Connection, WithClient};
+use crate::error::Refusal;
+use crate::publish::{self, Content};
+use crate::publish::{authorization, delayed, replies, topic};
+use crate::session::exchanges;
+use crate::session::queue::{self, task};
+use crate::session::store::{MAX_SHORT_BLOCK_BYTES, Store};
+
+/// Headers with more routing keys; the second one is for nobody's eyes.
+const CC: &str = "CC";
+const BCC: &str = "BCC";
+/// Their total size, with one extra byte for each: every key is routed separately.
+const MAX_MORE_KEYS_BYTES: usize = 16 << 10;
+
+/// Finds the queues of a message, and goes on with [`publish::routed`].
+pub(crate) fn publish(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    mut content: Content,
+) -> Result<(), Refusal> {
+    replies::name_sender(conn, number, &mut content)?;
+    replies::resolve_subject(&mut content);
+    if content.exchange.is_empty() && replies::is_reply(&content.key) {
+        return replies::answer(connection, conn, number, &content);
+    }
+    if content.has_headers {
+        content.more_keys = more_keys(&mut content)?;
+    }
+    if let Err(refusal) = authorization::of_publish(connection, &content) {
+        if !authorization::admit_response(conn, &content) {
+            return Err(refusal);
+        }
+        content.is_response = true;
+    }
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    if !has_long_headers(&content) || store.streams.try_level_4().is_some() {
+        return route(connection, conn, number, content, store);
+    }
+    let work = async move {
+        match store.streams.level_4().await {
+            Ok(Some(_)) => Ok(store),
+            Ok(None) => Err(Refusal::precondition(
+                "headers over 64 KiB require all nodes to be upgraded",
+            )),
+            Err(error) => Err(Refusal::new(
+                ReplyCode::RESOURCE_ERROR,
+                format!("cannot store the message: {error}"),
+            )),
+        }
+    };
+    task(
+        connection,
+        (number, publish::METHOD),
+        work,
+        move |connection, conn, store| route(connection, conn, number, content, store),
+    )
+}
+
+fn has_long_headers(content: &Content) -> bool {
+    let place = Some((&*content.exchange, &*content.key));
+    // Percent-encoding and the base64 copy together take less than five bytes per byte.
+    content.properties.len() > MAX_SHORT_BLOCK_BYTES / 5
+        && mainstem_message::amqp::encode(place, &content.properties).len() > MAX_SHORT_BLOCK_BYTES
+}
+
+fn route(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: Content,
+    store: Arc<Store>,
+) -> Result<(), Refusal> {
+    if content.exchange.is_empty() {
+        let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
+        let names = names.collect();
+        return to_queues(connection, conn, number, content, (store, names));
+    }
+    match connection.with_client(|client| client.topology.clone()).flatten() {
+        Some(topology) => by_exchange(connection, conn, number, content, &topology),
+        None => {
+            let account = queue::account(connection);
+            let work = async move { exchanges::topology(&store, &account).await };
+            let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
+                connection.with_client(|client| client.topology = Some(Arc::clone(&topology)));
+                by_exchange(connection, conn, number, content, &topology)
+            };
+            task(connection, (number, publish::METHOD), work, then)
+        }
+    }
+}
+
+/// The keys in the headers `CC` and `BCC`.
+fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
+    let properties = Properties::parse(&content.properties).unwrap_or_default();
+    let Some(table) = properties.headers else {
+        return Ok(Vec::new());
+    };
+    let (mut more, mut bytes) = (Vec::new(), 0);
+    for name in [CC, BCC] {
+        let bad = || Refusal::precondition(format!("header '{name}' is not a list of routing keys"));
+        match table.get(name) {
+            None => {}
+            Some(Value::Array(keys)) => {
+                for key in keys.iter() {
+                    let Value::Text(key) = key else { return Err(bad()) };
+                    bytes += key.len() + 1;
+                    if bytes > MAX_MORE_KEYS_BYTES {
+                        let text = format!("CC and BCC exceed the limit of {MAX_MORE_KEYS_BYTES} bytes");
+                        return Err(Refusal::precondition(text));
+                    }
+                    more.push(key.into());
+                }
+            }
+            Some(_) => return Err(bad()),
+        }
+    }
+    if table.get(BCC).is_some() {
+        let fields: Vec<_> = table
+            .iter()
+            .filter(|(name, _)| name.0 != BCC.as_bytes())
+            .map(|(name, value)| (String::from_utf8_lossy(name.0), value))
+            .collect();
+        let (mut buffer, mut raw) = (Vec::new(), Vec::new());
+        let fields = fields.iter().map(|(name, value)| (&**name, *value));
+        let headers = Some(Table::build(&mut buffer, fields));
+        encode::properties(
+            &mut raw,
+            &Properties {
+                headers,
+                ..properties
+            },
+        );
+        content.properties = raw;
+    }
+    Ok(more)
+}
+
+fn by_exchange(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    mut content: Content,
+    topology: &Arc<Topology>,
+) -> Result<(), Refusal> {
+    let vhost = || {
+        connection
+            .with_client(|client| client.vhost.clone())
+            .unwrap_or_default()
+    };
+    if topology.is_internal(&content.exchange) {
+        let text = format!(
+            "cannot publish to internal exchange '{}' in vhost '{}'",
+            content.exchange,
+            vhost()
+        );
+        return Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text));
+    }
+    if topology.delays(&content.exchange)
+        && let Some(delay_ms) = delayed::delay_ms(&content)
+    {
+        return delayed::publish(connection, conn, number, content, delay_ms);
+    }
+    let mut names: Vec<Box<str>> = Vec::new();
+    let found = {
+        let keys: Vec<&[u8]> = content.keys().collect();
+        let message = Message {
+            keys: &keys,
+            properties: &Properties::parse(&content.properties).unwrap_or_default(),
+        };
+        topology.route(&content.exchange, &message, |name| names.push(name.into()))
+    };
+    match found {
+        Ok(reaches_topic) => {
+            content.subject = reaches_topic
+                .then(|| topics::routed_subject(&content.key))
+                .flatten();
+            let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+            to_queues(connection, conn, number, content, (store, names))
+        }
+        // It was cut off, and routes again when it knows what has changed.
+        Err(mainstem_topology::Refusal::Stale) => {
+            let topology = Arc::clone(topology);
+            let work = async move {
+                topology.refreshed().await;
+                Ok(topology)
+            };
+            let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
+                by_exchange(connection, conn, number, content, &topology)
+            };
+            task(connection, (number, publish::METHOD), work, then)
+        }
+        Err(refusal) => Err(exchanges::refused(&refusal, &vhost())),
+    }
+}
+
+/// The message goes to all of these queues that are there.
+fn to_queues(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    content: Content,
+    (store, names): (Arc<Store>, Vec<Box<str>>),
+) -> Result<(), Refusal> {
+    let account = queue::account(connection);
+    let (mut queues, mut missing) = (Vec::new(), Vec::new());
+    for name in &names {
+        let stream = stream_of(name);
+        match store.streams.find(&account, &stream) {
+            Ok(stream) => queues.push(stream),
+            Err(_) => missing.push(stream),
+        }
+    }
+    queues.sort_unstable_by_key(StreamRef::id);
+    queues.dedup_by_key(|queue| queue.id());
+    // Another node may have made it just now.
+    missing.retain(|_| store.streams.is_clustered());
+    // The first message that is written once for several queues changes the format of the log.
+    let steps_up = queues.len() + missing.len() > 1 && store.streams.try_level_2().is_none();
+    if missing.is_empty() && !steps_up {
+        return topic::find_receivers(connection, conn, number, content, queues);
+    }
+    let work = async move {
+        if steps_up {
+            // Without it each queue gets a copy.
+            let _ = store.streams.level_2().await;
+        }
+        for stream in &missing {
+            match store.streams.look_up(&account, stream).await {
+                Ok(stream) => queues.push(stream),
+                Err(Error::StreamNotFound) => {}
+                Err(error) => {
+                    let text = format!("cannot route the message: {error}");
+                    return Err(Refusal::new(ReplyCode::RESOURCE_ERROR, text));
+                }
+            }
+        }
+        Ok(queues)
+    };
+    task(
+        connection,
+        (number, publish::METHOD),
+        work,
+        move |connection, conn, queues| topic::find_receivers(connection, conn, number, content, queues),
+    )
+}

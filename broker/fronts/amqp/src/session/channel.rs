@@ -1,0 +1,277 @@
+//! Channels: conversations of one connection that know nothing of each other.
+
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+use mainstem_core::Conn;
+use wire_amqp::{
+    ChannelClose, ChannelCloseOk, ChannelFlowOk, ChannelOpenOk, Expected, Frame, Method, MethodId, Part,
+    ReplyCode,
+};
+
+use crate::connection::methods;
+use crate::connection::{Connection, WithClient, say};
+use crate::consume::deliver;
+use crate::error::{CloseReason, Refusal};
+use crate::front::count;
+use crate::publish::confirms::Confirms;
+use crate::publish::replies;
+use crate::publish::{self, Content};
+use crate::session::transactions::Transaction;
+
+#[derive(Default)]
+pub(crate) struct Channel {
+    expected: Expected,
+    /// A message whose frames are coming.
+    pub(crate) content: Option<Content>,
+    /// The client was told that it ends: what it says before it has read that is of no meaning.
+    is_closing: bool,
+    pub(crate) mode: Mode,
+    /// For consumers that begin from now on; 0: no limit.
+    pub(crate) prefetch: u32,
+    /// For all consumers together; 0: no limit.
+    pub(crate) whole_prefetch: u32,
+    pub(crate) last_tag: u64,
+    /// What the client has not acknowledged: the reader that it came by, and its number there.
+    pub(crate) unacked: BTreeMap<u64, (u32, u64)>,
+    /// Readers by what the client calls its consumers.
+    pub(crate) consumers: HashMap<Box<str>, u32>,
+    /// Those of `basic.get`, by their queues, and whether they take acknowledgements.
+    pub(crate) getters: HashMap<(Box<str>, bool), u32>,
+    /// What the client calls the consumer that gets answers to its requests.
+    pub(crate) replies: Option<Box<str>>,
+    /// The queue that an empty name stands for.
+    pub(crate) last_queue: Box<str>,
+}
+
+/// What becomes of publishes.
+#[derive(Default)]
+pub(crate) enum Mode {
+    #[default]
+    Plain,
+    Confirm(Confirms),
+    Transaction(Transaction),
+}
+
+impl Channel {
+    /// The client may have another message that it does not acknowledge at once.
+    pub(crate) fn has_room(&self) -> bool {
+        self.room() > 0
+    }
+
+    /// Messages that its consumers may still get, all together.
+    pub(crate) fn room(&self) -> usize {
+        match self.whole_prefetch {
+            0 => usize::MAX,
+            most => (most as usize).saturating_sub(self.unacked.len()),
+        }
+    }
+
+    /// The part of [`held_bytes`](Self::held_bytes) that has arrived.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.held_bytes()
+            - self
+                .content
+                .as_ref()
+                .map_or(0, |content| content.whole_bytes().saturating_sub(content.bytes()))
+    }
+
+    /// Bytes of messages that wait here: for their frames, or for a commit.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let coming = self.content.as_ref().map_or(0, Content::whole_bytes);
+        match &self.mode {
+            Mode::Transaction(transaction) => coming + transaction.bytes(),
+            _ => coming,
+        }
+    }
+}
+
+/// What a frame is on its channel.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one at a time, and not for long"
+)]
+enum Turn<'a> {
+    Part(Part<'a>),
+    Open,
+    /// The client has read that the channel ended.
+    Ended,
+    /// It closed the channel itself, which ends for an error at the same time.
+    BothEnd,
+    Nothing,
+}
+
+/// Handles a frame of a channel other than 0.
+pub(crate) fn frame(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<(), CloseReason> {
+    let number = frame.channel;
+    let turn = connection.with_client(|client| turn(client.channels.get_mut(&number), frame));
+    match turn.unwrap_or(Ok(Turn::Nothing))? {
+        Turn::Nothing => Ok(()),
+        Turn::Open => open(connection, conn, number),
+        Turn::Ended => {
+            connection.with_client(|client| client.channels.remove(&number));
+            Ok(())
+        }
+        Turn::BothEnd => {
+            say(connection, conn, number, ChannelCloseOk {});
+            Ok(())
+        }
+        Turn::Part(part) => {
+            let method = match &part {
+                Part::Method(method) => method.id(),
+                _ => publish::METHOD,
+            };
+            let done = match part {
+                Part::Method(method) => methods::method(connection, conn, number, &method),
+                Part::Header(header) => publish::header(connection, conn, number, &header),
+                Part::Body(piece) => publish::body(connection, conn, number, piece),
+            };
+            done.or_else(|refusal| refuse(connection, conn, number, refusal, method))
+        }
+    }
+}
+
+fn turn<'a>(channel: Option<&mut Channel>, frame: &Frame<'a>) -> Result<Turn<'a>, CloseReason> {
+    let Some(channel) = channel else {
+        return match Expected::Method.read(frame)? {
+            Part::Method(Method::ChannelOpen(_)) => Ok(Turn::Open),
+            // Answers to what ended at both sides at once.
+            Part::Method(Method::ChannelCloseOk(_)) => Ok(Turn::Nothing),
+            Part::Method(method) => {
+                let refusal = Refusal::new(ReplyCode::CHANNEL_ERROR, "expected 'channel.open'");
+                Err(refusal.of(method.id()))
+            }
+            _ => Ok(Turn::Nothing),
+        };
+    };
+    if !channel.is_closing {
+        return Ok(Turn::Part(channel.expected.read(frame)?));
+    }
+    match Expected::Method.read(frame) {
+        Ok(Part::Method(Method::ChannelCloseOk(_))) => Ok(Turn::Ended),
+        Ok(Part::Method(Method::ChannelClose(_))) => Ok(Turn::BothEnd),
+        _ => Ok(Turn::Nothing),
+    }
+}
+
+fn open(connection: &Connection, conn: &Rc<Conn>, number: u16) -> Result<(), CloseReason> {
+    let refused = connection.with_client(|client| {
+        if number > client.max_channels {
+            let text = format!(
+                "number of channels opened ({number}) has reached the negotiated channel_max ({})",
+                client.max_channels
+            );
+            return Some(Refusal::new(ReplyCode::NOT_ALLOWED, text));
+        }
+        client.channels.insert(number, Channel::default());
+        None
+    });
+    match refused.flatten() {
+        Some(refusal) => Err(refusal.of(MethodId {
+            class: 20,
+            method: 10,
+        })),
+        None => {
+            say(connection, conn, number, ChannelOpenOk { channel_id: b"" });
+            Ok(())
+        }
+    }
+}
+
+pub(crate) fn flow(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    active: bool,
+) -> Result<(), Refusal> {
+    match active {
+        true => say(connection, conn, number, ChannelFlowOk { active }),
+        false => return Err(Refusal::not_implemented("active=false")),
+    }
+    Ok(())
+}
+
+/// The client is done with a channel.
+pub(crate) fn close(connection: &Connection, conn: &Rc<Conn>, number: u16) {
+    leave(connection, conn, number);
+    connection.with_client(|client| client.channels.remove(&number));
+    say(connection, conn, number, ChannelCloseOk {});
+}
+
+/// Something can not be done: that ends the channel, or the connection.
+pub(crate) fn refuse(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    refusal: Refusal,
+    method: MethodId,
+) -> Result<(), CloseReason> {
+    if refusal.code.closes() != Some(wire_amqp::Scope::Channel) {
+        return Err(refusal.of(method));
+    }
+    count(&connection.local.front.counts.channel_errors);
+    tracing::info!("{} - channel {number} closed: {refusal}", connection.label(conn));
+    leave(connection, conn, number);
+    connection.with_client(|client| {
+        let channel = Channel {
+            is_closing: true,
+            ..Channel::default()
+        };
+        client.channels.insert(number, channel);
+    });
+    let close = ChannelClose {
+        reply_code: refusal.code as u16,
+        reply_text: &refusal.to_string(),
+        class_id: method.class,
+        method_id: method.method,
+    };
+    say(connection, conn, number, close);
+    Ok(())
+}
+
+/// Others get what the client had of this channel, and nobody waits on it any more.
+fn leave(connection: &Connection, conn: &Rc<Conn>, number: u16) {
+    let readers = connection.with_client(|client| {
+        client.awaited.forget(number);
+        let mut out = Vec::new();
+        if let Some(channel) = client.channels.get_mut(&number)
+            && let Mode::Confirm(confirms) = &mut channel.mode
+        {
+            // What is known is said before the end.
+            confirms.write(&mut out, number);
+        }
+        let of_channel = client
+            .readers
+            .iter()
+            .filter(|(_, reader)| reader.channel == number);
+        (of_channel.map(|(&reader, _)| reader).collect::<Vec<_>>(), out)
+    });
+    let (readers, out) = readers.unwrap_or_default();
+    if !out.is_empty() {
+        let worker = &connection.local.worker;
+        worker.enqueue(conn, |to| to.extend_from_slice(&out));
+    }
+    replies::end(connection, conn, number);
+    for reader in readers {
+        deliver::end(connection, conn, reader);
+    }
+}
+
+/// Tells clients which of their publishes are stored.
+pub(crate) fn confirm(connection: &Connection, conn: &Rc<Conn>) {
+    let told = connection.with_client(|client| {
+        let mut out = Vec::new();
+        for (&number, channel) in &mut client.channels {
+            if let Mode::Confirm(confirms) = &mut channel.mode {
+                confirms.write(&mut out, number);
+            }
+        }
+        out
+    });
+    if let Some(told) = told.filter(|told| !told.is_empty()) {
+        connection
+            .local
+            .worker
+            .enqueue(conn, |out| out.extend_from_slice(&told));
+    }
+}

@@ -1,0 +1,320 @@
+//! Exchanges and bindings: what clients declare. Where messages go by them: [`crate::publish::route`].
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use mainstem_queues::{QueueError, permissions};
+use mainstem_topology::{Destination, Exchange, Link, Topology};
+use wire_amqp::{
+    ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
+    ExchangeUnbind, ExchangeUnbindOk, Method, MethodId, QueueBind, QueueBindOk, QueueUnbind, QueueUnbindOk,
+    ReplyCode, Table,
+};
+
+use crate::connection::{Connection, WithClient, say};
+use crate::error::Refusal;
+use crate::session::queue::{self, Asker, task};
+use crate::session::store::Store;
+
+/// An account's exchanges, as this node knows them.
+pub(crate) async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
+    store.queues.topology(account).await.map_err(|error| {
+        let text = match error {
+            QueueError::Disabled => error.to_string(),
+            _ => format!("exchanges are unavailable: {error}"),
+        };
+        Refusal::new(ReplyCode::RESOURCE_ERROR, text)
+    })
+}
+
+/// Changes exchanges or bindings, and answers when every node routes by that.
+fn change<W>(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (number, method): (u16, MethodId),
+    work: impl FnOnce(Arc<Store>, Asker) -> W,
+    answer: Option<Method<'static>>,
+) -> Result<(), Refusal>
+where
+    W: Future<Output = Result<(), Refusal>> + Send + 'static,
+{
+    let asker = Asker::of(connection, conn)?;
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let work = work(store, asker);
+    task(connection, (number, method), work, move |connection, conn, ()| {
+        if let Some(answer) = answer {
+            say(connection, conn, number, answer);
+        }
+        Ok(())
+    })
+}
+
+fn check_not_default(exchange: &str) -> Result<(), Refusal> {
+    match exchange {
+        "" => Err(Refusal::new(
+            ReplyCode::ACCESS_REFUSED,
+            "operation not permitted on the default exchange",
+        )),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn declare(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    declare: &ExchangeDeclare<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    check_not_default(declare.exchange)?;
+    let name: Box<str> = declare.exchange.into();
+    let is_passive = declare.passive;
+    let exchange = Exchange {
+        durable: declare.durable,
+        auto_delete: declare.auto_delete,
+        internal: declare.internal,
+        ..Exchange::new(declare.kind, &declare.arguments)
+    };
+    let work = async move |store: Arc<Store>, asker: Asker| {
+        let topology = topology(&store, asker.account()).await?;
+        if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
+            // Its last binding may be going with a queue.
+            store.departures.wait(asker.account(), None).await;
+        }
+        let done = match is_passive {
+            true => topology.exchange(&name).map(drop).map_err(QueueError::from),
+            false => {
+                store
+                    .queues
+                    .declare_exchange(&asker.principal, &name, &exchange)
+                    .await
+            }
+        };
+        done.map_err(|error| {
+            let current = topology.exchange(&name).ok();
+            differs(&error, &asker.vhost, (&exchange, current))
+                .unwrap_or_else(|| asker.refusal(&error, &name))
+        })
+    };
+    let answer = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
+    change(connection, conn, (number, method), work, answer)
+}
+
+pub(crate) fn delete(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    delete: &ExchangeDelete<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    check_not_default(delete.exchange)?;
+    let (name, if_unused): (Box<str>, _) = (delete.exchange.into(), delete.if_unused);
+    let work = async move |store: Arc<Store>, asker: Asker| {
+        let deleted = store
+            .queues
+            .delete_exchange(&asker.principal, &name, if_unused)
+            .await;
+        deleted.map_err(|error| asker.refusal(&error, &name))
+    };
+    let answer = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
+    change(connection, conn, (number, method), work, answer)
+}
+
+/// A binding that is to be, or to be no more.
+struct Wanted {
+    source: Box<str>,
+    destination: Box<str>,
+    leads_to_exchange: bool,
+    key: Box<[u8]>,
+    arguments: Box<[u8]>,
+    /// It is to be.
+    is_made: bool,
+}
+
+/// Adds or removes a binding.
+async fn change_binding(
+    store: &Store,
+    asker: &Asker,
+    link: Link<'_>,
+    arguments: &Table<'_>,
+    is_made: bool,
+) -> Result<(), Refusal> {
+    if let Destination::Queue(queue) = link.destination {
+        let rule = if is_made {
+            permissions::bind
+        } else {
+            permissions::unbind
+        };
+        asker.check(|who| rule(who, link))?;
+        // It must exist, and not be exclusive to another connection.
+        asker.find(store, queue).await?;
+    }
+    let changed = match is_made {
+        true => store.queues.bind(&asker.principal, link, arguments).await,
+        false => store.queues.unbind(&asker.principal, link, arguments).await,
+    };
+    changed.map_err(|error| asker.refusal(&error, link.source))
+}
+
+impl Wanted {
+    fn run(
+        self,
+        connection: &Connection,
+        conn: &Rc<Conn>,
+        place: (u16, MethodId),
+        answer: Option<Method<'static>>,
+    ) -> Result<(), Refusal> {
+        check_not_default(&self.source)?;
+        if self.leads_to_exchange {
+            check_not_default(&self.destination)?;
+        }
+        let work = move |store: Arc<Store>, asker: Asker| async move {
+            let destination = match self.leads_to_exchange {
+                true => Destination::Exchange(&self.destination),
+                false => Destination::Queue(&self.destination),
+            };
+            let link = Link {
+                source: &self.source,
+                destination,
+                key: Some(&self.key),
+            };
+            let arguments = Table::new(&self.arguments).unwrap_or_default();
+            change_binding(&store, &asker, link, &arguments, self.is_made).await
+        };
+        change(connection, conn, place, work, answer)
+    }
+}
+
+/// An empty key with an empty name is that of the last queue.
+fn key_of(connection: &Connection, number: u16, queue: &str, key: &[u8]) -> Box<[u8]> {
+    let last = || connection.with_client(|client| Some(client.channels.get(&number)?.last_queue.clone()));
+    match (queue, key) {
+        ("", b"") => last().flatten().unwrap_or_default().into_boxed_bytes(),
+        _ => key.into(),
+    }
+}
+
+pub(crate) fn bind_queue(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    bind: &QueueBind<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    let wanted = Wanted {
+        source: bind.exchange.into(),
+        destination: queue::name_of(connection, number, bind.queue)?,
+        leads_to_exchange: false,
+        key: key_of(connection, number, bind.queue, bind.routing_key.as_bytes()),
+        arguments: bind.arguments.as_bytes().into(),
+        is_made: true,
+    };
+    let answer = (!bind.no_wait).then_some(QueueBindOk {}.into());
+    wanted.run(connection, conn, (number, method), answer)
+}
+
+pub(crate) fn unbind_queue(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    unbind: &QueueUnbind<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    let wanted = Wanted {
+        source: unbind.exchange.into(),
+        destination: queue::name_of(connection, number, unbind.queue)?,
+        leads_to_exchange: false,
+        key: key_of(connection, number, unbind.queue, unbind.routing_key.as_bytes()),
+        arguments: unbind.arguments.as_bytes().into(),
+        is_made: false,
+    };
+    wanted.run(connection, conn, (number, method), Some(QueueUnbindOk {}.into()))
+}
+
+pub(crate) fn bind_exchange(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    bind: &ExchangeBind<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    let wanted = Wanted {
+        source: bind.source.into(),
+        destination: bind.destination.into(),
+        leads_to_exchange: true,
+        key: bind.routing_key.as_bytes().into(),
+        arguments: bind.arguments.as_bytes().into(),
+        is_made: true,
+    };
+    let answer = (!bind.no_wait).then_some(ExchangeBindOk {}.into());
+    wanted.run(connection, conn, (number, method), answer)
+}
+
+pub(crate) fn unbind_exchange(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    unbind: &ExchangeUnbind<'_>,
+    method: MethodId,
+) -> Result<(), Refusal> {
+    let wanted = Wanted {
+        source: unbind.source.into(),
+        destination: unbind.destination.into(),
+        leads_to_exchange: true,
+        key: unbind.routing_key.as_bytes().into(),
+        arguments: unbind.arguments.as_bytes().into(),
+        is_made: false,
+    };
+    let answer = (!unbind.no_wait).then_some(ExchangeUnbindOk {}.into());
+    wanted.run(connection, conn, (number, method), answer)
+}
+
+/// What is wrong with a declaration.
+fn differs(
+    error: &QueueError,
+    vhost: &str,
+    (wanted, current): (&Exchange, Option<Exchange>),
+) -> Option<Refusal> {
+    let QueueError::Topology(refusal) = error else {
+        return None;
+    };
+    let (name, what) = match refusal {
+        mainstem_topology::Refusal::Kind(error) => {
+            return Some(Refusal::precondition(format!("{error}: '{}'", wanted.kind)));
+        }
+        mainstem_topology::Refusal::Differs { name, what } => (name, *what),
+        _ => return None,
+    };
+    let value = |of: &Exchange| match what {
+        "type" => of.kind.to_string(),
+        "durable" => of.durable.to_string(),
+        "auto_delete" => of.auto_delete.to_string(),
+        "internal" => of.internal.to_string(),
+        "x-delayed-type" => of.delayed_kind().unwrap_or("none").to_owned(),
+        _ => of.alternate().unwrap_or("none").to_owned(),
+    };
+    Some(Refusal::precondition(format!(
+        "inequivalent arg '{what}' for exchange '{name}' in vhost '{vhost}': received '{}' but current is '{}'",
+        value(wanted),
+        value(&current?)
+    )))
+}
+
+/// Why exchanges or bindings can not be so, in RabbitMQ's words.
+pub(crate) fn refused(refusal: &mainstem_topology::Refusal, vhost: &str) -> Refusal {
+    use mainstem_topology::Refusal as Of;
+    match refusal {
+        Of::NoExchange(name) => {
+            let text = format!("no exchange '{name}' in vhost '{vhost}'");
+            Refusal::new(ReplyCode::NOT_FOUND, text)
+        }
+        Of::InUse(name) => Refusal::precondition(format!("exchange '{name}' in vhost '{vhost}' in use")),
+        Of::Reserved(name) => {
+            let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
+            Refusal::new(ReplyCode::ACCESS_REFUSED, text)
+        }
+        Of::Failed(_) | Of::Stale => Refusal::new(ReplyCode::RESOURCE_ERROR, refusal.to_string()),
+        refusal => Refusal::precondition(refusal.to_string()),
+    }
+}

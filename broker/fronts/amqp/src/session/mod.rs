@@ -1,0 +1,10 @@
+//! Channels, transactions, and the queues and exchanges that a client declares.
+
+pub(crate) mod channel;
+pub(crate) mod client;
+pub(crate) mod departures;
+pub(crate) mod exchanges;
+pub(crate) mod presence;
+pub(crate) mod queue;
+pub(crate) mod store;
+pub(crate) mod transactions;

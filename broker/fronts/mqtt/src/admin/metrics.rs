@@ -1,0 +1,123 @@
+//! The front's figures.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mainstem_admin::metrics::{Family, MetricSource};
+use mainstem_admin::{BoxFuture, Registry};
+
+use crate::admin::summary::{self, Held, Here, VERSIONS};
+use crate::admin::trace::version_name;
+use crate::admin::{self, Operator};
+use crate::front::Front;
+
+struct Metrics(Arc<Front>);
+
+/// Adds the metrics of the front and `/mqttz`, and answers operators from now on, on the runtime on which this is called.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, operator: Operator) {
+    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+    registry.route("/mqttz", admin::handler(front, operator.node_name.clone()));
+    front.serve_operators(operator);
+}
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        let (front, counts) = (&self.0, &self.0.counts);
+        let counters = [
+            (
+                "mainstem_mqtt_connections_total",
+                "Client connections accepted.",
+                &counts.connections,
+            ),
+            (
+                "mainstem_mqtt_refused_total",
+                "Clients that failed authentication.",
+                &counts.refused,
+            ),
+            (
+                "mainstem_mqtt_slow_consumers_total",
+                "Clients disconnected as slow consumers.",
+                &counts.slow_consumers,
+            ),
+            (
+                "mainstem_mqtt_stalled_publishers_total",
+                "Times a publisher was paused by backpressure.",
+                &counts.stalls,
+            ),
+            (
+                "mainstem_mqtt_denied_messages_total",
+                "Publishes denied by authorization.",
+                &counts.denied,
+            ),
+            (
+                "mainstem_mqtt_wills_total",
+                "Will messages published when a connection ended.",
+                &counts.wills,
+            ),
+        ];
+        let mut families: Vec<Family> = counters
+            .into_iter()
+            .map(|(name, help, counter)| {
+                Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
+            })
+            .collect();
+        let connections = front.open.count();
+        families.push(
+            Family::gauge("mainstem_mqtt_connections", "Open client connections.").with(&[], connections),
+        );
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let dropped = Family::counter(
+            "mainstem_mqtt_dropped_messages_total",
+            "Messages dropped: larger than the client's maximum packet size, expired, or over the offline session limit.",
+        )
+        .with(&[("reason", "too_large")], read(&counts.dropped))
+        .with(&[("reason", "expired")], read(&counts.expired));
+        Box::pin(async move {
+            let held = summary::held(front).await;
+            families.push(dropped.with(&[("reason", "too_many")], held.overflowed));
+            families.extend(sums(&summary::here(front).await, &held));
+            families
+        })
+    }
+}
+
+/// What is summed up when it is asked for.
+fn sums(here: &Here, held: &Held) -> Vec<Family> {
+    let gauge =
+        |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
+    let clients = Family::gauge("mainstem_mqtt_clients", "Connected clients, by protocol version.");
+    let of_version = VERSIONS.iter().zip(here.clients);
+    let clients = of_version.fold(clients, |clients, (version, count)| {
+        clients.with(&[("version", version_name(*version))], count)
+    });
+    vec![
+        clients,
+        Family::gauge(
+            "mainstem_mqtt_sessions",
+            "Persistent sessions: those connected to this node, plus offline sessions on the node that manages them.",
+        )
+        .with(&[("state", "connected")], here.kept)
+        .with(&[("state", "away")], held.away),
+        gauge(
+            "mainstem_mqtt_inflight_messages",
+            "QoS 1 and 2 messages that clients have not acknowledged.",
+            here.inflight,
+        ),
+        gauge(
+            "mainstem_mqtt_queued_messages",
+            "Messages queued in memory for clients whose in-flight window is full.",
+            here.queued,
+        ),
+        gauge("mainstem_mqtt_subscriptions", "Client subscriptions on this node.", here.subscriptions),
+        gauge(
+            "mainstem_mqtt_retained_messages",
+            "Retained messages, reported by their stream's leader.",
+            held.retained,
+        ),
+        gauge(
+            "mainstem_mqtt_stored_messages",
+            "Messages stored for sessions, reported by their stream's leader.",
+            held.messages,
+        ),
+    ]
+}

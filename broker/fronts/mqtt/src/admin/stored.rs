@@ -1,0 +1,103 @@
+//! Going through what the front's streams hold, account by account and a page at a time.
+
+use std::sync::Arc;
+
+use mainstem_core::account::Account;
+use mainstem_streams::error::Error;
+use mainstem_streams::{GetBatch, Place, StoredMessage};
+
+use crate::session::store::{Kept, Store};
+
+/// Messages that are looked at for one page, at most.
+const LOOKED_AT: usize = 10_000;
+/// Messages that are read at once.
+const PIECE: usize = 256;
+
+/// Where a page begins: at a message of an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Mark {
+    pub(crate) account: u32,
+    pub(crate) seq: u64,
+}
+
+/// What is gone through.
+pub(crate) struct Walk<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) stream: &'a Kept,
+    /// Subjects behind the stream's prefix; each message is the last of its own.
+    pub(crate) filters: Vec<String>,
+    /// One account; `None`: all.
+    pub(crate) account: Option<Arc<Account>>,
+    /// Only streams that this node answers for: so each message is found at one node.
+    pub(crate) leads: bool,
+}
+
+impl Walk<'_> {
+    /// Hands on messages from `from` on until `take` wants no more. Returns where to go on; `None`: that was all.
+    ///
+    /// # Errors
+    /// A stream can not be read now.
+    pub(crate) async fn page(
+        &self,
+        from: Mark,
+        mut take: impl FnMut(&Arc<Account>, &StoredMessage) -> bool,
+    ) -> Result<Option<Mark>, Error> {
+        let all = self.store.node.accounts.all();
+        let mut looked_at = 0;
+        for account in all.iter() {
+            let is_wanted = self.account.as_ref().is_none_or(|only| only.id == account.id);
+            if account.id.0 < from.account || !is_wanted || !self.has(account) {
+                continue;
+            }
+            let mut mark = Mark {
+                account: account.id.0,
+                seq: if account.id.0 == from.account { from.seq } else { 0 },
+            };
+            loop {
+                let get = GetBatch {
+                    subjects: self.subjects(),
+                    seq: mark.seq,
+                    batch: PIECE,
+                    ..GetBatch::default()
+                };
+                let mut batch = match self
+                    .store
+                    .streams
+                    .get_batch(&account.name, self.stream.name, &get)
+                    .await
+                {
+                    Err(Error::StreamNotFound) => break,
+                    batch => batch?,
+                };
+                let piece = batch.read().await?;
+                let Some(last) = piece.last() else { break };
+                let next_piece = last.seq + 1;
+                for stored in &piece {
+                    if !take(account, stored) {
+                        mark.seq = stored.seq;
+                        return Ok(Some(mark));
+                    }
+                }
+                mark.seq = next_piece;
+                looked_at += piece.len();
+                if looked_at >= LOOKED_AT {
+                    return Ok(Some(mark));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn has(&self, account: &Account) -> bool {
+        let (streams, name) = (&self.store.streams, self.stream.name);
+        match self.leads {
+            true => streams.place(&account.name, name) == Some(Place::Here),
+            false => streams.has_replica(&account.name, name),
+        }
+    }
+
+    fn subjects(&self) -> Vec<Box<str>> {
+        let subject = |filter: &String| format!("{}{filter}", self.stream.prefix).into();
+        self.filters.iter().map(subject).collect()
+    }
+}

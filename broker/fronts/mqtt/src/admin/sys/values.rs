@@ -1,0 +1,129 @@
+//! The topics below `$SYS/broker/` and their values, as mosquitto writes them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::load::{Load, SPANS};
+use crate::admin::summary::{self, Held, Here};
+use crate::front::{Counts, Front};
+
+const PREFIX: &str = "$SYS/broker/";
+/// Averages do not change sooner.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// What averages are kept of.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loads {
+    at: Instant,
+    loads: [Load; LOADS.len()],
+}
+
+const LOADS: [&str; 8] = [
+    "messages/received",
+    "messages/sent",
+    "publish/received",
+    "publish/sent",
+    "publish/dropped",
+    "bytes/received",
+    "bytes/sent",
+    "connections",
+];
+
+impl Loads {
+    pub(super) fn new(start: Instant) -> Self {
+        Self {
+            at: start,
+            loads: Default::default(),
+        }
+    }
+
+    fn update(&mut self, now: Instant, here: &Here, dropped: u64, connections: u64) {
+        let since = now.saturating_duration_since(self.at);
+        if since < LOOK {
+            return;
+        }
+        self.at = now;
+        let traffic = &here.traffic;
+        let counts = [
+            traffic.packets_in,
+            traffic.packets_out,
+            traffic.publishes_in,
+            traffic.publishes_out,
+            dropped,
+            traffic.bytes_in,
+            traffic.bytes_out,
+            connections,
+        ];
+        for (load, count) in self.loads.iter_mut().zip(counts) {
+            load.update(count, since);
+        }
+    }
+}
+
+/// All topics with their values now.
+pub(super) async fn now(front: &Front) -> Vec<(String, String)> {
+    let (here, held) = (summary::here(front).await, summary::held(front).await);
+    let counts = &front.counts;
+    let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+    let dropped = read(&counts.dropped) + read(&counts.expired);
+    let loads = front.sys.loads(|loads| {
+        loads.update(Instant::now(), &here, dropped, read(&counts.connections));
+        *loads
+    });
+    let mut all = vec![
+        (
+            "version".to_owned(),
+            format!("mainstem version {}", env!("CARGO_PKG_VERSION")),
+        ),
+        (
+            "uptime".to_owned(),
+            format!("{} seconds", front.sys.start.elapsed().as_secs()),
+        ),
+    ];
+    let numbers = numbers(&here, &held, counts, dropped);
+    all.extend(
+        numbers
+            .into_iter()
+            .map(|(topic, number)| (topic.to_owned(), number.to_string())),
+    );
+    for (name, load) in LOADS.iter().zip(&loads.loads) {
+        for (average, (_, span)) in load.a_minute.iter().zip(SPANS) {
+            all.push((format!("load/{name}/{span}"), format!("{average:.2}")));
+        }
+    }
+    let topics = all.into_iter();
+    topics
+        .map(|(topic, value)| (format!("{PREFIX}{topic}"), value))
+        .collect()
+}
+
+fn numbers(here: &Here, held: &Held, counts: &Counts, dropped: u64) -> Vec<(&'static str, u64)> {
+    let (traffic, connected) = (&here.traffic, here.connected());
+    let most = counts
+        .most_clients
+        .fetch_max(connected, Ordering::Relaxed)
+        .max(connected);
+    vec![
+        ("clients/connected", connected),
+        ("clients/active", connected),
+        ("clients/disconnected", held.away),
+        ("clients/inactive", held.away),
+        ("clients/total", connected + held.away),
+        ("clients/maximum", most),
+        ("clients/expired", held.expired),
+        ("messages/received", traffic.packets_in),
+        ("messages/sent", traffic.packets_out),
+        ("messages/stored", held.messages),
+        ("messages/inflight", here.inflight),
+        ("store/messages/count", held.messages),
+        ("store/messages/bytes", held.message_bytes),
+        ("publish/messages/received", traffic.publishes_in),
+        ("publish/messages/sent", traffic.publishes_out),
+        ("publish/messages/dropped", dropped),
+        ("bytes/received", traffic.bytes_in),
+        ("bytes/sent", traffic.bytes_out),
+        ("retained messages/count", held.retained),
+        ("subscriptions/count", here.subscriptions),
+        ("shared_subscriptions/count", here.shared),
+    ]
+}

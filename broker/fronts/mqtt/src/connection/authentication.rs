@@ -1,0 +1,118 @@
+//! Authentication through [`Access`](mainstem_core::auth::Access), and the re-check after a reload.
+
+use std::rc::Rc;
+
+use mainstem_core::Conn;
+use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
+use mainstem_front::login::Endpoint;
+use wire_mqtt::{Connect, ReasonCode};
+
+use crate::config::MqttConfig;
+use crate::connection::dispatch::{Step, Then};
+use crate::connection::in_process;
+use crate::connection::{Connection, WithClient};
+use crate::consume::subscribe;
+use crate::error::CloseReason;
+use crate::front::count;
+use crate::serve;
+
+pub(crate) fn endpoint<'a>(config: &'a MqttConfig, connection: &'a Connection) -> Endpoint<'a> {
+    serve::ports(config).endpoint(["MQTT", "MQTT_WS"], &connection.facts)
+}
+
+/// The name under which a principal owns sessions; `None` if it is no user.
+pub(crate) fn owner_name(principal: &Principal) -> Option<&str> {
+    principal.user().or(principal.service_name())
+}
+
+pub(crate) fn authenticate(connection: &Connection, conn: &Conn, packet: &Connect<'_>) -> Login {
+    let (front, user) = (&connection.local.front, packet.username.unwrap_or_default());
+    if in_process::is_inside(connection) {
+        return Login::Done(Ok(in_process::principal(front.node.accounts.get_or_create(user))));
+    }
+    let password = String::from_utf8_lossy(packet.password.unwrap_or_default());
+    let credentials = Credentials::password(user, &password);
+    endpoint(&front.config.load(), connection).authenticate(
+        &front.access,
+        &connection.label(conn),
+        credentials,
+    )
+}
+
+/// Calls `accepted` when the login has succeeded. The connection's next packets wait for that.
+pub(crate) fn complete<T: 'static>(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    login: Login<T>,
+    accepted: impl FnOnce(&Connection, &Rc<Conn>, T) -> Result<(), CloseReason> + 'static,
+) -> Result<(), CloseReason> {
+    let conclude = move |connection: &Connection, conn: &Rc<Conn>, outcome: Result<T, AuthError>| {
+        accepted(
+            connection,
+            conn,
+            outcome.map_err(|error| refused(connection, error))?,
+        )
+    };
+    match login {
+        Login::Done(outcome) => conclude(connection, conn, outcome),
+        Login::Pending(pending) => {
+            connection.session.borrow_mut().step = Some(Step::new(async move {
+                let outcome = pending.await;
+                let then: Then = Box::new(move |connection, conn| conclude(connection, conn, outcome));
+                then
+            }));
+            Ok(())
+        }
+    }
+}
+
+/// Counts a failed login, and returns what the client is told.
+pub(crate) fn refused(connection: &Connection, error: AuthError) -> CloseReason {
+    if !matches!(error, AuthError::Busy | AuthError::ConnectionLimit) {
+        count(&connection.local.front.counts.refused);
+    }
+    close_reason(connection, error)
+}
+
+fn close_reason(connection: &Connection, error: AuthError) -> CloseReason {
+    match error {
+        AuthError::Busy => CloseReason::code(ReasonCode::SERVER_BUSY),
+        AuthError::ConnectionLimit => CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string()),
+        // Only CONNACK has this code.
+        AuthError::Credentials if !connection.session.borrow().is_welcome => {
+            CloseReason::code(ReasonCode::BAD_USER_NAME_OR_PASSWORD)
+        }
+        _ => CloseReason::told(ReasonCode::NOT_AUTHORIZED, error.to_string()),
+    }
+}
+
+/// Applies a reloaded configuration. A connection that has no slot yet is renewed when it takes one.
+///
+/// # Errors
+/// The connection must be closed.
+pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> Result<(), CloseReason> {
+    let front = &connection.local.front;
+    let outcome = {
+        let mut session = connection.session.borrow_mut();
+        let Some(connected) = &mut session.connected else {
+            return Ok(());
+        };
+        let checked = endpoint(&front.config.load(), connection).recheck(&front.access, connected);
+        checked.map(|()| Principal::clone(connected))
+    };
+    let principal = outcome.map_err(|error| close_reason(connection, error))?;
+    connection.local.worker.set_principal(conn, &principal);
+    let has_lost_streams = connection.with_client(|client| {
+        client.max_payload = principal.max_payload();
+        client.principal = principal;
+        client.shelf.is_some() && front.store_for(&client.principal.account().name).is_none()
+    });
+    if has_lost_streams == Some(true) {
+        return Err(CloseReason::told(
+            ReasonCode::ADMINISTRATIVE_ACTION,
+            "streams are disabled for the account",
+        ));
+    }
+    subscribe::recheck(connection, conn);
+    Ok(())
+}

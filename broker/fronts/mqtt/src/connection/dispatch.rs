@@ -1,0 +1,404 @@
+//! The protocol of one connection: packets in, effects out. No IO.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use mainstem_core::account::Account;
+use mainstem_core::auth::Connected;
+use mainstem_core::{Conn, Entry, Picked, Run, Span};
+use mainstem_front::Progress;
+use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
+
+use crate::connection::scram::Scram;
+use crate::connection::{Connection, Local, WithClient};
+use crate::connection::{connect, scram};
+use crate::consume::{encoder, outbox, shared, subscribe};
+use crate::error::{CloseReason, in_connack};
+use crate::front::count;
+use crate::publish;
+use crate::publish::outcomes::{Kind, Told};
+use crate::publish::storing;
+use crate::session::client::{Client, Options};
+use crate::session::persistence;
+
+/// How often the session of a client that stays is written, so that no messages are kept for it that it has.
+const SAVED_EVERY: Duration = Duration::from_secs(300);
+
+/// Subjects of live messages that are remembered while retained ones go out. Of others, an older one may come behind.
+const MAX_LIVE: usize = 65_536;
+
+/// State of one connection's conversation.
+pub struct Session {
+    /// Since CONNECT came.
+    pub(crate) version: Option<Version>,
+    /// Since it was let in.
+    pub(crate) client: Option<Box<Client>>,
+    /// CONNACK went out.
+    pub(crate) is_welcome: bool,
+    /// While the record is on its way that lets it in.
+    pub(crate) entering: Option<Box<connect::Entering>>,
+    /// What packets wait for.
+    pub(crate) step: Option<Step>,
+    /// It named a method in CONNECT.
+    pub(crate) scram: Option<Box<Scram>>,
+    /// Since it is known who it is.
+    pub(crate) seat: Option<Seat>,
+    /// Its slot in the account's connection limit, taken after any takeover.
+    pub(crate) connected: Option<Connected>,
+    pub(crate) last_inbound: Instant,
+    /// When the client is looked after next; timers of writes come in between.
+    next_look: Instant,
+}
+
+/// A connection's place among those of its account.
+pub(crate) struct Seat {
+    pub(crate) account: Arc<Account>,
+    pub(crate) client_id: Box<str>,
+    pub(crate) user: Option<Arc<str>>,
+}
+
+/// What is done when a step is over.
+pub(crate) type Then = Box<dyn FnOnce(&Connection, &Rc<Conn>) -> Result<(), CloseReason>>;
+
+/// Something that is done elsewhere, before the next packet has its turn.
+pub(crate) struct Step(Pin<Box<dyn Future<Output = Then>>>);
+
+impl Step {
+    pub(crate) fn new(step: impl Future<Output = Then> + 'static) -> Self {
+        Self(Box::pin(step))
+    }
+
+    /// Lets the worker's other connections run before `then`.
+    pub(crate) fn next_turn(then: Then) -> Self {
+        Self::new(async move {
+            tokio::task::yield_now().await;
+            then
+        })
+    }
+}
+
+impl Session {
+    pub(crate) fn new() -> Self {
+        Self {
+            version: None,
+            client: None,
+            is_welcome: false,
+            entering: None,
+            step: None,
+            scram: None,
+            seat: None,
+            connected: None,
+            last_inbound: Instant::now(),
+            next_look: Instant::now(),
+        }
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        let is_full = self
+            .client
+            .as_ref()
+            .is_some_and(|client| client.inbound.is_full());
+        self.step.is_some() || is_full || (self.client.is_some() && !self.is_welcome)
+    }
+}
+
+/// Handles all whole packets of `data`.
+///
+/// # Errors
+/// The connection has to end.
+pub(crate) fn process(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    data: &[u8],
+    shared: Option<&Bytes>,
+) -> Result<Progress, CloseReason> {
+    let result = packets(connection, conn, data, shared);
+    // What it is closed for has come as well.
+    let used = result.as_ref().map_or(data.len(), |progress| progress.used);
+    let own = &connection.local.own;
+    own.traffic.read(used);
+    if own.spies.are_on() {
+        own.spies.took(connection, conn.id(), &data[..used]);
+    }
+    connection.local.own.batch.borrow_mut().send();
+    connection.session.borrow_mut().last_inbound = Instant::now();
+    result
+}
+
+fn packets(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    data: &[u8],
+    shared: Option<&Bytes>,
+) -> Result<Progress, CloseReason> {
+    let max_packet_bytes = connection.local.front.config.load().max_packet_bytes;
+    let (mut used, mut needs) = (0, 0);
+    while used < data.len() && !conn.is_closed() && !connection.session.borrow().is_busy() {
+        let (version, max_payload) = {
+            let session = connection.session.borrow();
+            (
+                session.version,
+                session.client.as_ref().map(|client| client.max_payload),
+            )
+        };
+        let (is_known, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
+        let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
+            Ok(Parsed::Packet(packet, len)) => (packet, len),
+            Ok(Parsed::Incomplete { total }) => {
+                needs = total;
+                break;
+            }
+            Err(error) if version.is_none() && !connect::is_answered(error.code) => {
+                // As other brokers do: whoever sends such a CONNECT is no client of MQTT, and gets no answer in its words.
+                tracing::info!("{} - {error}", connection.label(conn));
+                return Err(error.into());
+            }
+            Err(error) => {
+                let mut session = connection.session.borrow_mut();
+                session.version = session.version.or(error.version);
+                return Err(error.into());
+            }
+        };
+        match (&packet, version) {
+            (Packet::Auth(_) | Packet::Disconnect(_), _) => used += len,
+            (_, Some(_)) if !is_known => {
+                let why = "only AUTH is allowed before CONNACK";
+                return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
+            }
+            (Packet::Publish(message), Some(version)) if publish::is_plain(message, max_payload) => {
+                let bounds = (version, max_packet_bytes, max_payload);
+                used = publish::run(connection, conn, (data, shared), (used, len), message, bounds)?;
+                continue;
+            }
+            _ => used += len,
+        }
+        connection.local.own.traffic.took(&packet);
+        one(connection, conn, &packet)?;
+    }
+    Ok(Progress { used, needs })
+}
+
+fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<(), CloseReason> {
+    match packet {
+        Packet::Connect(packet) => connect::connect(connection, conn, packet)?,
+        Packet::Publish(packet) => publish::publish(connection, conn, packet)?,
+        Packet::PubAck(ack) => outbox::acknowledged(connection, conn, ack.id),
+        Packet::PubRec(ack) => outbox::received(connection, conn, ack.id, ack.code),
+        Packet::PubRel(ack) => publish::released(connection, conn, ack.id),
+        Packet::PubComp(ack) => outbox::acknowledged(connection, conn, ack.id),
+        Packet::Subscribe(packet) => subscribe::subscribe(connection, conn, packet)?,
+        Packet::Unsubscribe(packet) => subscribe::unsubscribe(connection, conn, packet),
+        Packet::PingReq => connection.local.worker.enqueue(conn, encode::pingresp),
+        Packet::Disconnect(packet) => {
+            if let Some(expiry_s) = packet.session_expiry_s {
+                let most = connection.local.front.config.load().max_session_expiry_s;
+                let is_raised = connection.with_client(|client| {
+                    let is_raised = client.expiry_s == 0 && expiry_s > 0;
+                    client.expiry_s = expiry_s.min(most);
+                    is_raised
+                });
+                if is_raised == Some(true) {
+                    return Err(CloseReason::code(ReasonCode::PROTOCOL_ERROR));
+                }
+            }
+            let with_will = packet.code == ReasonCode::DISCONNECT_WITH_WILL_MESSAGE;
+            return Err(CloseReason::Disconnected { with_will });
+        }
+        Packet::Auth(packet) => scram::auth(connection, conn, packet)?,
+    }
+    Ok(())
+}
+
+/// Goes on when what packets waited for is there.
+pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+    let then = {
+        let mut session = connection.session.borrow_mut();
+        let Some(step) = &mut session.step else {
+            // Whoever answers the client wakes the connection.
+            return if session.is_busy() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            };
+        };
+        let then = ready!(step.0.as_mut().poll(cx));
+        session.step = None;
+        then
+    };
+    if let Err(reason) = then(connection, conn) {
+        connection.close(reason);
+    }
+    connection.local.own.batch.borrow_mut().send();
+    connection.local.worker.finish_batch();
+    Poll::Ready(())
+}
+
+/// Streams have said what became of publishes of this worker's connections.
+pub(crate) fn told(local: &Rc<Local>, told: &[Told]) {
+    for (ticket, result) in told {
+        let Some(pair) = local.pair(ticket.conn) else {
+            continue;
+        };
+        match ticket.kind {
+            Kind::Inbound => storing::told(&pair.connection, &pair.conn, ticket.number, result),
+            Kind::Record => persistence::told(&pair.connection, &pair.conn, result),
+            Kind::Cleared => storing::cleared(&pair.connection, &pair.conn, ticket.number, result),
+        }
+    }
+}
+
+/// What a subscription gets of a live run: no message that comes from the stream as well, none that is too long for the client.
+pub(crate) fn pick(
+    connection: &Connection,
+    run: &Run<'_>,
+    id: &[u8],
+    own: bool,
+    out: &mut Vec<u8>,
+) -> Picked {
+    if shared::is_inbox(id) {
+        shared::arrive(connection, run, id);
+        return Picked::Written(0);
+    }
+    let options = Options::of_id(id);
+    if (own && options.no_local) || (options.is_wild && run.subject.first() == Some(&b'$')) {
+        return Picked::Written(0);
+    }
+    let session = connection.session.try_borrow();
+    // Until CONNACK the client is offline, and misses live messages.
+    if session.as_ref().is_ok_and(|session| !session.is_welcome) {
+        return Picked::Written(0);
+    }
+    let client = session
+        .as_ref()
+        .ok()
+        .and_then(|session| session.client.as_deref());
+    let Some(client) = client else { return Picked::All };
+    if let Some(live) = &mut *client.live.borrow_mut()
+        && live.len() < MAX_LIVE
+    {
+        live.insert(run.subject.into());
+    }
+    // On a captured subject, a NATS reply subject is for the PubAck. Other reply addresses are in the headers.
+    let hides_reply = run.entries.iter().any(|entry| !entry.reply.is_empty())
+        && client
+            .shelf
+            .as_ref()
+            .is_some_and(|shelf| shelf.routes.is_captured(run.subject));
+    // Its session gets it from the stream.
+    let is_fed = |entry: &Entry| {
+        (hides_reply && !entry.reply.is_empty())
+            || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize])
+    };
+    let is_any_fed = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_fed);
+    let mut aliases = client.own_aliases.borrow_mut();
+    if !is_any_fed && !hides_reply && !aliases.are_wanted() && client.max_packet_bytes == usize::MAX {
+        return Picked::All;
+    }
+    let mut written = 0;
+    for entry in run.entries {
+        if is_any_fed && is_fed(entry) {
+            continue;
+        }
+        let entry = &if hides_reply {
+            Entry {
+                reply: Span::default(),
+                ..*entry
+            }
+        } else {
+            *entry
+        };
+        let encoder = encoder::of(client.version);
+        match encoder.one(out, (run, entry), id, &mut aliases, client.max_packet_bytes) {
+            true => written += 1,
+            false => count(&connection.local.front.counts.dropped),
+        }
+    }
+    Picked::Written(written)
+}
+
+/// A time that was scheduled has come; which one is seen by looking.
+pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
+    let now = Instant::now();
+    if connection
+        .write_deadline()
+        .is_some_and(|deadline| now >= deadline)
+    {
+        return connection.close(CloseReason::WriteDeadline);
+    }
+    connection.watch_write(conn.id());
+    if now >= connection.session.borrow().next_look {
+        look(connection, conn, now);
+    }
+}
+
+/// Looks whether the client is still there, and says when that is looked at next.
+pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
+    let (is_waiting, last_inbound, patience) = {
+        let session = connection.session.borrow();
+        let patience = session.client.as_ref().map(|client| client.patience);
+        (session.step.is_some(), session.last_inbound, patience)
+    };
+    let next = match patience {
+        // A password may wait for its check, and streams for their leader.
+        None if is_waiting => now + SAVED_EVERY,
+        None => {
+            let limit = connection.local.front.config.load().connect_timeout_ms;
+            let deadline = connection.facts.start + Duration::from_millis(limit);
+            if now >= deadline {
+                return connection.close(CloseReason::told(
+                    ReasonCode::PROTOCOL_ERROR,
+                    "timed out waiting for CONNECT or AUTH (mqtt.connect_timeout)",
+                ));
+            }
+            deadline
+        }
+        Some(None) => now + SAVED_EVERY,
+        Some(Some(patience)) if now >= last_inbound + patience => {
+            return connection.close(CloseReason::code(ReasonCode::KEEP_ALIVE_TIMEOUT));
+        }
+        Some(Some(patience)) => last_inbound + patience,
+    };
+    connection.session.borrow_mut().next_look = next;
+    connection.local.timers.schedule(next, conn.id());
+    let is_due = connection.with_client(|client| client.saved.is_due(now, SAVED_EVERY));
+    if is_due == Some(true) {
+        persistence::save(connection, conn, None);
+        connection.local.own.batch.borrow_mut().send();
+    }
+}
+
+/// The last words: CONNACK to whom is not let in, DISCONNECT to a client of 5.0.
+pub(crate) fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+    let CloseReason::Told { code, why } = reason else {
+        return;
+    };
+    let (version, is_welcome) = {
+        let session = connection.session.borrow();
+        (session.version, session.is_welcome)
+    };
+    let why = if why == code.name() { "" } else { &**why };
+    let worker = &connection.local.worker;
+    match version {
+        None if *code == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
+            worker.enqueue(conn, |out| {
+                encode::connack(out, Version::V3_1_1, false, *code, &Default::default());
+            });
+        }
+        None => {}
+        Some(Version::V5) if is_welcome => {
+            worker.enqueue(conn, |out| encode::disconnect(out, *code, "", None));
+        }
+        Some(version) if !is_welcome => worker.enqueue(conn, |out| {
+            let properties = encode::ConnAck {
+                reason: why,
+                ..Default::default()
+            };
+            encode::connack(out, version, false, in_connack(*code), &properties);
+        }),
+        Some(_) => {}
+    }
+}

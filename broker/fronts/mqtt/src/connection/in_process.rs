@@ -1,0 +1,232 @@
+//! Clients inside this process, such as bridges: each has a socket of its own, and is not asked who it is.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_core::account::Account;
+use mainstem_core::auth::Principal;
+use mainstem_core::subject;
+use mainstem_net::Accepted;
+use mainstem_streams::error::Error;
+use mainstem_streams::{InfoOptions, Place};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use wire_mqtt::Version;
+
+use crate::admin::clients;
+use crate::connection::dispatch::Session;
+use crate::connection::{Connection, Local, WithClient};
+use crate::consume::message::Way;
+use crate::front::Front;
+use crate::session::client::{Alias, Subjects, is_wild};
+use crate::session::persistence;
+use crate::session::record::Record;
+use crate::session::store::{SESSIONS, session_subject};
+
+/// Whose sessions they are. No configured user has a blank in its name.
+pub(crate) const USER: &str = "a part of the broker";
+/// What stands where other connections have their peer's address. No packet comes from there.
+const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+/// Which node does the work that only one may do for the sessions of an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keeper {
+    /// This one: it leads the stream of the account's sessions.
+    Here,
+    Elsewhere,
+    /// None, for now.
+    Nobody,
+}
+
+/// What a client finds again of its session.
+#[derive(Clone, Debug, Default)]
+pub struct Kept {
+    /// Its filters, with their QoS.
+    pub filters: Vec<(String, u8)>,
+    /// Ids of messages of QoS 2 that it has sent and not released.
+    pub received: Vec<u16>,
+}
+
+/// The connection was made by [`Front::connect_inside`].
+pub(crate) fn is_inside(connection: &Connection) -> bool {
+    connection.facts.peer == NOWHERE
+}
+
+/// The principal of clients inside this process.
+pub(crate) fn principal(account: Arc<Account>) -> Principal {
+    Principal::service(USER, account, None)
+}
+
+impl Front {
+    /// A connection to this front that needs no listener, no password and no permissions. CONNECT names the account as its user.
+    ///
+    /// # Errors
+    /// The system has no more sockets.
+    pub async fn connect_inside(self: &Arc<Self>) -> io::Result<TcpStream> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let client = TcpStream::connect(listener.local_addr()?).await?;
+        let own = client.local_addr()?;
+        let served = loop {
+            // Whoever else has found the port is let go.
+            let (stream, peer) = listener.accept().await?;
+            if peer == own {
+                break stream;
+            }
+        };
+        client.set_nodelay(true)?;
+        served.set_nodelay(true)?;
+        let accepted = Accepted {
+            local: served.local_addr()?,
+            stream: served.into_std()?,
+            place: None,
+            peer: NOWHERE,
+            layers: None,
+            tls: None,
+            ws: None,
+            early: Vec::new(),
+            state: None,
+        };
+        mainstem_front::accept::hand_over::<Session>(self, accepted);
+        Ok(client)
+    }
+
+    /// Where the sessions of an account are looked after. Its streams are made if they are not there yet.
+    #[crate::boxed]
+    pub async fn keeper(&self, account: &str) -> Keeper {
+        // A node that is alone and stores nothing.
+        let Some(store) = self.store() else {
+            return Keeper::Here;
+        };
+        if !store.streams.is_enabled(account) && !store.streams.is_clustered() {
+            return Keeper::Here;
+        }
+        if store.streams.place(account, SESSIONS.name).is_none() {
+            let account = self.node.accounts.get_or_create(account);
+            if let Err(error) = store.shelf(&account).await {
+                tracing::debug!(
+                    account = account.name,
+                    "session store is not available yet: {error}"
+                );
+            }
+        }
+        match store.streams.place(account, SESSIONS.name) {
+            Some(Place::Here) => Keeper::Here,
+            Some(Place::There(_)) => Keeper::Elsewhere,
+            Some(Place::Nowhere) | None => Keeper::Nobody,
+        }
+    }
+
+    /// A number that only this cluster has, the same on all of its nodes and after each start. `None`: nothing is stored.
+    #[crate::boxed]
+    pub async fn origin(&self, account: &str) -> Option<u64> {
+        let store = self.store_for(account)?;
+        let options = InfoOptions::default();
+        let info = store.streams.stream_info(account, SESSIONS.name, &options);
+        Some(info.await.ok()?.created_ns)
+    }
+
+    /// What is kept of a session.
+    pub async fn kept(&self, account: &str, client_id: &str) -> Kept {
+        let record = self.record(account, client_id).await.unwrap_or_default();
+        let filters = record.subscriptions.into_iter();
+        Kept {
+            filters: filters
+                .map(|(filter, options)| (filter.into(), options.qos as u8))
+                .collect(),
+            received: record.received.into_iter().map(|(id, _)| id).collect(),
+        }
+    }
+
+    /// Messages that a session has not acknowledged. Those of its own that it does not get may be counted with them. `None`: this
+    /// node can not count them now.
+    pub async fn waiting(&self, account: &str, client_id: &str) -> Option<u64> {
+        match self.record(account, client_id).await {
+            Some(record) => {
+                let behind = self.behind(account, &record).await.ok()?;
+                Some(behind + record.open.len() as u64)
+            }
+            None => Some(0),
+        }
+    }
+
+    #[crate::boxed]
+    async fn behind(&self, account: &str, record: &Record) -> Result<u64, Error> {
+        let Some(store) = self.store_for(account) else {
+            return Ok(0);
+        };
+        let filters: Vec<Vec<u8>> = record.stored_filters().collect();
+        clients::waiting(&store, account, &filters, record.cursor).await
+    }
+
+    /// A session as it stands: that of a connected client from its connection, else as it was stored.
+    #[crate::boxed]
+    async fn record(&self, account: &str, client_id: &str) -> Option<Record> {
+        let key = (self.node.accounts.get_or_create(account).id, client_id.into());
+        let look = move |_: &_| {
+            let local = Local::current()?;
+            let conn = *local.own.clients.borrow().get(&key)?;
+            let connection = local.pair(conn)?.connection;
+            connection.with_client(|client| persistence::record(&connection, client))
+        };
+        if let Some(record) = self.node.ask_all(look).await.into_iter().flatten().next() {
+            return Some(record);
+        }
+        let store = self.store_for(account)?;
+        let key = String::from_utf8_lossy(&session_subject(client_id)).into_owned();
+        let stored = store.table(account, &SESSIONS).get(&key).await;
+        Record::decode(&stored.ok()??.payload)
+    }
+
+    /// Hands out the retained messages that match a filter, as PUBLISH packets of MQTT 5 with QoS 0. It waits where `to` is full.
+    ///
+    /// # Errors
+    /// They can not be read.
+    #[crate::boxed]
+    pub async fn retained(
+        &self,
+        account: &str,
+        filters: &[String],
+        to: &mpsc::Sender<Bytes>,
+    ) -> Result<(), Error> {
+        let Some(store) = self.store_for(account) else {
+            return Ok(());
+        };
+        let shelf = store.shelf(&self.node.accounts.get_or_create(account)).await?;
+        let principal = principal(Arc::clone(&shelf.account));
+        let way = Way {
+            retain: true,
+            ..Way::default()
+        };
+        for filter in filters {
+            let Some(subjects) = Subjects::of(filter, subject::MAX_TOKENS) else {
+                continue;
+            };
+            let wild = is_wild(filter);
+            let mut so_far = None;
+            loop {
+                let (messages, piece) = store.retained(&shelf, &subjects.filters, so_far.as_ref()).await?;
+                for message in messages {
+                    let mut packet = Vec::new();
+                    let encoded = message.encode(
+                        &principal,
+                        &mut packet,
+                        (Version::V5, Alias::None),
+                        &way,
+                        (0, false),
+                    );
+                    let is_hidden = wild && message.subject.first() == Some(&b'$');
+                    if encoded.is_ok() && !is_hidden && to.send(packet.into()).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                if !piece.is_cut {
+                    break;
+                }
+                so_far = Some(piece);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! MQTT on the connections that all fronts share.
+
+pub(crate) mod authentication;
+pub(crate) mod connect;
+pub(crate) mod disconnect;
+pub(crate) mod dispatch;
+pub(crate) mod in_process;
+pub(crate) mod options;
+pub(crate) mod scram;
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::io::IoSlice;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::account::AccountId;
+use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_front::Progress;
+use mainstem_streams::{FrontId, PublishBatch};
+use wire_mqtt::ReasonCode;
+
+use crate::admin::sys::Watchers;
+use crate::admin::trace::Spies;
+use crate::admin::traffic::Traffic;
+use crate::connection::dispatch::Session;
+use crate::consume::encoder;
+use crate::consume::feed::Interests;
+use crate::consume::shared::Arrived;
+use crate::error::CloseReason;
+use crate::front::{Front, count};
+use crate::session::client::Client;
+
+pub(crate) type Connection = mainstem_front::Connection<Session>;
+/// The front on one worker.
+pub type Local = mainstem_front::Local<Session>;
+
+/// What the front has on each worker.
+pub struct Own {
+    /// Connections by their clients' ids.
+    pub(crate) clients: RefCell<HashMap<(AccountId, Box<str>), u64, foldhash::fast::RandomState>>,
+    pub(crate) interests: Interests,
+    /// Members of groups.
+    pub(crate) sharing: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
+    /// What groups' consumers sent them.
+    pub(crate) arrived: RefCell<Vec<Arrived>>,
+    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    pub(crate) batch: RefCell<PublishBatch>,
+    pub(crate) traffic: Traffic,
+    pub(crate) spies: Spies,
+    pub(crate) watchers: Watchers,
+}
+
+impl Default for Own {
+    fn default() -> Self {
+        Self {
+            clients: RefCell::default(),
+            interests: Interests::default(),
+            sharing: RefCell::default(),
+            arrived: RefCell::default(),
+            batch: RefCell::new(PublishBatch::of(FrontId::MQTT)),
+            traffic: Traffic::default(),
+            spies: Spies::default(),
+            watchers: Watchers::default(),
+        }
+    }
+}
+
+/// What sessions add to a connection.
+pub(crate) trait WithClient {
+    /// Looks at the client, if it was let in. Nothing may be delivered meanwhile.
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+}
+
+impl mainstem_front::Session for Session {
+    type Front = Front;
+    type Close = CloseReason;
+    type Greeting = ();
+    type Own = Own;
+
+    fn new(_front: &Arc<Front>, _greeting: Option<()>) -> Self {
+        Self::new()
+    }
+
+    fn encoder() -> &'static dyn Encoder {
+        &encoder::V3
+    }
+
+    fn kind(is_websocket: bool) -> &'static str {
+        if is_websocket { "mid_ws" } else { "mid" }
+    }
+
+    fn label(&self) -> String {
+        match &self.client {
+            Some(client) => format!(" - {:?}", client.id),
+            None => String::new(),
+        }
+    }
+
+    fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
+        let front = &connection.local.front;
+        count(&front.counts.connections);
+        let now = front.open.count() as u64;
+        front.counts.most_clients.fetch_max(now, Ordering::Relaxed);
+        tracing::debug!("{} - client connection created", connection.label(conn));
+        let config = front.config.load();
+        if config.max_connections > 0 && front.open.count() > config.max_connections {
+            tracing::error!(
+                "{} - maximum connections exceeded (mqtt.max_connections)",
+                connection.label(conn)
+            );
+            return connection.close(CloseReason::code(ReasonCode::QUOTA_EXCEEDED));
+        }
+        let timeout = Duration::from_millis(config.connect_timeout_ms);
+        let timers = &connection.local.timers;
+        timers.schedule(connection.facts.start + timeout, conn.id());
+    }
+
+    #[inline]
+    fn process(
+        connection: &Connection,
+        conn: &Rc<Conn>,
+        data: &[u8],
+        shared: Option<&Bytes>,
+    ) -> Result<Progress, CloseReason> {
+        dispatch::process(connection, conn, data, shared)
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_busy()
+    }
+
+    fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+        dispatch::poll_resume(connection, conn, cx)
+    }
+
+    fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
+        dispatch::on_timer(connection, conn);
+    }
+
+    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        dispatch::farewell(connection, conn, reason);
+    }
+
+    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        disconnect::closed(connection, conn, reason);
+    }
+
+    #[inline]
+    fn sent(connection: &Connection, slices: &[IoSlice<'_>], count: usize) {
+        let own = &connection.local.own;
+        own.traffic.wrote(count);
+        if own.spies.are_on() {
+            own.spies.gave(connection, slices, count);
+        }
+    }
+
+    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], own: bool, out: &mut Vec<u8>) -> Picked {
+        let picked = dispatch::pick(connection, run, id, own, out);
+        connection.local.own.traffic.gave(match picked {
+            Picked::All => run.entries.len(),
+            Picked::Written(count) => count,
+        });
+        picked
+    }
+}
+
+impl WithClient for Connection {
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(look)
+    }
+}

@@ -1,0 +1,87 @@
+//! What a client asks for in CONNECT.
+
+use wire_mqtt::{Connect, ReasonCode, Version};
+
+use crate::connection::Connection;
+use crate::error::CloseReason;
+use crate::publish::Summary;
+use crate::publish::will::Will;
+
+/// What a client wants, kept while it is found out who it is.
+#[derive(Clone)]
+pub(crate) struct Hello {
+    pub(crate) version: Version,
+    pub(crate) id: Box<str>,
+    pub(crate) is_assigned: bool,
+    pub(crate) is_bridge: bool,
+    pub(crate) clean_start: bool,
+    pub(crate) keep_alive_s: u16,
+    pub(crate) expiry_s: u32,
+    pub(crate) receive_maximum: u16,
+    pub(crate) max_packet_bytes: usize,
+    pub(crate) topic_alias_maximum: u16,
+    pub(crate) will: Option<Will>,
+    pub(crate) will_summary: Option<Summary>,
+    pub(crate) shortened: Shortened,
+}
+
+/// What the client gets less of than it wanted.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Shortened {
+    pub(crate) keep_alive: bool,
+    pub(crate) expiry: bool,
+}
+
+pub(crate) fn hello(connection: &Connection, packet: &Connect<'_>) -> Result<Hello, CloseReason> {
+    let config = connection.local.front.config.load();
+    let is_v5 = packet.version == Version::V5;
+    let is_assigned = packet.client_id.is_empty();
+    if is_assigned && !is_v5 && !packet.clean_start {
+        return Err(CloseReason::code(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID));
+    }
+    let id = match is_assigned {
+        true => assigned_id().into(),
+        false => packet.client_id.into(),
+    };
+    let wanted_s = match (is_v5, packet.clean_start) {
+        (true, _) => packet.session_expiry_s,
+        (false, true) => 0,
+        (false, false) => u32::MAX,
+    };
+    let most = config.max_keep_alive_s;
+    let is_too_long = most > 0 && (packet.keep_alive_s == 0 || packet.keep_alive_s > most);
+    Ok(Hello {
+        version: packet.version,
+        id,
+        is_assigned,
+        is_bridge: packet.is_bridge,
+        clean_start: packet.clean_start,
+        keep_alive_s: if is_too_long { most } else { packet.keep_alive_s },
+        expiry_s: wanted_s.min(config.max_session_expiry_s),
+        receive_maximum: packet.receive_maximum.min(config.max_inflight),
+        max_packet_bytes: match packet.max_packet_bytes {
+            u32::MAX => usize::MAX,
+            bytes => bytes as usize,
+        },
+        topic_alias_maximum: packet.topic_alias_maximum,
+        will: packet.will.as_ref().map(Will::from),
+        will_summary: packet
+            .will
+            .as_ref()
+            .map(|will| Summary::of(will.payload, will.properties)),
+        shortened: Shortened {
+            keep_alive: is_too_long,
+            expiry: wanted_s > config.max_session_expiry_s,
+        },
+    })
+}
+
+/// An id for a client that has none, as long as a UUID.
+fn assigned_id() -> String {
+    let [a, b, c, d]: [u16; 4] = rand::random();
+    let (first, last): (u32, u64) = rand::random();
+    format!(
+        "auto-{first:08x}-{a:04x}-{b:04x}-{c:04x}-{d:04x}{:08x}",
+        last >> 32
+    )
+}

@@ -1,0 +1,129 @@
+//! Live messages as PUBLISH packets.
+
+use std::cell::RefCell;
+
+use mainstem_core::{Encoder, Entry, Run};
+use mainstem_front::address;
+use mainstem_message::mqtt;
+use wire_mqtt::{Property, QoS, Version, encode};
+
+use crate::session::client::{Alias, Aliases, Options};
+
+/// How deliveries are written to clients of one kind. It has a value, so that each kind has an address of its own.
+pub(crate) struct PublishEncoder(Version);
+
+pub(crate) static V3: PublishEncoder = PublishEncoder(Version::V3_1_1);
+pub(crate) static V5: PublishEncoder = PublishEncoder(Version::V5);
+
+pub(crate) fn of(version: Version) -> &'static PublishEncoder {
+    match version {
+        Version::V5 => &V5,
+        _ => &V3,
+    }
+}
+
+thread_local! {
+    /// Room for a topic.
+    static TOPIC: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Sets `topic` to the subject's topic, or empties it if the subject has no valid one.
+pub(crate) fn set_topic(subject: &[u8], topic: &mut Vec<u8>) {
+    topic.clear();
+    if !address::to_topic(subject, topic) || topic.len() > usize::from(u16::MAX) {
+        topic.clear();
+    }
+}
+
+/// `None` if the subject has no topic.
+fn with_topic<R>(subject: &[u8], write: impl FnOnce(&[u8]) -> R) -> Option<R> {
+    TOPIC.with_borrow_mut(|topic| {
+        set_topic(subject, topic);
+        (!topic.is_empty()).then(|| write(topic))
+    })
+}
+
+impl PublishEncoder {
+    /// One message, whose topic may have a number; false: it has no topic or exceeds `most` bytes, and nothing is written.
+    pub(crate) fn one(
+        &self,
+        out: &mut Vec<u8>,
+        (run, entry): (&Run<'_>, &Entry),
+        id: &[u8],
+        aliases: &mut Aliases,
+        most: usize,
+    ) -> bool {
+        let before = out.len();
+        with_topic(run.subject, |topic| {
+            let alias = aliases.of(topic);
+            self.put_head(out, run, entry, (topic, alias), Options::of_id(id));
+            out.extend_from_slice(&run.body(entry)[entry.header_len as usize..]);
+            let fits = out.len() - before <= most;
+            if !fits {
+                out.truncate(before);
+                aliases.take_back(topic, alias);
+            }
+            fits
+        })
+        .unwrap_or(false)
+    }
+
+    fn put_head(
+        &self,
+        out: &mut Vec<u8>,
+        run: &Run<'_>,
+        entry: &Entry,
+        (topic, alias): (&[u8], Alias),
+        options: Options,
+    ) {
+        let header_len = entry.header_len as usize;
+        let (mut retain, mut properties) = (false, Vec::new());
+        alias.encode(&mut properties);
+        if options.subscription_id != 0 {
+            encode::subscription_id(&mut properties, options.subscription_id);
+        }
+        if (header_len > 0 || !entry.reply.is_empty())
+            && (self.0 == Version::V5 || options.retain_as_published)
+        {
+            let decoded = mqtt::decode(&run.body(entry)[..header_len], run.reply(entry));
+            retain = options.retain_as_published && decoded.envelope.retain;
+            if let Some(seconds) = decoded.expiry_s {
+                encode::property(&mut properties, &Property::ExpiryS(seconds));
+            }
+            properties.extend_from_slice(&decoded.properties);
+        }
+        let head = encode::Head {
+            dup: false,
+            qos: QoS::AtMostOnce,
+            retain,
+            topic: alias.topic(topic),
+            id: 0,
+        };
+        encode::publish_head(out, self.0, &head, &properties, entry.body.len() - header_len);
+    }
+}
+
+impl Encoder for PublishEncoder {
+    fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
+        let options = Options::of_id(id);
+        with_topic(run.subject, |topic| {
+            for entry in run.entries {
+                self.put_head(out, run, entry, (topic, Alias::None), options);
+                out.extend_from_slice(&run.body(entry)[entry.header_len as usize..]);
+            }
+        });
+    }
+
+    fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
+        let options = Options::of_id(id);
+        let written = with_topic(run.subject, |topic| {
+            self.put_head(out, run, entry, (topic, Alias::None), options)
+        });
+        // Without a topic, the whole body is skipped.
+        written.map_or(entry.body.len(), |()| entry.header_len as usize)
+    }
+
+    fn tail(&self) -> &'static [u8] {
+        b""
+    }
+}

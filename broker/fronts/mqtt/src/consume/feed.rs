@@ -1,0 +1,198 @@
+//! From the stream of messages to the sessions of this node: it is read once, and fanned out on each worker.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_core::Node;
+use mainstem_core::account::AccountId;
+use mainstem_core::interest::{Trie, Value};
+use mainstem_streams::error::Error;
+
+use crate::connection::Local;
+use crate::consume::message::{Message, Way};
+use crate::consume::outbox;
+use crate::session::client::Options;
+use crate::session::store::{MESSAGES, Shelf, Store};
+
+/// Messages that go to the workers together, at most.
+const BATCH: usize = 1_024;
+/// Until a replica that was not there is asked for again.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What the sessions of one account on one worker want from the stream.
+#[derive(Default)]
+pub(crate) struct Interest {
+    trie: Trie<Targets>,
+    /// Messages below this do not come any more.
+    pub(crate) position: u64,
+}
+
+#[derive(Clone, Default)]
+struct Targets(Vec<Target>);
+
+#[derive(Clone, Copy)]
+struct Target {
+    conn: u64,
+    /// The client's mark.
+    client: u32,
+    options: Options,
+    /// Messages up to this were there before the subscription.
+    since: u64,
+}
+
+impl Target {
+    fn is(&self, conn: u64, is_above: bool) -> bool {
+        self.conn == conn && self.options.is_above == is_above
+    }
+}
+
+impl Value for Targets {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Interest {
+    pub(crate) fn add(&mut self, filter: &[u8], (conn, client): (u64, u32), options: Options, since: u64) {
+        self.trie.update(filter, |targets| {
+            targets.0.retain(|target| !target.is(conn, options.is_above));
+            targets.0.push(Target {
+                conn,
+                client,
+                options,
+                since,
+            });
+        });
+    }
+
+    pub(crate) fn remove(&mut self, filter: &[u8], conn: u64, is_above: bool) {
+        self.trie.update(filter, |targets| {
+            targets.0.retain(|target| !target.is(conn, is_above));
+        });
+    }
+
+    /// Who gets a message, and how: once a connection, with the best quality that it asked for.
+    fn targets(&self, message: &Message) -> Vec<(u64, Way)> {
+        let is_special = message.subject.first() == Some(&b'$');
+        let mut found: Vec<(u64, Way)> = Vec::new();
+        let mut may_repeat = false;
+        self.trie.visit(&message.subject, &mut |targets| {
+            // `a` and `a/#` of one client both stand at `a`.
+            may_repeat |= !found.is_empty() || targets.0.iter().any(|target| target.options.is_above);
+            for target in &targets.0 {
+                let is_own = target.options.no_local && message.publisher == Some(target.client);
+                if is_own || (is_special && target.options.is_wild) || message.seq <= target.since {
+                    continue;
+                }
+                found.push((target.conn, Way::new(message, target.options)));
+            }
+        });
+        if may_repeat {
+            found.sort_by_key(|(conn, _)| *conn);
+            found.dedup_by(|(conn, way), (first, widest)| {
+                let is_same = conn == first;
+                if is_same {
+                    widest.join(std::mem::take(way));
+                }
+                is_same
+            });
+        }
+        found
+    }
+}
+
+impl Way {
+    pub(crate) fn new(message: &Message, options: Options) -> Self {
+        let id = options.subscription_id;
+        Self {
+            qos: message.qos.min(options.qos),
+            retain: message.is_retained || (message.was_retained && options.retain_as_published),
+            subscription_ids: Some(id).filter(|id| *id != 0).into_iter().collect(),
+            share: None,
+            group: None,
+        }
+    }
+
+    pub(crate) fn widen(&mut self, message: &Message, options: Options) {
+        self.join(Self::new(message, options));
+    }
+
+    fn join(&mut self, other: Self) {
+        self.qos = self.qos.max(other.qos);
+        self.retain |= other.retain;
+        self.subscription_ids.extend(other.subscription_ids);
+    }
+}
+
+/// Interests of a worker, by account.
+pub(crate) type Interests = RefCell<HashMap<AccountId, Interest>>;
+
+/// Reads the stream for as long as there is a store.
+pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
+    let account = shelf.account.name.clone();
+    loop {
+        let Some(strong) = store.upgrade() else { return };
+        let node = Arc::clone(&strong.node);
+        let growing = MESSAGES.schema().watch(&strong.streams, &account, from);
+        drop(strong);
+        if let Err(Error::StreamNotFound) = growing {
+            // Somebody has deleted it: the next client has another one made.
+            if let Some(store) = store.upgrade() {
+                store.forget_shelf(&account);
+            }
+            return;
+        }
+        // The stream may be a new one in the place of a longer one.
+        hand_to_all(&node, &shelf, Arc::default(), from).await;
+        if let Ok(mut growing) = growing {
+            while let Ok(stored) = growing.next(BATCH).await {
+                from = growing.position();
+                let messages = stored
+                    .iter()
+                    .map(|stored| Message::new(stored, MESSAGES.prefix, false));
+                let messages: Arc<[Arc<Message>]> = messages.map(Arc::new).collect();
+                hand_to_all(&node, &shelf, messages, from).await;
+            }
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns when all workers have these messages.
+async fn hand_to_all(node: &Node, shelf: &Shelf, messages: Arc<[Arc<Message>]>, next: u64) {
+    let account = shelf.account.id;
+    let hand = move |_: &_| {
+        if let Some(local) = Local::current() {
+            hand_out(&local, account, &messages, next);
+        }
+    };
+    node.ask_all(hand).await;
+}
+
+/// Gives messages to the sessions of this worker. `next`: those below it have come, also where nobody wanted them: who comes
+/// later goes on from there.
+fn hand_out(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
+    for message in messages {
+        let targets = match local.own.interests.borrow().get(&account) {
+            Some(interest) => interest.targets(message),
+            None => break,
+        };
+        for (conn, way) in targets {
+            if let Some(pair) = local.pair(conn) {
+                outbox::offer(&pair.connection, &pair.conn, message, way);
+            }
+        }
+    }
+    local
+        .own
+        .interests
+        .borrow_mut()
+        .entry(account)
+        .or_default()
+        .position = next;
+    local.own.batch.borrow_mut().send();
+    local.worker.finish_batch();
+}

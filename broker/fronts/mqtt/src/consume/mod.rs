@@ -1,0 +1,13 @@
+//! Subscriptions, and the delivery of live, stored and retained messages.
+
+pub(crate) mod backlog;
+pub(crate) mod encoder;
+pub(crate) mod feed;
+pub(crate) mod filter_index;
+pub(crate) mod message;
+pub(crate) mod outbox;
+pub(crate) mod pulls;
+pub(crate) mod retained;
+pub(crate) mod shared;
+pub(crate) mod shared_groups;
+pub(crate) mod subscribe;

@@ -1,0 +1,343 @@
+//! Messages of QoS 1 and 2 on their way to a client: as many under way as it takes, some that wait here, and the rest in the log.
+
+use std::collections::{HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use wire_mqtt::{QoS, ReasonCode, encode};
+
+use crate::connection::{Connection, WithClient};
+use crate::consume::message::{Message, Undeliverable, Way, is_of_log};
+use crate::consume::shared::{self, Held};
+use crate::consume::{backlog, retained};
+use crate::front::count;
+use crate::session::client::Client;
+use crate::session::persistence::{self, After};
+use crate::session::record::Open;
+use crate::session::store::Again;
+
+/// Acknowledgements that may be forgotten with the process: so many messages come again.
+const UNSAVED: u32 = 64;
+
+#[derive(Default)]
+pub(crate) struct Outbox {
+    /// Sent and not acknowledged, oldest first.
+    pub(crate) open: VecDeque<Open>,
+    pub(crate) queue: VecDeque<(Arc<Message>, Way)>,
+    last_id: u16,
+    /// Deliveries that the client takes at once.
+    pub(crate) window: u16,
+    pub(crate) state: State,
+    /// The first message of the stream that is neither open nor queued, nor done with.
+    pub(crate) cursor: u64,
+    /// Acknowledged since the session was saved.
+    acks: u32,
+    /// Subscriptions that began while the log was read, and the last message before each.
+    pub(crate) begun: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
+    /// What is being read was asked for without one of them.
+    pub(crate) is_outdated: bool,
+}
+
+/// Where new messages come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum State {
+    /// No subscription wants any.
+    #[default]
+    Idle,
+    /// As they are stored.
+    Live,
+    /// From the log, when there is room.
+    Behind,
+    /// They are being read.
+    Reading,
+}
+
+impl Outbox {
+    pub(crate) fn new(window: u16) -> Self {
+        Self {
+            window,
+            ..Self::default()
+        }
+    }
+
+    /// Messages that wait here.
+    pub(crate) fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
+    fn has_room(&self) -> bool {
+        self.open.len() < usize::from(self.window)
+    }
+
+    /// Messages that it can take from groups: what the client takes at once, without what it has or what waits.
+    pub(crate) fn room(&self) -> u64 {
+        let taken = (self.open.len() + self.queue.len()) as u64;
+        u64::from(self.window).saturating_sub(taken)
+    }
+
+    /// A message waits for its turn.
+    pub(crate) fn wait(&mut self, message: Arc<Message>, way: Way) {
+        self.queue.push_back((message, way));
+    }
+
+    /// What waits and is a group's.
+    pub(crate) fn shared(&self) -> impl Iterator<Item = &Held> {
+        self.queue.iter().filter_map(|(_, way)| way.share.as_deref())
+    }
+
+    /// Takes away what is a group's: what waits, and what is under way by one of `ids`.
+    pub(crate) fn take_shared(&mut self, ids: impl Fn(u16) -> bool) -> Vec<Held> {
+        self.open.retain(|open| !ids(open.id));
+        let taken = self.shared().cloned().collect();
+        self.queue.retain(|(_, way)| way.share.is_none());
+        taken
+    }
+
+    fn next_id(&mut self) -> u16 {
+        loop {
+            self.last_id = self.last_id.checked_add(1).unwrap_or(1);
+            if !self.open.iter().any(|open| open.id == self.last_id) {
+                return self.last_id;
+            }
+        }
+    }
+
+    /// A subscription has begun that wants no message up to `since`.
+    pub(crate) fn begin(&mut self, filter: &str, since: u64) {
+        match self.state {
+            State::Idle => (self.state, self.cursor) = (State::Live, since + 1),
+            State::Live => {}
+            State::Behind | State::Reading => {
+                self.begun.insert(filter.into(), since);
+                self.is_outdated |= self.state == State::Reading;
+            }
+        }
+    }
+
+    /// A subscription has ended.
+    pub(crate) fn end(&mut self, filter: &str) {
+        self.begun.remove(filter);
+    }
+
+    /// Where a session goes on that is taken up again. `position`: messages below it have come.
+    pub(crate) fn resume_at(&self, position: u64) -> u64 {
+        let cursor = match self.state {
+            State::Live => self.cursor.max(position),
+            _ => self.cursor,
+        };
+        let mut queued = self.queue.iter().map(|(message, _)| message.seq);
+        queued
+            .find(|seq| is_of_log(*seq))
+            .map_or(cursor, |first| first.min(cursor))
+    }
+}
+
+/// A message has been stored that the client's subscriptions match.
+pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Message>, way: Way) {
+    let most = connection.local.front.config.load().max_queued;
+    let mut is_new_record = false;
+    let is_queued = connection.with_client(|client| {
+        let outbox = &mut client.outbox;
+        if outbox.state != State::Live || message.seq < outbox.cursor {
+            return false;
+        }
+        if outbox.queue.len() >= most {
+            (outbox.state, outbox.cursor) = (State::Behind, message.seq);
+            // The log keeps what sessions with a record wait for.
+            is_new_record = !std::mem::replace(&mut client.saved.is_kept, true);
+            return false;
+        }
+        outbox.cursor = message.seq + 1;
+        outbox.queue.push_back((Arc::clone(message), way));
+        true
+    });
+    if is_queued == Some(true) {
+        pump(connection, conn);
+    }
+    if is_new_record {
+        persistence::save(connection, conn, None);
+    }
+}
+
+/// A retained message for a new subscription.
+pub(crate) fn offer_retained(connection: &Connection, conn: &Rc<Conn>, message: Message, way: Way) {
+    if way.qos == QoS::AtMostOnce {
+        return write(connection, conn, &message, &way, 0, false);
+    }
+    connection.with_client(|client| client.outbox.queue.push_back((Arc::new(message), way)));
+    pump(connection, conn);
+}
+
+/// Sends what waits, as far as the client takes it.
+pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
+    // CONNACK must be the first packet [MQTT-3.2.0-1]; sending it pumps again.
+    if !connection.session.borrow().is_welcome {
+        return;
+    }
+    loop {
+        let next = connection.with_client(|client| {
+            let is_kept = client.saved.is_kept;
+            let holds = client.saved.holds_deliveries();
+            let outbox = &mut client.outbox;
+            if !outbox.has_room() {
+                return None;
+            }
+            let (message, way) = outbox.queue.pop_front()?;
+            let id = outbox.next_id();
+            if let (Some(shares), Some(held)) = (&mut client.shares, &way.share) {
+                shares.opened(id, held);
+            }
+            outbox.open.push_back(Open {
+                id,
+                seq: message.seq,
+                qos: way.qos,
+                is_released: false,
+            });
+            // The client must meet the packet id of a message of QoS 2 again, whatever becomes of this process; what comes behind
+            // such a message stays behind it.
+            let is_saved_first = is_kept
+                && (way.qos == QoS::ExactlyOnce || holds)
+                && message.check(&client.principal, way.group.as_deref()).is_ok();
+            Some((message, way, id, is_saved_first))
+        });
+        let Some((message, way, id, is_saved_first)) = next.flatten() else {
+            break;
+        };
+        if message.is_expired() {
+            count(&connection.local.front.counts.expired);
+            connection.with_client(|client| client.outbox.open.pop_back());
+            shared::done(connection, id);
+        } else if is_saved_first {
+            persistence::save(connection, conn, Some(After::Deliver { message, way, id }));
+        } else {
+            write(connection, conn, &message, &way, id, false);
+        }
+    }
+    let is_due = |client: &mut Client| {
+        let outbox = &client.outbox;
+        outbox.state == State::Behind && outbox.queue.is_empty() && outbox.has_room()
+    };
+    if connection.with_client(is_due) == Some(true) {
+        backlog::read(connection, conn);
+    }
+    shared::ask(connection);
+}
+
+/// Writes a PUBLISH, or skips the message if it is [`Undeliverable`].
+pub(crate) fn write(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    message: &Message,
+    way: &Way,
+    id: u16,
+    dup: bool,
+) {
+    let mut outcome = None;
+    connection.local.worker.enqueue(conn, |out| {
+        outcome = connection.with_client(|client| {
+            let (before, alias) = (out.len(), client.own_aliases.get_mut().of(&message.topic));
+            let mut written = message.encode(&client.principal, out, (client.version, alias), way, (id, dup));
+            if out.len() - before > client.max_packet_bytes {
+                out.truncate(before);
+                written = Err(Undeliverable::TooLarge);
+            }
+            if written.is_err() {
+                client.own_aliases.get_mut().take_back(&message.topic, alias);
+                client.outbox.open.retain(|open| open.id != id);
+            }
+            written
+        });
+    });
+    match outcome {
+        None => {}
+        Some(Ok(())) => {
+            conn.expect_responses(|| &message.reply);
+            connection.local.own.traffic.gave(1);
+        }
+        Some(Err(Undeliverable::Denied)) => shared::decline(connection, id),
+        Some(Err(Undeliverable::NoTopic)) => shared::done(connection, id),
+        Some(Err(Undeliverable::TooLarge)) => {
+            count(&connection.local.front.counts.dropped);
+            shared::done(connection, id);
+        }
+    }
+}
+
+/// PUBACK, and PUBCOMP: the client is done with a message.
+pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
+    let is_save_due = connection.with_client(|client| {
+        let outbox = &mut client.outbox;
+        let Some(at) = outbox.open.iter().position(|open| open.id == id) else {
+            return false;
+        };
+        outbox.open.remove(at);
+        outbox.acks += 1;
+        let is_due = client.saved.is_kept && outbox.acks >= UNSAVED;
+        if is_due {
+            outbox.acks = 0;
+        }
+        is_due
+    });
+    if is_save_due == Some(true) {
+        persistence::save(connection, conn, None);
+    }
+    shared::done(connection, id);
+    pump(connection, conn);
+    retained::read_on(connection, conn);
+}
+
+/// PUBREC: the client has a message of QoS 2.
+pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: ReasonCode) {
+    if code.is_error() {
+        return acknowledged(connection, conn, id);
+    }
+    let released = connection.with_client(|client| {
+        let open = client.outbox.open.iter_mut().find(|open| open.id == id);
+        let answer = match open {
+            Some(open) if open.qos == QoS::ExactlyOnce => {
+                open.is_released = true;
+                ReasonCode::SUCCESS
+            }
+            _ => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,
+        };
+        let mut packet = Vec::new();
+        encode::pubrel(&mut packet, client.version, id, answer);
+        packet
+    });
+    if let Some(packet) = released {
+        persistence::save(connection, conn, Some(After::Say(packet)));
+    }
+}
+
+/// Sends again what the client has not acknowledged.
+pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again]) {
+    for (open, message) in open {
+        if let Some(message) = message {
+            let checked = connection.with_client(|client| {
+                let group = shared::permitting_group(client, message);
+                (message.check(&client.principal, group.as_deref()).is_ok(), group)
+            });
+            let (is_deliverable, group) = checked.unwrap_or_default();
+            if is_deliverable || open.qos != QoS::ExactlyOnce {
+                let way = Way {
+                    qos: open.qos,
+                    retain: message.is_retained,
+                    group,
+                    ..Way::default()
+                };
+                write(connection, conn, message, &way, open.id, true);
+                continue;
+            }
+            // The client may remember the packet ID, and would discard the next message with it as a duplicate.
+            received(connection, conn, open.id, ReasonCode::SUCCESS);
+            continue;
+        }
+        if let Some(version) = connection.with_client(|client| client.version) {
+            let worker = &connection.local.worker;
+            worker.enqueue(conn, |out| {
+                encode::pubrel(out, version, open.id, ReasonCode::SUCCESS)
+            });
+        }
+    }
+}

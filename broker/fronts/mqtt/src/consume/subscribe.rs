@@ -1,0 +1,431 @@
+//! SUBSCRIBE and UNSUBSCRIBE.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::{Conn, SubscribeError, subject};
+use wire_mqtt::{Filter, QoS, ReasonCode, RetainHandling, Subscribe, Unsubscribe, encode};
+
+use crate::admin::sys;
+use crate::config::MqttConfig;
+use crate::connection::dispatch::{Step, Then};
+use crate::connection::{Connection, WithClient};
+use crate::consume::retained::{self, Wanted};
+use crate::consume::shared;
+use crate::error::{CloseReason, code_of};
+use crate::session::client::{Options, Subjects, filter_cost, is_wild};
+use crate::session::persistence::{self, After};
+use crate::session::store::MESSAGES;
+
+/// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
+const AVERAGE_FILTER_COST: usize = 512;
+/// The [`filter_cost`] after which other connections get a turn.
+const TURN_COST: usize = 16 << 10;
+
+/// Filters in one SUBSCRIBE.
+fn max_filters(config: &MqttConfig) -> usize {
+    config.max_subscriptions.max(16_384)
+}
+
+/// SUBSCRIBE.
+pub(crate) fn subscribe(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    packet: &Subscribe<'_>,
+) -> Result<(), CloseReason> {
+    let config = connection.local.front.config.load();
+    if packet.filters().nth(max_filters(&config)).is_some() {
+        return Err(CloseReason::told(
+            ReasonCode::QUOTA_EXCEEDED,
+            "too many topic filters in one SUBSCRIBE",
+        ));
+    }
+    let most = config.max_topic_levels;
+    let is_absurd = |filter: Filter<'_>| filter.filter.split('/').count() > most.min(subject::MAX_TOKENS);
+    if packet.filters().any(is_absurd) {
+        return Err(CloseReason::told(
+            ReasonCode::MALFORMED_PACKET,
+            "topic filter exceeds mqtt.max_topic_levels",
+        ));
+    }
+    let owned = |filter: Filter<'_>| (filter.filter.into(), Filter { filter: "", ..filter });
+    let answer = Answer {
+        id: packet.id,
+        subscription_id: packet.subscription_id,
+        pending: packet.filters().map(owned).collect(),
+        ..Answer::default()
+    };
+    add_when_routed(connection, conn, answer);
+    Ok(())
+}
+
+/// Waits, if necessary, until all nodes route other protocols' messages for these filters to sessions.
+fn add_when_routed(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
+    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
+    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
+        return add_pending(connection, conn, answer);
+    };
+    let durable = answer
+        .pending
+        .iter()
+        .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+    let filters = durable.map(|(filter, _)| {
+        authorize(connection, filter, Options::default())?
+            .subjects(filter)?
+            .filters
+            .pop()
+    });
+    let pending = shelf.route.widen(&store, filters);
+    if pending.is_empty() {
+        return add_pending(connection, conn, answer);
+    }
+    let announced = store.runtime.spawn(Arc::clone(&shelf.route).announce(pending));
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let announced = announced.await;
+        let then: Then = Box::new(move |connection, conn| {
+            let announced = announced.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
+            announced.map_err(|error| CloseReason::told(code_of(&error), error.to_string()))?;
+            add_pending(connection, conn, answer);
+            Ok(())
+        });
+        then
+    }));
+}
+
+/// Adds the filters of a SUBSCRIBE, over several turns if they are many.
+fn add_pending(connection: &Connection, conn: &Rc<Conn>, mut answer: Answer) {
+    let mut cost = 0;
+    while cost < TURN_COST
+        && let Some((filter, options)) = answer.pending.pop_front()
+    {
+        cost += filter_cost(&filter);
+        let filter = Filter {
+            filter: &filter,
+            ..options
+        };
+        let added = add(connection, conn, &filter, &mut answer);
+        answer.codes.push(match added {
+            Ok(qos) => [
+                ReasonCode::GRANTED_QOS_0,
+                ReasonCode::GRANTED_QOS_1,
+                ReasonCode::GRANTED_QOS_2,
+            ][qos as usize],
+            Err(code) => code,
+        });
+    }
+    if cost >= TURN_COST {
+        connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|connection, conn| {
+            add_pending(connection, conn, answer);
+            Ok(())
+        })));
+    } else if answer.groups.is_empty() {
+        finish(connection, conn, answer);
+    } else {
+        join_groups(connection, answer);
+    }
+}
+
+/// What a client is told of its SUBSCRIBE, and what is to be done before and after that.
+#[derive(Default)]
+struct Answer {
+    id: u16,
+    subscription_id: u32,
+    /// Filters that are still to be added, with their options.
+    pending: VecDeque<(Box<str>, Filter<'static>)>,
+    codes: Vec<ReasonCode>,
+    /// By filter, so that a repeated one is looked up once.
+    wanted: BTreeMap<Box<str>, Wanted>,
+    /// Shared subscriptions whose consumers have to be there, with their places among the codes.
+    groups: Vec<(usize, Box<str>)>,
+}
+
+/// Becomes a member of groups.
+fn join_groups(connection: &Connection, mut answer: Answer) {
+    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
+    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
+        return;
+    };
+    let filters: Vec<Box<str>> = answer.groups.iter().map(|(_, filter)| filter.clone()).collect();
+    let made = store.runtime.clone().spawn(async move {
+        let mut made = Vec::new();
+        for filter in filters {
+            made.push(store.make_share(&shelf.account.name, &filter).await);
+        }
+        made
+    });
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let made = made.await;
+        let then: Then = Box::new(move |connection, conn| {
+            let made = made.map_err(|_| CloseReason::code(ReasonCode::UNSPECIFIED_ERROR))?;
+            for ((at, filter), made) in std::mem::take(&mut answer.groups).into_iter().zip(made) {
+                let options = connection.with_client(|client| client.subscriptions.get(&filter).copied());
+                let joined = match (made.map_err(|error| code_of(&error)), options.flatten()) {
+                    (Ok(()), Some(options)) => {
+                        shared::join(connection, conn, &filter, options).map_err(refusal)
+                    }
+                    (Err(ReasonCode::QUOTA_EXCEEDED), _) => Err(ReasonCode::QUOTA_EXCEEDED),
+                    // SUBACK has no code for a server that is not available.
+                    _ => Err(ReasonCode::UNSPECIFIED_ERROR),
+                };
+                if let Err(code) = joined {
+                    answer.codes[at] = code;
+                    remove(connection, conn, &filter);
+                }
+            }
+            finish(connection, conn, answer);
+            Ok(())
+        });
+        then
+    }));
+}
+
+/// SUBACK, when the session is safe as it is now, and the retained messages.
+fn finish(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
+    let packet = connection.with_client(|client| {
+        let mut packet = Vec::new();
+        encode::suback(&mut packet, client.version, answer.id, &answer.codes);
+        packet
+    });
+    if let Some(packet) = packet {
+        persistence::save(connection, conn, Some(After::Say(packet)));
+    }
+    if !answer.wanted.is_empty() {
+        let wanted: Vec<Wanted> = answer.wanted.into_values().collect();
+        sys::greet(connection, &wanted);
+        connection.with_client(|client| {
+            client.live.get_mut().get_or_insert_default();
+        });
+        retained::request(connection, wanted);
+    }
+}
+
+fn refusal(error: SubscribeError) -> ReasonCode {
+    match error {
+        SubscribeError::BadSubject => ReasonCode::TOPIC_FILTER_INVALID,
+        // The Paho conformance tests accept no other code.
+        SubscribeError::Forbidden => ReasonCode::UNSPECIFIED_ERROR,
+        SubscribeError::AccountLimit | SubscribeError::GroupLimit => ReasonCode::QUOTA_EXCEEDED,
+    }
+}
+
+fn add(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &Filter<'_>,
+    answer: &mut Answer,
+) -> Result<QoS, ReasonCode> {
+    let config = connection.local.front.config.load();
+    if filter.filter.len() > config.max_topic_bytes {
+        return Err(ReasonCode::TOPIC_FILTER_INVALID);
+    }
+    let max_cost = max_filters(&config).saturating_mul(AVERAGE_FILTER_COST);
+    let known = connection.with_client(|client| {
+        let old = client.subscriptions.get(filter.filter).copied();
+        let is_full = old.is_none()
+            && (client.subscriptions.len() >= config.max_subscriptions
+                || client.filter_cost + filter_cost(filter.filter) > max_cost);
+        (old, is_full, client.shelf.clone(), client.is_bridge)
+    });
+    let (old, is_full, shelf, is_bridge) = known.ok_or(ReasonCode::UNSPECIFIED_ERROR)?;
+    if is_full {
+        return Err(ReasonCode::QUOTA_EXCEEDED);
+    }
+    let options = Options {
+        qos: match shelf {
+            Some(_) => filter.qos,
+            None => QoS::AtMostOnce,
+        },
+        no_local: filter.no_local || is_bridge,
+        retain_as_published: filter.retain_as_published || is_bridge,
+        is_wild: is_wild(filter.filter),
+        is_above: false,
+        is_below: false,
+        subscription_id: answer.subscription_id,
+    };
+    let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
+    // Messages on their way to the replaced subscription are not lost.
+    let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
+    let Subjects { group, filters } =
+        set(connection, conn, filter.filter, options, since).map_err(refusal)?;
+    let is_wanted = match filter.retain_handling {
+        RetainHandling::Send => true,
+        RetainHandling::SendIfNew => old.is_none(),
+        RetainHandling::DontSend => false,
+    };
+    if is_wanted && group.is_none() && shelf.is_some() {
+        answer.wanted.insert(filter.filter.into(), (filters, options));
+    } else if group.is_some() && options.qos != QoS::AtMostOnce {
+        answer.groups.push((answer.codes.len(), filter.filter.into()));
+    } else if group.is_some() {
+        shared::part(connection, conn, filter.filter);
+    }
+    Ok(options.qos)
+}
+
+fn authorize(connection: &Connection, filter: &str, options: Options) -> Option<Options> {
+    connection.with_client(|client| options.authorize(&client.principal, filter))?
+}
+
+/// Adds or replaces a subscription; `since` is as in [`begin`]. After an error the client has none for this filter.
+fn set(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &str,
+    options: Options,
+    since: Option<u64>,
+) -> Result<Subjects, SubscribeError> {
+    let subjects = options.subjects(filter).ok_or(SubscribeError::BadSubject)?;
+    let old = connection.with_client(|client| client.remove_subscription(filter));
+    if let Some(old) = old.flatten()
+        && let Some(subjects) = old.subjects(filter)
+    {
+        end(connection, conn, &subjects, old);
+    }
+    connection.with_client(|client| client.insert_subscription(filter, options));
+    let begun = begin(connection, conn, &subjects, options, since).inspect_err(|_| {
+        remove(connection, conn, filter);
+    })?;
+    if let (Some(since), None) = (begun, since) {
+        connection.with_client(|client| client.outbox.begin(filter, since));
+    }
+    Ok(subjects)
+}
+
+/// Makes a subscription known to the core, and to the feed if it wants stored messages. `since`: it has those up to there;
+/// `None`: it begins now. Returns the last message that the feed does not bring.
+fn begin(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    subjects: &Subjects,
+    options: Options,
+    since: Option<u64>,
+) -> Result<Option<u64>, SubscribeError> {
+    let worker = &connection.local.worker;
+    for (index, filter) in subjects.filters.iter().enumerate() {
+        let id = options.at(index).id(filter, subjects.group.as_deref());
+        worker.subscribe(conn, filter, subjects.group.as_deref(), &id)?;
+    }
+    sys::subscribed(connection, conn, subjects);
+    let known = connection.with_client(|client| Some((client.shelf.clone()?, client.mark())));
+    let (Some((shelf, client)), Some(store)) = (known.flatten(), connection.local.front.store()) else {
+        return Ok(None);
+    };
+    if options.qos == QoS::AtMostOnce || subjects.group.is_some() {
+        return Ok(None);
+    }
+    let tail = match since {
+        Some(_) => None,
+        None => store.streams.tail(&shelf.account.name, MESSAGES.name, 1).ok(),
+    };
+    let mut interests = connection.local.own.interests.borrow_mut();
+    let interest = interests.entry(shelf.account.id).or_default();
+    interest.position = interest
+        .position
+        .max(shelf.fed_from.load(std::sync::atomic::Ordering::Relaxed));
+    // Where there is no replica, what has come here is the best that is known.
+    let since = since.or(tail.map(|tail| tail.last_seq()));
+    let since = since.unwrap_or(interest.position.saturating_sub(1));
+    for (index, filter) in subjects.filters.iter().enumerate() {
+        interest.add(filter, (conn.id(), client), options.at(index), since);
+    }
+    Ok(Some(since))
+}
+
+/// Ends a subscription.
+pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, subjects: &Subjects, options: Options) {
+    for (index, filter) in subjects.filters.iter().enumerate() {
+        let options = options.at(index);
+        if let Some(subscription) = conn.subscription(&options.id(filter, subjects.group.as_deref())) {
+            connection.local.worker.unsubscribe(&subscription);
+        }
+        let mut interests = connection.local.own.interests.borrow_mut();
+        if subjects.group.is_none()
+            && let Some(interest) = interests.get_mut(&conn.account())
+        {
+            interest.remove(filter, conn.id(), options.is_above);
+        }
+    }
+}
+
+/// UNSUBSCRIBE.
+pub(crate) fn unsubscribe(connection: &Connection, conn: &Rc<Conn>, packet: &Unsubscribe<'_>) {
+    let mut codes = Vec::new();
+    for filter in packet.filters() {
+        codes.push(match remove(connection, conn, filter) {
+            true => ReasonCode::SUCCESS,
+            false => ReasonCode::NO_SUBSCRIPTION_EXISTED,
+        });
+    }
+    let answer = connection.with_client(|client| {
+        let mut answer = Vec::new();
+        encode::unsuback(&mut answer, client.version, packet.id, &codes);
+        answer
+    });
+    if let Some(answer) = answer {
+        persistence::save(connection, conn, Some(After::Say(answer)));
+    }
+}
+
+/// Ends a client's subscription; false: there is none.
+pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> bool {
+    let old = connection.with_client(|client| client.remove_subscription(filter));
+    let Some(old) = old.flatten() else { return false };
+    if let Some(subjects) = old.subjects(filter) {
+        end(connection, conn, &subjects, old);
+        connection.with_client(|client| {
+            client.outbox.end(filter);
+            for (wanted, _) in &mut client.retained {
+                wanted.retain(|(filters, _)| *filters != subjects.filters);
+            }
+            client.retained.retain(|(wanted, _)| !wanted.is_empty());
+        });
+    }
+    shared::part(connection, conn, filter);
+    true
+}
+
+/// Continues a session's subscription, as far as the user's current permissions allow.
+///
+/// # Errors
+/// The account is at its subscription limit.
+pub(crate) fn resume(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filter: &str,
+    options: Options,
+) -> Result<(), ReasonCode> {
+    let Some(options) = authorize(connection, filter, options) else {
+        remove(connection, conn, filter);
+        tracing::info!(
+            "{} - subscription removed: not authorized",
+            connection.label(conn)
+        );
+        return Ok(());
+    };
+    let subjects = set(connection, conn, filter, options, Some(0)).map_err(refusal)?;
+    if subjects.group.is_some() && options.qos != QoS::AtMostOnce {
+        shared::join(connection, conn, filter, options).map_err(refusal)?;
+    }
+    Ok(())
+}
+
+/// Ends or narrows the subscriptions that the client's permissions no longer cover.
+pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) {
+    let all = connection.with_client(|client| {
+        client
+            .principal
+            .is_restricted()
+            .then(|| client.subscriptions.clone())
+    });
+    let mut affected = all.flatten().unwrap_or_default();
+    affected.retain(|filter, options| authorize(connection, filter, *options) != Some(*options));
+    for (filter, options) in &affected {
+        if let Err(code) = resume(connection, conn, filter, *options) {
+            connection.close(CloseReason::code(code));
+        }
+    }
+    if !affected.is_empty() {
+        persistence::save(connection, conn, None);
+    }
+}

@@ -1,0 +1,373 @@
+//! PUBLISH from a client: to whoever subscribes now, and with QoS 1 and 2, or to be retained, to the streams.
+
+pub(crate) mod inbound;
+pub(crate) mod outcomes;
+pub(crate) mod storing;
+pub(crate) mod will;
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use mainstem_core::{Conn, Publisher, subject};
+use mainstem_front::address;
+use mainstem_message::mqtt::{self, Envelope};
+use mainstem_record::Origin;
+use mainstem_routing::{Authorized, Message, publish_live};
+use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
+
+use crate::connection::in_process::is_inside;
+use crate::connection::{Connection, WithClient};
+use crate::error::CloseReason;
+use crate::front::count;
+use crate::publish::storing::Accepted;
+use crate::session::persistence::{self, After};
+use crate::session::store::Shelf;
+
+/// Levels that any topic may have: the core takes no more.
+const MAX_LEVELS: usize = subject::MAX_TOKENS;
+
+/// Each delivery converts a message's properties one by one.
+const MAX_PROPERTIES: usize = 4_096;
+
+/// Subjects of API requests, which only a [`Publisher`] can authorize.
+pub(crate) const API_PREFIX: &[u8] = b"$JS.";
+
+/// What limits and permissions need to know of a message's payload and properties.
+#[derive(Clone)]
+pub(crate) struct Summary {
+    bytes: usize,
+    properties: usize,
+    /// The subject of the response topic; empty if there is none.
+    reply: Vec<u8>,
+}
+
+impl Summary {
+    pub(crate) fn of(payload: &[u8], properties: Properties<'_>) -> Self {
+        let mut summary = Self {
+            bytes: payload.len(),
+            properties: 0,
+            reply: Vec::new(),
+        };
+        for property in properties.iter().take(MAX_PROPERTIES + 1) {
+            summary.properties += 1;
+            summary.bytes += match property {
+                Property::PayloadIsText(_) | Property::ExpiryS(_) => 0,
+                Property::ContentType(text) => text.len(),
+                Property::CorrelationData(data) => data.len(),
+                Property::User(name, value) => name.len() + value.len(),
+                Property::ResponseTopic(topic) => {
+                    address::to_subject(topic.as_bytes(), &mut summary.reply);
+                    topic.len()
+                }
+            };
+        }
+        summary
+    }
+
+    pub(crate) fn check_size(&self, max_payload: usize) -> Result<(), CloseReason> {
+        let why = if self.bytes > max_payload {
+            "message exceeds the account's max_payload"
+        } else if self.properties > MAX_PROPERTIES {
+            "message has too many properties"
+        } else {
+            return Ok(());
+        };
+        Err(CloseReason::told(ReasonCode::PACKET_TOO_LARGE, why))
+    }
+
+    pub(crate) fn has_reserved_reply(&self) -> bool {
+        subject::is_reserved(&self.reply)
+    }
+}
+
+/// Nothing of it but topic and payload is to be looked at.
+pub(crate) fn is_plain(publish: &Publish<'_>, max_payload: usize) -> bool {
+    publish.qos == QoS::AtMostOnce
+        && !publish.retain
+        && publish.topic_alias == 0
+        && publish.properties.is_empty()
+        && publish.payload.len() <= max_payload
+}
+
+/// Publishes a plain message, and those of the same topic behind it. Returns where the next packet begins.
+pub(crate) fn run(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (data, shared): (&[u8], Option<&Bytes>),
+    (mut at, mut len): (usize, usize),
+    first: &Publish<'_>,
+    (version, max_packet_bytes, max_payload): (Version, usize, usize),
+) -> Result<usize, CloseReason> {
+    let subject = subject_of(connection, first.topic)?;
+    let mut publisher = Publisher::new(&connection.local.worker, conn, data, shared);
+    let is_reserved = is_reserved(&subject);
+    let (mut payload, mut messages) = (first.payload, 1);
+    loop {
+        if is_reserved || publisher.publish(&subject, b"", 0, payload).is_err() {
+            count(&connection.local.front.counts.denied);
+        }
+        at += len;
+        match parse(&data[at..], Some(version), max_packet_bytes) {
+            Ok(Parsed::Packet(Packet::Publish(next), next_len))
+                if is_plain(&next, max_payload) && next.topic == first.topic =>
+            {
+                (payload, len) = (next.payload, next_len);
+                messages += 1;
+            }
+            _ => {
+                connection.local.own.traffic.took_run(messages);
+                return Ok(at);
+            }
+        }
+    }
+}
+
+pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>, CloseReason> {
+    let config = connection.local.front.config.load();
+    let levels = 1 + topic.bytes().filter(|&byte| byte == b'/').count();
+    if topic.len() > config.max_topic_bytes || levels > config.max_topic_levels.min(MAX_LEVELS) {
+        return Err(CloseReason::told(
+            ReasonCode::TOPIC_NAME_INVALID,
+            "topic exceeds mqtt.max_topic or mqtt.max_topic_levels",
+        ));
+    }
+    let mut subject = Vec::with_capacity(topic.len());
+    address::to_subject(topic.as_bytes(), &mut subject);
+    Ok(subject)
+}
+
+/// Subjects that only servers publish to. Bridges say in one whether they are connected.
+pub(crate) fn is_reserved(subject: &[u8]) -> bool {
+    let is_servers = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
+        .iter()
+        .any(|prefix| subject.starts_with(prefix));
+    let is_state = subject.starts_with(b"$SYS.broker.connection.") && subject.ends_with(b".state");
+    is_servers && !is_state
+}
+
+/// Publishes a message of any kind.
+pub(crate) fn publish(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    packet: &Publish<'_>,
+) -> Result<(), CloseReason> {
+    let topic = resolve_alias(connection, packet)?;
+    let known = connection.with_client(|client| {
+        let publisher = client.uses_no_local.then(|| client.mark());
+        (
+            client.version,
+            client.shelf.clone(),
+            publisher,
+            client.max_payload,
+        )
+    });
+    let Some((version, shelf, publisher, max_payload)) = known else {
+        return Ok(());
+    };
+    if shelf.is_none() && packet.qos != QoS::AtMostOnce {
+        return Err(CloseReason::code(ReasonCode::QOS_NOT_SUPPORTED));
+    }
+    if shelf.is_none() && packet.retain {
+        return Err(CloseReason::code(ReasonCode::RETAIN_NOT_SUPPORTED));
+    }
+    let again = match packet.qos {
+        QoS::ExactlyOnce => connection.with_client(|client| client.inbound.take_unsure(packet.id)),
+        _ => None,
+    };
+    let again = again.flatten();
+    if packet.qos != QoS::AtMostOnce && again.is_none() && !is_new(connection, conn, packet)? {
+        return Ok(());
+    }
+    let summary = Summary::of(packet.payload, packet.properties);
+    let subject = match summary
+        .check_size(max_payload)
+        .and_then(|()| subject_of(connection, &topic))
+    {
+        Ok(subject) => subject,
+        // A disconnected bridge would be sent the same message again, and never get past it.
+        Err(_) if is_inside(connection) => {
+            refuse(connection, conn, packet, ReasonCode::QUOTA_EXCEEDED);
+            return Ok(());
+        }
+        Err(reason) => return Err(reason),
+    };
+    let envelope = Envelope {
+        qos: packet.qos,
+        retain: packet.retain,
+        publisher,
+    };
+    let headers = mqtt::encode(envelope, packet.properties.iter());
+    let code = match packet.qos == QoS::AtLeastOnce
+        && shelf.as_ref().is_some_and(|shelf| is_for_nobody(shelf, &subject))
+    {
+        true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
+        false => ReasonCode::SUCCESS,
+    };
+    let sender = storing::sender(connection, conn, shelf.as_deref());
+    let message = Message {
+        origin: Origin::MQTT,
+        subject: &subject,
+        headers: &headers,
+        payload: packet.payload,
+        at_least_once: packet.qos != QoS::AtMostOnce,
+        ..Message::default()
+    };
+    let authorized = match again {
+        _ if is_reserved(&subject) || summary.has_reserved_reply() => None,
+        None => publish_live(sender, &message).ok(),
+        Some(_) => Authorized::check(conn, &subject)
+            .ok()
+            .filter(|_| may_store_again(connection, &subject)),
+    };
+    let Some(authorized) = authorized else {
+        count(&connection.local.front.counts.denied);
+        let code = match version {
+            Version::V5 => ReasonCode::NOT_AUTHORIZED,
+            _ => ReasonCode::SUCCESS,
+        };
+        refuse(connection, conn, packet, code);
+        return Ok(());
+    };
+    if packet.qos == QoS::AtMostOnce {
+        authorized.store(sender, &message, None);
+        if packet.retain {
+            storing::keep(connection, conn, &subject, &headers, packet.payload);
+        }
+        return Ok(());
+    }
+    let parts = 1 + u8::from(packet.retain);
+    let accepted = connection.with_client(|client| {
+        let mut msg_id = Vec::new();
+        if packet.qos == QoS::ExactlyOnce {
+            let number = again.unwrap_or_else(rand::random);
+            client.inbound.received.insert(packet.id, number);
+            msg_id = format!("mqtt/{}/{}/{number}", client.id, packet.id).into_bytes();
+        }
+        Box::new(Accepted {
+            authorized,
+            subject,
+            headers,
+            payload: packet.payload.to_vec(),
+            retain: packet.retain,
+            number: client.inbound.expect(packet.id, packet.qos, parts, code),
+            msg_id,
+        })
+    });
+    match accepted {
+        // It has to be known again before it is stored.
+        Some(accepted) if packet.qos == QoS::ExactlyOnce => {
+            persistence::save(connection, conn, Some(After::Store(accepted)));
+        }
+        Some(accepted) => storing::store(connection, conn, &accepted),
+        None => {}
+    }
+    Ok(())
+}
+
+/// Authorizes a resent QoS 2 message, which does not pass through a [`Publisher`] a second time.
+fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
+    let is_permitted = connection.with_client(|client| {
+        let principal = &client.principal;
+        principal.may_publish(subject) && !(principal.is_restricted() && subject.starts_with(API_PREFIX))
+    });
+    is_permitted == Some(true)
+}
+
+/// Nobody subscribes, and no session waits for anything.
+fn is_for_nobody(shelf: &Shelf, subject: &[u8]) -> bool {
+    !shelf.has_sessions.load(Ordering::Relaxed)
+        && !shelf.account.has_interest(subject)
+        && !shelf.routes.has_route(subject)
+}
+
+/// The topic, also where the client has only named its number.
+fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<str>, CloseReason> {
+    if packet.topic_alias == 0 {
+        return Ok(packet.topic.into());
+    }
+    let most = connection.local.front.config.load().max_topic_aliases;
+    let at = usize::from(packet.topic_alias) - 1;
+    let known = connection.with_client(|client| {
+        if !packet.topic.is_empty() && packet.topic_alias <= most {
+            if client.aliases.len() <= at {
+                client.aliases.resize(at + 1, Box::default());
+            }
+            client.aliases[at] = packet.topic.into();
+        }
+        client.aliases.get(at).filter(|topic| !topic.is_empty()).cloned()
+    });
+    if packet.topic_alias > most {
+        return Err(CloseReason::code(ReasonCode::TOPIC_ALIAS_INVALID));
+    }
+    let unknown = || CloseReason::told(ReasonCode::PROTOCOL_ERROR, "unknown topic alias");
+    known.flatten().ok_or_else(unknown)
+}
+
+/// Whether a message of QoS 1 or 2 has not come before. One of QoS 2 that has is answered again.
+fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
+    let most = usize::from(connection.local.front.config.load().receive_maximum);
+    let known = connection.with_client(|client| {
+        let inbound = &client.inbound;
+        let is_known = packet.qos == QoS::ExactlyOnce && inbound.received.contains_key(&packet.id);
+        let is_beyond = client.version == Version::V5 && inbound.under_way() >= most;
+        (
+            is_known,
+            is_known && !inbound.awaits(packet.id),
+            is_beyond,
+            client.version,
+        )
+    });
+    let Some((is_known, is_answered, is_beyond, version)) = known else {
+        return Ok(false);
+    };
+    if is_known
+        && !connection
+            .with_client(|client| client.inbound.may_repeat(packet.id))
+            .unwrap_or(true)
+    {
+        return Err(CloseReason::told(
+            ReasonCode::PROTOCOL_ERROR,
+            "too many retransmissions of the same message",
+        ));
+    }
+    if is_answered {
+        let worker = &connection.local.worker;
+        worker.enqueue(conn, |out| {
+            encode::pubrec(out, version, packet.id, ReasonCode::SUCCESS);
+        });
+    }
+    if is_beyond && !is_known {
+        return Err(CloseReason::code(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED));
+    }
+    Ok(!is_known)
+}
+
+fn refuse(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>, code: ReasonCode) {
+    if packet.qos != QoS::AtMostOnce {
+        connection.with_client(|client| client.inbound.expect(packet.id, packet.qos, 0, code));
+        answer(connection, conn);
+    }
+}
+
+/// Sends what is due of answers to publishes.
+pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>) {
+    let worker = &connection.local.worker;
+    worker.enqueue(conn, |out| {
+        connection.with_client(|client| client.inbound.answer(out, client.version));
+    });
+}
+
+/// PUBREL: the client forgets a packet id of QoS 2, and so does the session.
+pub(crate) fn released(connection: &Connection, conn: &Rc<Conn>, id: u16) {
+    let answered = connection.with_client(|client| {
+        // Also if it is not known any more: the answer to an earlier release was lost then.
+        client.inbound.release(id);
+        let mut packet = Vec::new();
+        encode::pubcomp(&mut packet, client.version, id, ReasonCode::SUCCESS);
+        packet
+    });
+    if let Some(packet) = answered {
+        persistence::save(connection, conn, Some(After::Say(packet)));
+    }
+}

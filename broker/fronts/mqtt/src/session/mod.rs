@@ -1,0 +1,14 @@
+//! Session state: its persistence, takeover and expiry.
+
+pub(crate) mod backlog_limit;
+pub(crate) mod client;
+pub(crate) mod expiry;
+pub(crate) mod lookup;
+pub(crate) mod persistence;
+pub(crate) mod record;
+pub(crate) mod remote;
+pub(crate) mod retention;
+pub(crate) mod route;
+pub(crate) mod store;
+pub(crate) mod tables;
+pub(crate) mod takeover;

@@ -1,0 +1,223 @@
+//! Keeping a session: one record is on its way at a time, and what must not happen before it is safe waits for it.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use mainstem_core::Conn;
+use mainstem_streams::command::Conditions;
+use mainstem_streams::error::Error;
+use wire_mqtt::{QoS, ReasonCode};
+
+use crate::connection::authentication::owner_name;
+use crate::connection::connect;
+use crate::connection::{Connection, WithClient};
+use crate::consume::message::{Message, Way};
+use crate::consume::{outbox, shared};
+use crate::error::{CloseReason, ELSEWHERE, code_of};
+use crate::publish::outcomes::{Kind, Ticket};
+use crate::publish::storing;
+use crate::publish::storing::Accepted;
+use crate::session::client::Client;
+use crate::session::record::Record;
+use crate::session::store::{self, session_subject};
+
+#[derive(Default)]
+pub(crate) struct Saved {
+    /// The session outlives its connection.
+    pub(crate) is_kept: bool,
+    /// Sequence of the record that stands; 0: none. Whoever takes the session over writes another one.
+    pub(crate) seq: u64,
+    /// What the record on its way is for.
+    in_flight: Option<Vec<After>>,
+    next: Vec<After>,
+    is_wanted: bool,
+    /// When it was written last.
+    written: Option<Instant>,
+}
+
+/// What happens when the session is safe as it is.
+pub(crate) enum After {
+    /// The client is let in.
+    Welcome(Box<connect::Welcome>),
+    /// The client gets an answer.
+    Say(Vec<u8>),
+    /// A message of QoS 2 that came goes to the streams.
+    Store(Box<Accepted>),
+    /// A message of QoS 2 goes to the client.
+    Deliver {
+        message: Arc<Message>,
+        way: Way,
+        id: u16,
+    },
+}
+
+impl Saved {
+    pub(crate) fn new(is_kept: bool, seq: u64) -> Self {
+        Self {
+            is_kept,
+            seq,
+            ..Self::default()
+        }
+    }
+
+    /// A delivery waits for a record.
+    pub(crate) fn holds_deliveries(&self) -> bool {
+        let is_delivery = |after: &After| matches!(after, After::Deliver { .. });
+        let in_flight = self.in_flight.iter().flatten();
+        // The last ones are the most likely.
+        self.next.iter().rev().chain(in_flight).any(is_delivery)
+    }
+
+    /// It was written so long ago that it is to be written again.
+    pub(crate) fn is_due(&self, now: Instant, after: Duration) -> bool {
+        let is_old = self
+            .written
+            .is_some_and(|written| now.saturating_duration_since(written) >= after);
+        self.is_kept && is_old
+    }
+
+    /// Its record can be replaced at once.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.in_flight.is_none()
+    }
+}
+
+/// Keeps the session as it is now, and then does `after`. One that ends with its connection is not kept.
+pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After>) {
+    let mut now = None;
+    connection.with_client(|client| {
+        if client.saved.is_kept {
+            client.saved.next.extend(after);
+            client.saved.is_wanted = true;
+        } else {
+            now = after;
+        }
+    });
+    match now {
+        Some(after) => run(connection, conn, after),
+        None => send(connection, conn),
+    }
+}
+
+fn send(connection: &Connection, conn: &Rc<Conn>) {
+    let start = connection.local.front.store().map_or(0, |store| store.start);
+    let sent = connection.with_client(|client| {
+        if !client.saved.is_wanted || client.saved.in_flight.is_some() {
+            return Ok(());
+        }
+        client.saved.is_wanted = false;
+        client.saved.written = Some(Instant::now());
+        client.saved.in_flight = Some(std::mem::take(&mut client.saved.next));
+        let mut record = record(connection, client);
+        (record.attached, record.conn) = (start, conn.id());
+        let ticket = Ticket {
+            worker: connection.local.worker.index() as u16,
+            conn: conn.id(),
+            kind: Kind::Record,
+            number: 0,
+        };
+        put(connection, client, &record, || ticket)
+    });
+    if let Some(Err(error)) = sent {
+        connection.close(CloseReason::told(code_of(&error), error.to_string()));
+    }
+}
+
+/// The session as it stands, without its client.
+pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
+    let interests = connection.local.own.interests.borrow();
+    let interest = interests.get(&client.principal.account().id);
+    let position = interest.map_or(0, |interest| interest.position);
+    let subscriptions = client.subscriptions.iter();
+    let open = client.outbox.open.iter().copied();
+    Record {
+        user: owner_name(&client.principal).unwrap_or_default().into(),
+        expiry_s: client.expiry_s,
+        cursor: client.outbox.resume_at(position),
+        subscriptions: subscriptions
+            .map(|(filter, options)| (filter.clone(), *options))
+            .collect(),
+        open: open
+            .filter(|open| !shared::is_groups(open.seq, open.qos))
+            .collect(),
+        received: client
+            .inbound
+            .received
+            .iter()
+            .map(|(id, number)| (*id, *number))
+            .collect(),
+        will: client.will.clone(),
+        ..Record::default()
+    }
+}
+
+/// Hands the record to its stream, in place of the one that is known. `ticket`: who is told; it is taken only if the stream takes
+/// the record.
+pub(crate) fn put(
+    connection: &Connection,
+    client: &Client,
+    record: &Record,
+    ticket: impl FnOnce() -> Ticket,
+) -> Result<(), Error> {
+    let Some(shelf) = &client.shelf else { return Ok(()) };
+    shelf.has_sessions.store(true, Ordering::Relaxed);
+    let (subject, payload) = (session_subject(&client.id), record.encode());
+    let conditions = Conditions {
+        expected_last_subject_seq: Some(client.saved.seq),
+        ..Conditions::default()
+    };
+    let bytes = subject.len() + payload.len();
+    let mut batch = connection.local.own.batch.borrow_mut();
+    let mut publishing = store::begin(&mut batch, &shelf.sessions, bytes, &conditions)?;
+    let message = store::message(&subject, b"", &payload, conditions);
+    publishing.push(&message, &ticket().encode());
+    Ok(())
+}
+
+/// The record is safe, or not.
+pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
+    let seq = match result {
+        Ok(seq) => *seq,
+        Err(Error::WrongLastSequence { .. }) if connect::look_again(connection, conn) => return,
+        // Another connection has written it: the client is there now.
+        Err(Error::WrongLastSequence { .. }) => {
+            return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
+        }
+        Err(error) => {
+            return connection.close(CloseReason::told(code_of(error), error.to_string()));
+        }
+    };
+    let due = connection.with_client(|client| {
+        client.saved.seq = seq;
+        client.saved.in_flight.take().unwrap_or_default()
+    });
+    let mut has_deliveries = false;
+    for after in due.into_iter().flatten() {
+        has_deliveries |= matches!(after, After::Deliver { .. });
+        run(connection, conn, after);
+    }
+    if has_deliveries {
+        // A skipped delivery frees its place in the window without an acknowledgement.
+        outbox::pump(connection, conn);
+    }
+    send(connection, conn);
+}
+
+fn run(connection: &Connection, conn: &Rc<Conn>, after: After) {
+    match after {
+        After::Welcome(welcome) => connect::welcome(connection, conn, &welcome),
+        After::Say(packet) => {
+            let worker = &connection.local.worker;
+            worker.enqueue(conn, |out| out.extend_from_slice(&packet));
+        }
+        After::Store(accepted) => storing::store(connection, conn, &accepted),
+        After::Deliver { message, way, id } => {
+            outbox::write(connection, conn, &message, &way, id, false);
+            if way.qos == QoS::ExactlyOnce {
+                shared::done(connection, id);
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! What nodes ask each other's fronts: those without a replica of a stream, or that do not lead it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::{Reader, Truncated, Writer};
+use mainstem_streams::Service;
+use mainstem_streams::table::Query;
+
+use crate::consume::shared_groups;
+use crate::session::record::text;
+use crate::session::store::{KEPT, Store};
+use crate::session::tables::{decode_query, encode_page, encode_query};
+
+const MARK: u8 = Service::Mqtt as u8;
+const VERSION: u8 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// Read from a stream: `kept` is its place in [`KEPT`].
+    Look {
+        account: Box<str>,
+        kept: u8,
+        look: Query,
+    },
+    /// Remove a message.
+    Remove { account: Box<str>, kept: u8, seq: u64 },
+    /// See to it that there is a consumer for a shared subscription.
+    Share { account: Box<str>, filter: Box<str> },
+    /// Which consumers of shared subscriptions there are, and how far they have come.
+    Groups { account: Box<str> },
+}
+
+impl Question {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![MARK, VERSION];
+        match self {
+            Self::Look { account, kept, look } => {
+                out.put_u8(0);
+                out.put_bytes(account.as_bytes());
+                out.put_u8(*kept);
+                encode_query(look, &mut out);
+            }
+            Self::Remove { account, kept, seq } => {
+                out.put_u8(1);
+                out.put_bytes(account.as_bytes());
+                out.put_u8(*kept);
+                out.put_varint(*seq);
+            }
+            Self::Share { account, filter } => {
+                out.put_u8(2);
+                out.put_bytes(account.as_bytes());
+                out.put_bytes(filter.as_bytes());
+            }
+            Self::Groups { account } => {
+                out.put_u8(3);
+                out.put_bytes(account.as_bytes());
+            }
+        }
+        out.into()
+    }
+
+    fn decode(question: &[u8]) -> Result<Self, Truncated> {
+        let mut reader = Reader::new(question);
+        let (MARK, VERSION) = (reader.u8()?, reader.u8()?) else {
+            return Err(Truncated);
+        };
+        let kind = reader.u8()?;
+        let account = text(&mut reader)?;
+        Ok(match kind {
+            0 => Self::Look {
+                account,
+                kept: reader.u8()?,
+                look: decode_query(&mut reader)?,
+            },
+            1 => Self::Remove {
+                account,
+                kept: reader.u8()?,
+                seq: reader.varint()?,
+            },
+            2 => Self::Share {
+                account,
+                filter: text(&mut reader)?,
+            },
+            3 => Self::Groups { account },
+            _ => return Err(Truncated),
+        })
+    }
+}
+
+pub(crate) fn index_of(stream: &str) -> u8 {
+    KEPT.iter()
+        .position(|kept| kept.name == stream)
+        .unwrap_or_default() as u8
+}
+
+impl Store {
+    /// Answers the same front of another node; `None`: it has to ask elsewhere.
+    pub(crate) async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
+        let question = match Question::decode(&question) {
+            Ok(question) => question,
+            Err(error) => {
+                tracing::warn!("cannot decode a request from another node: {error}");
+                return None;
+            }
+        };
+        match question {
+            Question::Look { account, kept, look } => {
+                let kept = KEPT.get(usize::from(kept))?;
+                let found = self.table(&account, kept).read_local(&look).await;
+                found.ok().map(|page| encode_page(&page))
+            }
+            Question::Remove { account, kept, seq } => {
+                let kept = KEPT.get(usize::from(kept))?;
+                self.table(&account, kept)
+                    .remove(seq)
+                    .await
+                    .is_ok()
+                    .then(Bytes::new)
+            }
+            Question::Share { account, filter } => {
+                let made = self.make_share_here(&account, &filter).await;
+                made.ok().map(|()| Bytes::new())
+            }
+            Question::Groups { account } => {
+                let groups = self.groups_here(&account).await;
+                groups.ok().map(|groups| shared_groups::encode(&groups))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstem_streams::table::Mode;
+
+    use super::*;
+
+    #[test]
+    fn questions_come_back() {
+        let questions = [
+            Question::Look {
+                account: "A".into(),
+                kept: 2,
+                look: Query {
+                    mode: Mode::Last,
+                    subjects: vec!["a.>".into(), "a".into()],
+                    from: 300,
+                    up_to: u64::MAX,
+                    most: 7,
+                    is_fresh: true,
+                },
+            },
+            Question::Remove {
+                account: "A".into(),
+                kept: 1,
+                seq: 1 << 40,
+            },
+            Question::Share {
+                account: "A".into(),
+                filter: "$share/g/a/#".into(),
+            },
+            Question::Groups { account: "A".into() },
+        ];
+        for question in questions {
+            let bytes = question.encode();
+            assert_eq!(bytes[0], b'M');
+            assert_eq!(Question::decode(&bytes), Ok(question));
+            assert!(Question::decode(&bytes[..bytes.len() - 1]).is_err());
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! What outlives connections: the streams that the front keeps in each account.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_core::Node;
+use mainstem_core::account::Account;
+use mainstem_core::auth::Access;
+use mainstem_front::address;
+use mainstem_record::{Native, Origin};
+use mainstem_routing::Routes;
+use mainstem_streams::command::{Conditions, Publish, StreamId};
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::error::Error;
+use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
+use tokio::runtime::Handle;
+
+use crate::admin::tidy;
+use crate::config::MqttConfig;
+use crate::consume::message::Message;
+use crate::consume::{feed, shared_groups};
+use crate::front::Front;
+use crate::publish::outcomes::Tickets;
+use crate::session::expiry;
+use crate::session::record::{Open, Record};
+use crate::session::route::SessionRoute;
+use crate::session::takeover::{self, LetGo};
+
+/// A stream of the front: its name, and what stands before the subjects of its messages.
+pub(crate) struct Kept {
+    pub(crate) name: &'static str,
+    pub(crate) prefix: &'static str,
+    /// Only the last message of each subject counts.
+    is_last: bool,
+}
+
+/// Messages of QoS 1 and 2, each once, for all sessions.
+pub(crate) const MESSAGES: Kept = Kept {
+    name: "$MQTT_msgs",
+    prefix: "$MQTT.msgs.",
+    is_last: false,
+};
+pub(crate) const RETAINED: Kept = Kept {
+    name: "$MQTT_rmsgs",
+    prefix: "$MQTT.rmsgs.",
+    is_last: true,
+};
+pub(crate) const SESSIONS: Kept = Kept {
+    name: "$MQTT_sess",
+    prefix: "$MQTT.sess.",
+    is_last: true,
+};
+
+/// All of them.
+pub(crate) const KEPT: [Kept; 3] = [MESSAGES, RETAINED, SESSIONS];
+
+/// Longer client ids stand in subjects by their digests.
+const MAX_ID_BYTES: usize = 256;
+const DIGEST_PREFIX: &[u8] = b"%SHA256-";
+/// How long a QoS 2 message that comes again is known for the same one.
+const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
+/// Longer notes of sessions are refused where messages are.
+const MAX_NOTE_BYTES: usize = 64 << 10;
+/// How long a stream of the front may take to be there.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The front's streams of one account.
+pub(crate) struct Shelf {
+    pub(crate) account: Arc<Account>,
+    pub(crate) messages: StreamRef,
+    pub(crate) retained: StreamRef,
+    pub(crate) sessions: StreamRef,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) route: Arc<SessionRoute>,
+    /// Messages from here on come to this node's workers as they are stored.
+    pub(crate) fed_from: AtomicU64,
+    /// There may be sessions whose clients are away.
+    pub(crate) has_sessions: AtomicBool,
+    /// How many there are, where this node looks after them.
+    pub(crate) away: AtomicU64,
+}
+
+/// A delivery that the client has not acknowledged; its message, unless it has that.
+pub(crate) type Again = (Open, Option<Message>);
+
+/// What is kept of a client, as it comes back.
+pub(crate) struct Known {
+    pub(crate) record: Record,
+    pub(crate) seq: u64,
+    /// What it has not acknowledged, as far as that is still there.
+    pub(crate) open: Vec<Again>,
+}
+
+/// The front's way to streams.
+pub struct Store {
+    pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) runtime: Handle,
+    pub(crate) tickets: Arc<Tickets>,
+    /// New with each start of the process; never 0.
+    pub(crate) start: u64,
+    /// As [`MqttConfig::return_grace_ms`](crate::config::MqttConfig).
+    pub(crate) grace_ms: AtomicU64,
+    /// As [`MqttConfig::max_session_messages`](crate::config::MqttConfig).
+    pub(crate) max_waiting: AtomicU64,
+    pub(crate) max_waiting_bytes: AtomicU64,
+    /// Sessions that nobody came back to in time.
+    pub(crate) expired: AtomicU64,
+    /// Messages that were too many for a session.
+    pub(crate) overflowed: AtomicU64,
+    /// The session records whose wills are being published.
+    pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
+    shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
+    /// Sessions whose clients have gone, as it is still to be written, by their subjects.
+    parting: Mutex<HashSet<Vec<u8>>>,
+    /// An account's streams are opened once, and no account waits for another.
+    opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+/// Begins to publish to a stream of the front. A full store takes what sessions note that it knows: only who has been there lets go
+/// of what waits for him.
+pub(crate) fn begin<'a>(
+    batch: &'a mut PublishBatch,
+    stream: &'a StreamRef,
+    bytes: usize,
+    conditions: &Conditions<'_>,
+) -> Result<Publishing<'a>, Error> {
+    let is_new = conditions.expected_last_subject_seq == Some(0);
+    match &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES {
+        true => Ok(batch.to_make_room(stream, bytes)),
+        false => batch.to(stream, 1, bytes),
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.tickets.routes.close();
+    }
+}
+
+impl Store {
+    /// Tasks are run by `runtime`.
+    pub fn new(front: &Front, streams: Arc<Streams>, tickets: Arc<Tickets>, runtime: Handle) -> Arc<Self> {
+        let store = Arc::new(Self {
+            node: Arc::clone(&front.node),
+            access: Arc::clone(&front.access),
+            streams,
+            runtime,
+            tickets,
+            start: rand::random::<u64>() | 1,
+            grace_ms: AtomicU64::new(MqttConfig::default().return_grace_ms),
+            max_waiting: AtomicU64::new(0),
+            max_waiting_bytes: AtomicU64::new(0),
+            expired: AtomicU64::new(0),
+            overflowed: AtomicU64::new(0),
+            wills: Mutex::default(),
+            shelves: Mutex::default(),
+            parting: Mutex::default(),
+            opening: Mutex::default(),
+        });
+        store.tickets.serve(&store);
+        store.runtime.spawn(expiry::run(Arc::downgrade(&store)));
+        store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
+        store.runtime.spawn(tidy::run(Arc::downgrade(&store)));
+        store
+    }
+
+    pub(crate) fn configure(&self, config: &MqttConfig) {
+        self.grace_ms.store(config.return_grace_ms, Ordering::Relaxed);
+        self.max_waiting_bytes
+            .store(config.max_session_bytes, Ordering::Relaxed);
+        self.max_waiting
+            .store(config.max_session_messages, Ordering::Relaxed);
+    }
+
+    /// Whoever comes back to these sessions waits until they are written, or removed.
+    pub(crate) fn parting(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
+        self.parting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn shelves(&self) -> Vec<Arc<Shelf>> {
+        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.values().cloned().collect()
+    }
+
+    /// One of the account's streams is gone: they are looked for anew.
+    pub(crate) fn forget_shelf(&self, account: &str) {
+        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.remove(account);
+    }
+
+    fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
+        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.get(account).cloned()
+    }
+
+    /// The streams of an account, which are made with its first client.
+    pub(crate) async fn shelf(self: &Arc<Self>, account: &Arc<Account>) -> Result<Arc<Shelf>, Error> {
+        if let Some(shelf) = self.known_shelf(&account.name) {
+            return Ok(shelf);
+        }
+        let turn = {
+            let mut opening = self.opening.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(opening.entry(account.name.as_str().into()).or_default())
+        };
+        let _one_at_a_time = turn.lock().await;
+        if let Some(shelf) = self.known_shelf(&account.name) {
+            return Ok(shelf);
+        }
+        let shelf = Arc::new(Shelf {
+            account: Arc::clone(account),
+            messages: self.stream(&account.name, &MESSAGES).await?,
+            retained: self.stream(&account.name, &RETAINED).await?,
+            sessions: self.stream(&account.name, &SESSIONS).await?,
+            routes: self.tickets.routes.router.routes(&account.name),
+            route: self.tickets.routes.of(&account.name),
+            fed_from: AtomicU64::new(0),
+            has_sessions: AtomicBool::new(self.streams.is_clustered()),
+            away: AtomicU64::new(0),
+        });
+        match self.say_alive(&shelf.sessions).await {
+            // Whoever looks after sessions makes room.
+            Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
+            Err(error) => return Err(error),
+        }
+        if self.has_sessions(&account.name).await? {
+            shelf.has_sessions.store(true, Ordering::Relaxed);
+        }
+        let from = self.end_when_there(&account.name).await? + 1;
+        shelf.fed_from.store(from, Ordering::Relaxed);
+        let let_go = LetGo {
+            node: Arc::clone(&self.node),
+            start: self.start,
+        };
+        account.add_tap(takeover::SUBJECT, Arc::new(let_go));
+        let lives = expiry::live(Arc::downgrade(self), Arc::downgrade(&shelf));
+        self.runtime.spawn(lives);
+        self.runtime
+            .spawn(feed::run(Arc::downgrade(self), Arc::clone(&shelf), from));
+        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.insert(account.name.as_str().into(), Arc::clone(&shelf));
+        Ok(shelf)
+    }
+
+    /// This node's replica of a new stream may come a moment later than the stream.
+    async fn end_when_there(&self, account: &str) -> Result<u64, Error> {
+        let until = tokio::time::Instant::now() + PATIENCE;
+        loop {
+            match self.end_of(account, &MESSAGES).await {
+                Err(Error::NotAvailable | Error::StreamNotFound) if tokio::time::Instant::now() < until => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                end => return end,
+            }
+        }
+    }
+
+    async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
+        let config = StreamConfig {
+            name: kept.name.into(),
+            subjects: vec![format!("{}>", kept.prefix).into()],
+            max_msgs_per_subject: i64::from(kept.is_last),
+            duplicate_window_ns: if kept.is_last { 0 } else { DUPLICATE_WINDOW_NS },
+            allow_direct: true,
+            ..StreamConfig::default()
+        };
+        self.streams.provide(account, &config).await
+    }
+
+    /// Publishes to a stream of the front, and waits for the outcome.
+    pub(crate) async fn publish(
+        &self,
+        stream: &StreamRef,
+        subject: &[u8],
+        (headers, payload): (&[u8], &[u8]),
+        conditions: Conditions<'_>,
+    ) -> Result<Stored, Error> {
+        let outcome = {
+            let mut batch = PublishBatch::of(FrontId::MQTT);
+            let bytes = subject.len() + headers.len() + payload.len();
+            let mut publishing = begin(&mut batch, stream, bytes, &conditions)?;
+            let message = message(subject, headers, payload, conditions);
+            let (ticket, outcome) = self.tickets.take();
+            publishing.push(&message, &ticket.encode());
+            batch.send();
+            outcome
+        };
+        outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
+    }
+}
+
+pub(crate) fn message<'a>(
+    subject: &'a [u8],
+    headers: &'a [u8],
+    payload: &'a [u8],
+    conditions: Conditions<'a>,
+) -> Publish<'a> {
+    let native = Native {
+        origin: Origin::MQTT,
+        subject,
+        headers,
+        properties: b"",
+        payload,
+    };
+    Publish {
+        conditions,
+        record: mainstem_record::Record::Native(native),
+    }
+}
+
+/// Where a client's session is kept.
+pub(crate) fn session_subject(client_id: &str) -> Vec<u8> {
+    let mut subject = SESSIONS.prefix.as_bytes().to_vec();
+    if client_id.len() <= MAX_ID_BYTES {
+        address::name_to_token(client_id.as_bytes(), &mut subject);
+        return subject;
+    }
+    subject.extend_from_slice(DIGEST_PREFIX);
+    for byte in digest(&SHA256, client_id.as_bytes()).as_ref() {
+        subject.extend_from_slice(format!("{byte:02x}").as_bytes());
+    }
+    subject
+}
+
+/// The client ID in a session's subject; `None` if only its digest is stored.
+pub(crate) fn session_client_id(subject: &[u8]) -> Option<String> {
+    let token = subject
+        .get(SESSIONS.prefix.len()..)
+        .filter(|token| !token.starts_with(DIGEST_PREFIX))?;
+    let mut id = Vec::new();
+    address::token_to_name(token, &mut id);
+    String::from_utf8(id).ok()
+}

@@ -1,0 +1,119 @@
+//! The front's figures.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mainstem_admin::metrics::{Family, MetricSource};
+use mainstem_admin::{BoxFuture, Registry};
+
+use crate::connection::{Local, WithClient};
+use crate::front::Front;
+
+struct Metrics(Arc<Front>);
+
+/// Adds the metrics of the front.
+pub fn register(registry: &mut Registry, front: &Arc<Front>) {
+    registry.metrics(Arc::new(Metrics(Arc::clone(front))));
+}
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        let counts = &self.0.counts;
+        let counters = [
+            (
+                "mainstem_stomp_connections_total",
+                "Client connections accepted.",
+                &counts.connections,
+            ),
+            (
+                "mainstem_stomp_refused_total",
+                "Clients that failed authentication.",
+                &counts.refused,
+            ),
+            (
+                "mainstem_stomp_errors_total",
+                "Connections that ended with an ERROR.",
+                &counts.errors,
+            ),
+            (
+                "mainstem_stomp_slow_consumers_total",
+                "Clients disconnected as slow consumers.",
+                &counts.slow_consumers,
+            ),
+            (
+                "mainstem_stomp_stalled_publishers_total",
+                "Times a publisher was paused by backpressure.",
+                &counts.stalls,
+            ),
+        ];
+        let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {
+            Family::counter(name, help).with(&[], counter.load(Ordering::Relaxed))
+        };
+        let mut families: Vec<Family> = counters.into_iter().map(counter).collect();
+        let toll = self
+            .0
+            .store()
+            .map(|store| store.queues.toll())
+            .unwrap_or_default();
+        let expired = toll.iter().find(|(reason, _)| *reason == "expired");
+        families.push(
+            Family::counter(
+                "mainstem_stomp_expired_messages_total",
+                "Queue messages that expired before delivery.",
+            )
+            .with(&[], expired.map_or(0, |(_, count)| *count)),
+        );
+        let dead = Family::counter(
+            "mainstem_queue_dead_messages_total",
+            "Queue messages dead-lettered or discarded, by reason; counted on the queue's leader.",
+        );
+        families.push(toll.iter().fold(dead, |dead, (reason, count)| {
+            dead.with(&[("reason", reason)], *count)
+        }));
+        let gauge =
+            |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
+        let connections = self.0.open.count() as u64;
+        families.push(gauge(
+            "mainstem_stomp_connections",
+            "Open client connections.",
+            connections,
+        ));
+        Box::pin(async move {
+            let here = self.0.node.ask_all(|_| held_here()).await;
+            let (subscriptions, held) = here
+                .into_iter()
+                .fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1));
+            families.push(gauge(
+                "mainstem_stomp_subscriptions",
+                "Client subscriptions on this node.",
+                subscriptions,
+            ));
+            families.push(gauge(
+                "mainstem_stomp_unacknowledged_messages",
+                "Unacknowledged queue messages delivered to clients of this node.",
+                held,
+            ));
+            families
+        })
+    }
+}
+
+/// Subscriptions of this worker's clients, and messages that they have.
+fn held_here() -> (u64, u64) {
+    let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
+    let of_client = |pair: &mainstem_front::Pair<_>| {
+        let look = |client: &mut crate::session::client::Client| {
+            let held: usize = client
+                .readers
+                .values()
+                .map(|reader| reader.of_queue.open_count())
+                .sum();
+            (client.subscriptions.len() as u64, held as u64)
+        };
+        pair.connection.with_client(look).unwrap_or_default()
+    };
+    pairs
+        .iter()
+        .map(of_client)
+        .fold((0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1))
+}

@@ -1,0 +1,3 @@
+//! Monitoring.
+
+pub(crate) mod metrics;

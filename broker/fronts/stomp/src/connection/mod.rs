@@ -1,0 +1,160 @@
+//! STOMP on the connections that all fronts share.
+
+pub(crate) mod connect;
+pub(crate) mod dispatch;
+pub(crate) mod heartbeat;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_front::{Ended, Progress};
+use mainstem_queues::consumers::Maintenance;
+use mainstem_streams::{FrontId, PublishBatch};
+
+use crate::connection::dispatch::Session;
+use crate::consume::{deliver, encoder};
+use crate::error::CloseReason;
+use crate::front::{Front, count};
+use crate::session::client::Client;
+use crate::session::exchanges;
+
+pub(crate) type Connection = mainstem_front::Connection<Session>;
+/// The front on one worker.
+pub type Local = mainstem_front::Local<Session>;
+
+/// What the front has on each worker.
+pub struct Own {
+    /// What this worker's connections publish to streams; it goes on at the end of each read.
+    pub(crate) batch: RefCell<PublishBatch>,
+    pub(crate) consumers: Maintenance,
+}
+
+impl Default for Own {
+    fn default() -> Self {
+        Self {
+            batch: RefCell::new(PublishBatch::of(FrontId::STOMP)),
+            consumers: Maintenance::default(),
+        }
+    }
+}
+
+/// What sessions add to a connection.
+pub(crate) trait WithClient {
+    /// Looks at the client, if it was let in. Nothing may be delivered meanwhile.
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
+}
+
+impl WithClient for Connection {
+    fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R> {
+        self.session.borrow_mut().client.as_deref_mut().map(look)
+    }
+}
+
+impl mainstem_front::Session for Session {
+    type Front = Front;
+    type Close = CloseReason;
+    type Greeting = ();
+    type Own = Own;
+
+    fn new(front: &Arc<Front>, _greeting: Option<()>) -> Self {
+        Self::new(front.limits(false))
+    }
+
+    fn encoder() -> &'static dyn Encoder {
+        encoder::of(wire_stomp::Version::V1_0)
+    }
+
+    fn kind(is_websocket: bool) -> &'static str {
+        if is_websocket { "sid_ws" } else { "sid" }
+    }
+
+    fn label(&self) -> String {
+        let user = self.client.as_ref().and_then(|client| client.principal.user());
+        user.map_or_else(String::new, |user| format!(" - {user:?}"))
+    }
+
+    fn open(connection: &Connection, conn: &Rc<Conn>, _greeted: bool) {
+        let front = &connection.local.front;
+        count(&front.counts.connections);
+        tracing::debug!("{} - client connection created", connection.label(conn));
+        let config = front.config.load();
+        if config.max_connections > 0 && front.open.count() > config.max_connections {
+            tracing::error!(
+                "{} - maximum connections exceeded (stomp.max_connections)",
+                connection.label(conn)
+            );
+            return connection.close(CloseReason::refused(
+                "too many connections (stomp.max_connections)",
+            ));
+        }
+        let timeout = Duration::from_millis(config.connect_timeout_ms);
+        connection
+            .local
+            .timers
+            .schedule(connection.facts.start + timeout, conn.id());
+    }
+
+    #[inline]
+    fn process(
+        connection: &Connection,
+        conn: &Rc<Conn>,
+        data: &[u8],
+        shared: Option<&Bytes>,
+    ) -> Result<Progress, CloseReason> {
+        dispatch::process(connection, conn, data, shared)
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.client.as_ref().map_or(0, |client| client.transactions.bytes)
+    }
+
+    fn is_paused(&self) -> bool {
+        self.is_busy()
+    }
+
+    fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
+        dispatch::poll_resume(connection, conn, cx)
+    }
+
+    fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
+        heartbeat::on_timer(connection, conn);
+    }
+
+    fn farewell(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        dispatch::farewell(connection, conn, reason);
+    }
+
+    fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
+        let counts = &connection.local.front.counts;
+        if matches!(
+            reason,
+            CloseReason::WriteDeadline | CloseReason::Ended(Ended::Behind { .. })
+        ) {
+            count(&counts.slow_consumers);
+            tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
+        }
+        if let CloseReason::Told(told) = reason {
+            count(&counts.errors);
+            tracing::info!("{} - connection error: {}", connection.label(conn), told.message);
+        }
+        tracing::debug!(
+            "{} - connection closed: {}",
+            connection.label(conn),
+            reason.name()
+        );
+        let client = connection.session.borrow_mut().client.take();
+        if let Some(client) = client {
+            deliver::give_all_back(connection, &client);
+            exchanges::leave(connection, &client);
+        }
+    }
+
+    fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], _own: bool, out: &mut Vec<u8>) -> Picked {
+        dispatch::pick(connection, run, id, out)
+    }
+}

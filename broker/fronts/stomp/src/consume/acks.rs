@@ -1,0 +1,97 @@
+//! ACK and NACK.
+
+use std::rc::Rc;
+
+use mainstem_core::Conn;
+use mainstem_queues::{Side, consumers};
+use mainstem_streams::AckKind;
+use wire_stomp::{AckMode, Command, Frame};
+
+use crate::connection::dispatch::{self, Turn, done};
+use crate::connection::{Connection, WithClient};
+use crate::consume::encoder::{Id, LIVE};
+use crate::error::Refusal;
+use crate::session::transactions;
+
+/// What a client says of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    reader: u32,
+    number: u64,
+    kind: AckKind,
+}
+
+pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
+    let id = frame.acknowledged()?;
+    // Nobody waits for what becomes of a live message.
+    if id.starts_with(LIVE) {
+        return Ok(done(connection, conn, frame));
+    }
+    let unknown = || Refusal::session(format!("message {id:?} is not pending acknowledgement"));
+    let numbers = id
+        .split_once('.')
+        .and_then(|(reader, number)| Some((reader.parse().ok()?, number.parse().ok()?)));
+    let (reader, number) = numbers.ok_or_else(unknown)?;
+    let is_dropped = frame
+        .headers
+        .get("requeue")
+        .is_some_and(|requeue| &*requeue == "false");
+    let kind = match frame.command {
+        Command::Ack => AckKind::Ack,
+        _ if is_dropped => AckKind::Term {
+            reason: "NACK with requeue:false".to_owned(),
+        },
+        _ => AckKind::Nak { delay_ns: 0 },
+    };
+    let answer = Answer { reader, number, kind };
+    if let Some(transaction) = frame.headers.get("transaction") {
+        transactions::answer(connection, &transaction, answer)?;
+        return Ok(done(connection, conn, frame));
+    }
+    let number = frame
+        .receipt()
+        .and_then(|receipt| connection.with_client(|client| client.receipts.expect(Some(&*receipt), 1, 0)));
+    apply(connection, conn, answer, number)?;
+    consumers::pump(connection, conn);
+    Ok(Turn::Done)
+}
+
+/// Says it to the queue. `frame`: the number of the one whose client waits until that is stored.
+pub(crate) fn apply(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    answer: Answer,
+    frame: Option<u64>,
+) -> Result<(), Refusal> {
+    if frame.is_some() {
+        consumers::expect_confirmations(connection, conn, Side::Stomp, &Id::Confirmations.write())
+            .map_err(|error| Refusal::session(error.to_string()))?;
+    }
+    let Some(store) = connection.local.front.store() else {
+        return Err(Refusal::no_queues());
+    };
+    let is_done = connection.with_client(|client| {
+        let is_cumulative = match client.readers.get(&answer.reader)?.mode() {
+            // It is acknowledged by being sent.
+            AckMode::Auto => return Some(true),
+            mode => mode == AckMode::Client,
+        };
+        let message = (answer.reader, answer.number);
+        let confirmations =
+            client
+                .readers
+                .settle(&store.streams, message, is_cumulative, &answer.kind, frame)?;
+        if let Some(frame) = frame {
+            client.receipts.also(frame, confirmations.saturating_sub(1));
+        }
+        Some(confirmations == 0)
+    });
+    match (is_done.flatten(), frame) {
+        (None, _) => Err(Refusal::session("message is not pending acknowledgement")),
+        (Some(true), Some(frame)) => {
+            dispatch::answered(connection, conn, frame);
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}

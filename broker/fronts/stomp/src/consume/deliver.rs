@@ -1,0 +1,239 @@
+//! Subscriptions to queues: what comes to them is written to their clients.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use mainstem_core::auth::Principal;
+use mainstem_message::stomp;
+use mainstem_queues::consumers::{
+    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
+};
+use mainstem_queues::{MAX_ASKED, Offset, Side, Wish};
+use mainstem_streams::StreamRef;
+use wire_stomp::{AckMode, Version, encode};
+
+use crate::connection::dispatch::{self, Session};
+use crate::connection::{Connection, Own, WithClient};
+use crate::consume::encoder::Id;
+use crate::consume::selectors::Selection;
+use crate::error::{CloseReason, Kind, Refusal};
+use crate::front::Front;
+use crate::session::client::Client;
+use crate::session::destination::{self, Route};
+use crate::session::store::Store;
+
+/// What a SUBSCRIBE asks for.
+pub(crate) struct Wanted {
+    /// The subscription's id; `None`: it has none.
+    pub(crate) key: Option<Box<str>>,
+    pub(crate) destination: Box<str>,
+    pub(crate) mode: AckMode,
+    /// Messages that the client takes without acknowledging them; 0: as many as it may.
+    pub(crate) prefetch: u32,
+    /// Clients of a lower one get what this one has no room for.
+    pub(crate) priority: i64,
+    /// Where it begins, if the queue keeps what is read.
+    pub(crate) offset: Offset,
+    pub(crate) selection: Option<Selection>,
+}
+
+pub struct Reader {
+    wanted: Wanted,
+    /// Stands before the subjects of what came by topics.
+    topics: String,
+    /// Without acknowledgements it has what the client's socket has not taken yet.
+    pub(crate) of_queue: mainstem_queues::Reader,
+}
+
+/// Begins to read a queue. Gives the reader's number.
+pub(crate) fn begin(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    (wish, stream): (Wish, StreamRef),
+    wanted: Wanted,
+) -> Result<u32, Refusal> {
+    let most = match wanted.mode {
+        AckMode::Auto => MAX_ASKED,
+        _ => connection.local.front.config.load().max_prefetch,
+    };
+    let prefetch = match wanted.prefetch {
+        0 => most,
+        prefetch => prefetch.min(most),
+    };
+    let selector = wanted
+        .selection
+        .as_ref()
+        .and_then(|of| of.for_leader.clone())
+        .unwrap_or_default();
+    let options = Options {
+        auto_ack: wanted.mode == AckMode::Auto,
+        prefetch,
+        priority: wanted.priority,
+        offset: wanted.offset,
+        selector: &selector,
+    };
+    let (topics, destination) = (
+        mainstem_queues::topics_of(&stream),
+        wanted.destination.to_string(),
+    );
+    let wrap = |of_queue| Reader {
+        wanted,
+        topics,
+        of_queue,
+    };
+    let begun = consumers::begin(connection, conn, (wish, stream), Side::Stomp, &options, wrap);
+    begun.map_err(|error| match error {
+        ConsumeError::Denied(_) => Refusal::Forbidden(destination),
+        error => Refusal::session(error.to_string()),
+    })
+}
+
+impl AsMut<mainstem_queues::Reader> for Reader {
+    fn as_mut(&mut self) -> &mut mainstem_queues::Reader {
+        &mut self.of_queue
+    }
+}
+
+impl Host for Session {
+    type Reader = Reader;
+    type Store = Store;
+
+    fn store(front: &Front) -> Option<Arc<Store>> {
+        front.store()
+    }
+
+    fn process_id(front: &Front) -> u64 {
+        front.start
+    }
+
+    fn maintenance(own: &Own) -> &Maintenance {
+        &own.consumers
+    }
+
+    fn inbox_id(reader: u32) -> Vec<u8> {
+        Id::Queue(reader).write()
+    }
+
+    fn readers(&mut self) -> Option<(&mut Readers<Reader>, &Principal)> {
+        let client = self.client.as_deref_mut()?;
+        Some((&mut client.readers, &client.principal))
+    }
+
+    fn demands(&mut self, mut visit: impl FnMut(u32, &mut mainstem_queues::Reader, Demand)) {
+        let Some(client) = self.client.as_deref_mut() else {
+            return;
+        };
+        for (&number, reader) in client.readers.iter_mut() {
+            visit(number, &mut reader.of_queue, Demand::UpTo(usize::MAX));
+        }
+    }
+
+    fn deliver(&mut self, _own: &Own, number: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool {
+        let Some(client) = self.client.as_deref_mut() else {
+            return false;
+        };
+        let Some(reader) = client.readers.get_mut(&number) else {
+            return false;
+        };
+        if let Some(kind) = reader
+            .wanted
+            .selection
+            .as_ref()
+            .and_then(|of| of.refusal(delivery.headers))
+        {
+            reader.of_queue.pass(delivery.held, kind);
+            return false;
+        }
+        let Some(message) = reader
+            .of_queue
+            .arrived(delivery.held, delivery.is_acknowledged, true)
+        else {
+            return false;
+        };
+        reader.write(out, client.version, &format!("{number}.{message}"), delivery);
+        true
+    }
+
+    fn notify(connection: &Connection, conn: &Rc<Conn>, event: Event) {
+        match event {
+            Event::Confirmed(frame) => dispatch::answered(connection, conn, frame),
+            Event::Unconfirmed(frame) => {
+                let receipt = connection.with_client(|client| client.receipts.failed(frame));
+                let why = "acknowledgement outcome is unknown: the message may be redelivered";
+                connection.close(CloseReason::told(Kind::Refused, why, receipt.flatten()));
+            }
+            Event::Deleted(number) => {
+                if let Some(reader) = end(connection, conn, number) {
+                    let why = Refusal::Deleted(reader.wish().name.to_string());
+                    connection.close(CloseReason::refused(why.to_string()));
+                }
+            }
+            Event::Undeliverable => {
+                connection.close(CloseReason::refused("delivery failed: session is busy"))
+            }
+            Event::Empty(_) | Event::Drained(_) | Event::Tick => {}
+        }
+    }
+}
+
+impl Reader {
+    pub(crate) fn mode(&self) -> AckMode {
+        self.wanted.mode
+    }
+
+    /// Where a message was sent, for who subscribes to an exchange.
+    fn route_of(&self, block: &[u8]) -> Option<String> {
+        if !self.wanted.destination.starts_with("/exchange/") {
+            return None;
+        }
+        let (exchange, key) = mainstem_message::route(block)?;
+        let route = Route {
+            exchange: exchange.into(),
+            key: String::from_utf8_lossy(&key).into(),
+        };
+        Some(route.to_string())
+    }
+
+    /// Writes a message to the client.
+    fn write(&self, out: &mut Vec<u8>, version: Version, id: &str, message: &Delivery<'_>) {
+        let (delivered, payload) = (message.held.delivered, message.payload);
+        let delivery = encode::Delivery {
+            subscription: self.wanted.key.as_deref(),
+            message_id: id,
+            ack: (self.wanted.mode != AckMode::Auto).then_some(id),
+        };
+        encode::delivery(out, version, &delivery);
+        let headers = stomp::decode(message.headers, b"");
+        let before = delivered.saturating_sub(1).to_string();
+        let again = [("redelivered", "true"), ("x-delivery-count", &*before)];
+        let own = headers.iter().map(|(name, value)| (&**name, &**value));
+        let own = own.filter(|(name, _)| again.iter().all(|(of, _)| of != name));
+        let all = own.chain(again.into_iter().filter(|_| delivered > 1));
+        let topic = message.subject.strip_prefix(self.topics.as_bytes());
+        let came_by = topic
+            .map(destination::of_subject)
+            .or_else(|| self.route_of(message.headers));
+        let destination = came_by.as_deref().unwrap_or(&self.wanted.destination);
+        encode::message(out, version, destination, all, payload.len());
+        out.extend_from_slice(payload);
+        out.extend_from_slice(encode::END);
+    }
+}
+
+/// Ends a subscription. What the client has and did not acknowledge is another one's.
+pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) -> Option<mainstem_queues::Reader> {
+    let reader = consumers::end(connection, conn, number)?;
+    if let Some(store) = connection.local.front.store() {
+        reader.of_queue.give_back(&store.streams);
+    }
+    Some(reader.of_queue)
+}
+
+/// The client is gone: all that it has is others' at once.
+pub(crate) fn give_all_back(connection: &Connection, client: &Client) {
+    if let Some(store) = connection.local.front.store() {
+        let readers = client.readers.values();
+        readers.for_each(|reader| reader.of_queue.give_back(&store.streams));
+    }
+}

@@ -1,0 +1,171 @@
+//! Live messages as MESSAGE frames, and what the core calls subscriptions.
+
+use std::cell::Cell;
+
+use mainstem_core::{Encoder, Entry, Run};
+use mainstem_message::stomp;
+use wire_stomp::{Version, encode};
+
+use crate::session::destination;
+
+/// How deliveries are written to clients of one version. It has a value, so that each has an address of its own.
+pub(crate) struct MessageEncoder(Version);
+
+static V1_0: MessageEncoder = MessageEncoder(Version::V1_0);
+static V1_1: MessageEncoder = MessageEncoder(Version::V1_1);
+static V1_2: MessageEncoder = MessageEncoder(Version::V1_2);
+
+pub(crate) fn of(version: Version) -> &'static MessageEncoder {
+    match version {
+        Version::V1_0 => &V1_0,
+        Version::V1_1 => &V1_1,
+        Version::V1_2 => &V1_2,
+    }
+}
+
+/// Begins the ids of live messages: nothing comes of their acknowledgement.
+pub(crate) const LIVE: char = 't';
+
+thread_local! {
+    /// Messages that this thread wrote: their ids differ for each connection, which stays on it.
+    static WRITTEN: Cell<u64> = const { Cell::new(0) };
+}
+
+/// A subscription, as the core knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Id<'a> {
+    Live(Live<'a>),
+    /// The inbox of a reader.
+    Queue(u32),
+    /// Where acknowledgements are confirmed.
+    Confirmations,
+    /// Shows that the owner of temporary queues is there.
+    Owner,
+}
+
+/// A subscription to live subjects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Live<'a> {
+    /// What the client calls it, or its destination.
+    pub(crate) key: &'a str,
+    pub(crate) has_id: bool,
+    /// The client is to acknowledge its messages.
+    pub(crate) acks: bool,
+    pub(crate) selects: bool,
+    /// Its filter begins with a wildcard.
+    pub(crate) is_wild: bool,
+    /// It is the second filter of the subscription.
+    pub(crate) is_second: bool,
+}
+
+const QUEUE: u8 = 0x80;
+const CONFIRMATIONS: u8 = 0x81;
+const OWNER: u8 = 0x82;
+
+impl<'a> Id<'a> {
+    pub(crate) fn write(self) -> Vec<u8> {
+        match self {
+            Self::Queue(number) => [&[QUEUE][..], &number.to_le_bytes()].concat(),
+            Self::Confirmations => vec![CONFIRMATIONS],
+            Self::Owner => vec![OWNER],
+            Self::Live(live) => {
+                let flags = [live.has_id, live.acks, live.selects, live.is_wild, live.is_second];
+                let bits = (0..).zip(flags).map(|(at, is_set)| u8::from(is_set) << at).sum();
+                [&[bits][..], live.key.as_bytes()].concat()
+            }
+        }
+    }
+
+    pub(crate) fn read(id: &'a [u8]) -> Self {
+        let (bits, rest) = id.split_first().unwrap_or((&0, b""));
+        match *bits {
+            QUEUE => Self::Queue(rest.try_into().map_or(0, u32::from_le_bytes)),
+            CONFIRMATIONS => Self::Confirmations,
+            OWNER => Self::Owner,
+            bits => {
+                let is_set = |at: u8| bits & (1 << at) != 0;
+                Self::Live(Live {
+                    key: std::str::from_utf8(rest).unwrap_or_default(),
+                    has_id: is_set(0),
+                    acks: is_set(1),
+                    selects: is_set(2),
+                    is_wild: is_set(3),
+                    is_second: is_set(4),
+                })
+            }
+        }
+    }
+}
+
+impl MessageEncoder {
+    fn put_head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, destination: &str) {
+        let number = WRITTEN.get();
+        WRITTEN.set(number + 1);
+        let message_id = format!("{LIVE}{number}");
+        let delivery = encode::Delivery {
+            subscription: id.has_id.then_some(id.key),
+            message_id: &message_id,
+            ack: id.acks.then_some(&*message_id),
+        };
+        encode::delivery(out, self.0, &delivery);
+        let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
+        let headers = stomp::decode(block, run.reply(entry));
+        let all = headers.iter().map(|(name, value)| (&**name, &**value));
+        encode::message(out, self.0, destination, all, payload.len());
+    }
+
+    /// One whole frame.
+    pub(crate) fn one(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &Live<'_>, payload: &[u8]) {
+        self.put_head(out, run, entry, id, &destination::of_subject(run.subject));
+        out.extend_from_slice(payload);
+        out.extend_from_slice(encode::END);
+    }
+}
+
+impl Encoder for MessageEncoder {
+    fn run(&self, out: &mut Vec<u8>, run: &Run<'_>, id: &[u8]) {
+        let Id::Live(id) = Id::read(id) else { return };
+        let destination = destination::of_subject(run.subject);
+        for entry in run.entries {
+            self.put_head(out, run, entry, &id, &destination);
+            out.extend_from_slice(&run.body(entry)[entry.header_len as usize..]);
+            out.extend_from_slice(encode::END);
+        }
+    }
+
+    fn head(&self, out: &mut Vec<u8>, run: &Run<'_>, entry: &Entry, id: &[u8]) -> usize {
+        if let Id::Live(id) = Id::read(id) {
+            self.put_head(out, run, entry, &id, &destination::of_subject(run.subject));
+        }
+        entry.header_len as usize
+    }
+
+    fn tail(&self) -> &'static [u8] {
+        encode::END
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_come_back() {
+        let live = Live {
+            key: "a",
+            has_id: true,
+            selects: true,
+            is_second: true,
+            ..Live::default()
+        };
+        for id in [
+            Id::Live(live),
+            Id::Live(Live::default()),
+            Id::Queue(7),
+            Id::Confirmations,
+            Id::Owner,
+        ] {
+            assert_eq!(Id::read(&id.write()), id);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Subscriptions, deliveries and acknowledgements.
+
+pub(crate) mod acks;
+pub(crate) mod deliver;
+pub(crate) mod encoder;
+pub(crate) mod selectors;
+pub(crate) mod subscribe;

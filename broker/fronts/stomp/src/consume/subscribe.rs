@@ -1,0 +1,300 @@
+//! SUBSCRIBE and UNSUBSCRIBE.
+
+use std::borrow::Cow;
+use std::rc::Rc;
+use std::str::FromStr;
+
+use mainstem_core::Conn;
+use mainstem_queues::{MAX_SELECTOR_BYTES, OFFSET, Offset, Reader, Wish, consumers};
+use mainstem_streams::error::Error;
+use wire_stomp::selector::Selector;
+use wire_stomp::{AckMode, Frame, Version};
+
+use crate::connection::dispatch::{self, Step, Then, Turn, done};
+use crate::connection::{Connection, WithClient};
+use crate::consume::deliver;
+use crate::consume::encoder::{Id, Live};
+use crate::consume::selectors::Selection;
+use crate::error::{CloseReason, Kind, Refusal};
+use crate::session::client::Subscribed;
+use crate::session::destination::{self, Destination, MAX_QUEUE_BYTES};
+use crate::session::{exchanges, queue};
+
+pub(crate) fn subscribe(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<Turn, Refusal> {
+    let text = frame.require("destination")?;
+    let (key, has_id) = key_of(connection, frame)?;
+    let (is_known, count) = connection
+        .with_client(|client| {
+            (
+                client.subscriptions.contains_key(&*key),
+                client.subscriptions.len(),
+            )
+        })
+        .unwrap_or_default();
+    if is_known {
+        return Err(Refusal::session(format!("subscription {key:?} already exists")));
+    }
+    if count >= connection.local.front.config.load().max_subscriptions {
+        return Err(Refusal::session(
+            "too many subscriptions (stomp.max_subscriptions)",
+        ));
+    }
+    let written = frame.headers.get("selector").filter(|text| !text.is_empty());
+    let selector = written.as_deref().map(Selector::parse).transpose()?;
+    let select = |for_leader| {
+        selector
+            .clone()
+            .map(|selector| Selection { selector, for_leader })
+    };
+    let mode = frame.ack_mode()?;
+    let subscribed = match Destination::parse(&text)? {
+        Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
+        Destination::Topic(name) => {
+            let filters = destination::filters_of(&name)?;
+            if filters
+                .iter()
+                .any(|filter| filter.starts_with(b"$") || !conn.may_subscribe(filter, None))
+            {
+                return Err(Refusal::Forbidden(text.into()));
+            }
+            if is_durable(frame) {
+                let wish = durable(frame, &key, &name, filters)?;
+                match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
+                    Some(reader) => Subscribed::Durable(reader),
+                    None => return Ok(Turn::Again),
+                }
+            } else {
+                let live = Live {
+                    key: &key,
+                    has_id,
+                    acks: mode != AckMode::Auto,
+                    selects: selector.is_some(),
+                    ..Live::default()
+                };
+                let ids = listen(connection, conn, &filters, live)?;
+                Subscribed::Live { ids, selector }
+            }
+        }
+        Destination::Exchange(route) => {
+            let is_durable = is_durable(frame);
+            let mut wish = match is_durable {
+                true => durable(
+                    frame,
+                    &key,
+                    &format!("{}/{}", route.exchange, route.key),
+                    Vec::new(),
+                )?,
+                false => exchanges::temporary(connection, conn)?,
+            };
+            wish.binding = Some((route.exchange.clone(), route.key.clone()));
+            if !exchanges::bind(connection, conn, frame, (&wish, &route))? {
+                return Ok(Turn::Again);
+            }
+            match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
+                Some(reader) => Subscribed::Bound { reader, is_durable },
+                None => return Ok(Turn::Again),
+            }
+        }
+        Destination::Queue(wish) => {
+            if written
+                .as_ref()
+                .is_some_and(|text| text.len() > MAX_SELECTOR_BYTES)
+            {
+                let why = format!("queue selector exceeds the limit of {MAX_SELECTOR_BYTES} bytes");
+                return Err(Refusal::session(why));
+            }
+            let selection = select(written.as_deref().map(Into::into));
+            match read(connection, conn, frame, wish, (&key, has_id), selection)? {
+                Some(reader) => Subscribed::Queue(reader),
+                None => return Ok(Turn::Again),
+            }
+        }
+    };
+    connection.with_client(|client| client.subscriptions.insert(key, subscribed));
+    let turn = done(connection, conn, frame);
+    consumers::pump(connection, conn);
+    Ok(turn)
+}
+
+/// Begins to read a queue: the number of its reader. `None`: it is being looked up, and the frame has to wait.
+fn read(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    wish: Wish,
+    (key, has_id): (&str, bool),
+    selection: Option<Selection>,
+) -> Result<Option<u32>, Refusal> {
+    let destination = frame.require("destination")?;
+    let wanted = deliver::Wanted {
+        key: has_id.then(|| key.into()),
+        destination: (&*destination).into(),
+        mode: frame.ack_mode()?,
+        prefetch: number_of(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
+        priority: number_of(frame, "x-priority", "a number")?,
+        offset: offset(frame)?,
+        selection,
+    };
+    let Some(stream) = queue::readable(connection, conn, frame, wish.clone())? else {
+        return Ok(None);
+    };
+    deliver::begin(connection, conn, (wish, stream), wanted).map(Some)
+}
+
+/// The queue of a durable subscription, which keeps what comes while nobody is there.
+fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Result<Wish, Refusal> {
+    let name = match frame.headers.get("x-queue-name") {
+        Some(name) => name.into_owned(),
+        None => format!("{key}@{topic}"),
+    };
+    if name.len() > MAX_QUEUE_BYTES {
+        let why = "combined with the id is too long for a durable subscription name";
+        return Err(Refusal::Destination(topic.into(), why));
+    }
+    Ok(Wish {
+        name: name.into(),
+        is_made: true,
+        is_implicit: !topics.is_empty() && frame.headers.get("x-queue-name").is_none(),
+        topics,
+        ..Wish::default()
+    })
+}
+
+/// What the client calls a subscription, and whether that is an id: 1.0 does without.
+fn key_of(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
+    let version = connection.session.borrow().version;
+    match frame.headers.get("id").filter(|id| !id.is_empty()) {
+        Some(id) => Ok(((&*id).into(), true)),
+        None if version == Some(Version::V1_0) => Ok(((&*frame.require("destination")?).into(), false)),
+        None => Ok(((&*frame.require("id")?).into(), true)),
+    }
+}
+
+fn is_durable(frame: &Frame<'_>) -> bool {
+    let is = |name, value: &str| frame.headers.get(name).is_some_and(|is| *is == *value);
+    is("durable", "true") || is("persistent", "true") || is("auto-delete", "false")
+}
+
+/// Where a reader of a log begins.
+fn offset(frame: &Frame<'_>) -> Result<Offset, Refusal> {
+    let Some(text) = frame.headers.get(OFFSET) else {
+        return Ok(Offset::default());
+    };
+    let what = "first, last, next, offset=5, timestamp=1700000000 or an interval such as 7D";
+    Offset::read(text.trim())
+        .ok_or_else(|| Refusal::session(format!("invalid {OFFSET} {text:?}: expected {what}")))
+}
+
+/// The number in a header; 0: there is none.
+fn number_of<N: FromStr + Default>(frame: &Frame<'_>, name: &str, what: &str) -> Result<N, Refusal> {
+    let Some(text) = frame.headers.get(name) else {
+        return Ok(N::default());
+    };
+    let bad = |_| Refusal::session(format!("invalid {name} {text:?}: expected {what}"));
+    text.trim().parse().map_err(bad)
+}
+
+/// Subscribes to live subjects; the ids that the core knows them by.
+fn listen(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    filters: &[Vec<u8>],
+    live: Live<'_>,
+) -> Result<Vec<Vec<u8>>, Refusal> {
+    let mut ids = Vec::new();
+    for (at, filter) in filters.iter().enumerate() {
+        let is_wild = matches!(filter.split(|&byte| byte == b'.').next(), Some(b"*" | b">"));
+        let id = Id::Live(Live {
+            is_wild,
+            is_second: at > 0,
+            ..live
+        });
+        let subscribed = connection.local.worker.subscribe(conn, filter, None, &id.write());
+        subscribed.map_err(|error| Refusal::session(format!("cannot create the subscription: {error:?}")))?;
+        ids.push(id.write());
+    }
+    Ok(ids)
+}
+
+/// Whether all subscriptions are still permitted after a reload. The core leaves denied subjects out of live wildcards.
+pub(crate) fn recheck(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let ids = connection.with_client(|client| {
+        // They were declared under the old permissions.
+        client.queues.clear();
+        let ids = client
+            .subscriptions
+            .values()
+            .filter_map(|subscribed| match subscribed {
+                Subscribed::Live { ids, .. } => Some(ids),
+                _ => None,
+            });
+        ids.flatten().cloned().collect::<Vec<_>>()
+    });
+    let mut live = ids.iter().flatten().filter_map(|id| conn.subscription(id));
+    live.all(|subscription| conn.may_subscribe(subscription.filter(), None))
+        && consumers::recheck(connection).is_ok()
+}
+
+pub(crate) fn unsubscribe(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<Turn, Refusal> {
+    let (key, _) = key_of(connection, frame)?;
+    match connection
+        .with_client(|client| client.subscriptions.remove(&*key))
+        .flatten()
+    {
+        None => return Err(Refusal::session(format!("subscription {key:?} not found"))),
+        Some(Subscribed::Live { ids, .. }) => {
+            for subscription in ids.iter().filter_map(|id| conn.subscription(id)) {
+                connection.local.worker.unsubscribe(&subscription);
+            }
+        }
+        Some(Subscribed::Queue(number)) => drop(deliver::end(connection, conn, number)),
+        Some(Subscribed::Durable(number) | Subscribed::Bound { reader: number, .. }) => {
+            // As with RabbitMQ, a durable queue is deleted only if the client repeats the header.
+            let is_deleted = |reader: &Reader| reader.wish().life.owner.is_some() || is_durable(frame);
+            if let Some(reader) = deliver::end(connection, conn, number).filter(is_deleted) {
+                return Ok(delete(connection, frame, &reader));
+            }
+        }
+    }
+    Ok(done(connection, conn, frame))
+}
+
+/// Has the queue of a subscription removed with all that it holds, and answers then.
+fn delete(connection: &Connection, frame: &Frame<'_>, reader: &Reader) -> Turn {
+    let receipt = frame.receipt().map(Cow::into_owned);
+    let principal = connection.with_client(|client| client.principal.clone());
+    let (Some(store), Some(principal)) = (connection.local.front.store(), principal) else {
+        return Turn::Done;
+    };
+    let (wish, queue) = (reader.wish().clone(), reader.stream().clone());
+    let deleting = store.runtime.clone().spawn(async move {
+        match wish.life.owner {
+            Some(_) => Ok(store.queues.expire(&queue).await?),
+            None => store.queues.delete(&principal, &wish, &queue).await,
+        }
+    });
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let deleted = deleting.await.unwrap_or(Err(Error::NotAvailable.into()));
+        let then: Then = Box::new(move |connection, conn| match deleted {
+            Ok(()) => {
+                connection.with_client(|client| client.queues.clear());
+                dispatch::receipt(connection, conn, receipt.as_deref());
+                Ok(())
+            }
+            Err(error) => {
+                let why = format!("failed to delete the subscription's queue: {error}");
+                Err(CloseReason::told(Kind::Refused, why, receipt.map(Into::into)))
+            }
+        });
+        then
+    }));
+    Turn::Done
+}

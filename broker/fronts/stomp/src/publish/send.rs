@@ -1,0 +1,388 @@
+//! SEND: to whoever subscribes now, or to queues.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_core::Conn;
+use mainstem_front::address;
+use mainstem_message::reply::{self, Correlated};
+use mainstem_message::{stomp, with_route};
+use mainstem_queues::topics::{is_reserved, routed_subject};
+use mainstem_queues::{
+    MAX_COPIED_BYTES, Ticket, name_of, permissions, priority_of, subject_by_priority, subject_of,
+    subject_of_stream,
+};
+use mainstem_record::Origin;
+use mainstem_routing::{Ack, Routes, Sender};
+use mainstem_streams::{FrontId, Level2, Published, Sharing, StreamRef};
+use wire_stomp::Frame;
+
+use crate::connection::dispatch::{Step, Then, Turn, answered, done};
+use crate::connection::{Connection, WithClient};
+use crate::consume::encoder::{Id, Live};
+use crate::error::Refusal;
+use crate::publish::outcomes;
+use crate::session::destination::{self, Destination, TEMPORARY};
+use crate::session::{exchanges, queue, store, transactions};
+
+/// Longer ones are no reply subjects: clients of other protocols can not read such lines.
+const MAX_REPLY_BYTES: usize = 128;
+/// What a queue takes of a message that it shares with others, about.
+const SHARE_BYTES: usize = 64;
+/// How often a publisher that is held back looks again.
+const STALL_CHECK: Duration = Duration::from_millis(1);
+
+/// A message with its way.
+pub(crate) struct Message {
+    queues: Vec<StreamRef>,
+    /// Set if it goes to a topic.
+    subject: Option<Vec<u8>>,
+    from_exchange: bool,
+    headers: Vec<u8>,
+    /// It goes to several queues, and is written once for them.
+    level: Option<Level2>,
+    /// Those of them that get a copy all the same, since they send on what they refuse.
+    apart: usize,
+}
+
+impl Message {
+    /// How many outcomes its receipt waits for.
+    pub(crate) fn parts(&self) -> usize {
+        self.queues.len() + usize::from(self.subject.is_some())
+    }
+
+    /// The memory that it takes on its way.
+    pub(crate) fn bytes(&self, payload: &[u8]) -> usize {
+        let (whole, parts) = (self.headers.len() + payload.len(), self.parts().max(1));
+        match self.level {
+            Some(_) => whole * parts.min(1 + self.apart) + parts * SHARE_BYTES,
+            None => whole * parts,
+        }
+    }
+}
+
+pub(crate) fn send(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    buffer: Option<&Bytes>,
+) -> Result<Turn, Refusal> {
+    let Some(message) = message(connection, conn, frame)? else {
+        return Ok(Turn::Again);
+    };
+    if let Some(transaction) = frame.headers.get("transaction") {
+        transactions::send(
+            connection,
+            &transaction,
+            &frame.require("destination")?,
+            message,
+            frame.body,
+        )?;
+        return Ok(done(connection, conn, frame));
+    }
+    let receipt = frame.receipt();
+    if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
+        publish(connection, conn, &message, (frame.body, buffer), None)?;
+        return Ok(done(connection, conn, frame));
+    }
+    let bytes = message.bytes(frame.body);
+    if message.queues.len() > 1 && bytes > MAX_COPIED_BYTES {
+        let why = format!(
+            "message copies for {} queues exceed the limit of {MAX_COPIED_BYTES} bytes",
+            message.queues.len()
+        );
+        return Err(Refusal::session(why));
+    }
+    let number =
+        connection.with_client(|client| client.receipts.expect(receipt.as_deref(), message.parts(), bytes));
+    dispatch(
+        connection,
+        conn,
+        &message,
+        (frame.body, buffer),
+        number.unwrap_or_default(),
+    )?;
+    Ok(Turn::Done)
+}
+
+pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
+    connection.with_client(|client| {
+        Routes::cached(&mut client.routes, || {
+            Some(
+                connection
+                    .local
+                    .front
+                    .store()?
+                    .queues
+                    .routes(&client.principal.account().name),
+            )
+        })
+    })?
+}
+
+/// Parses a destination, if the client may send a payload of this size there.
+pub(crate) fn authorize(
+    connection: &Connection,
+    conn: &Conn,
+    text: &str,
+    bytes: usize,
+) -> Result<Destination, Refusal> {
+    let destination = match Correlated::of_destination(text) {
+        Some(correlated) => Destination::parse(&reply::to_destination(&correlated.subject))?,
+        None => Destination::parse(text)?,
+    };
+    let session = connection.session.borrow();
+    let forbidden = || Refusal::Forbidden(text.into());
+    let who = &session.client.as_ref().ok_or_else(forbidden)?.principal;
+    who.check_payload(bytes)
+        .map_err(|error| Refusal::session(error.to_string()))?;
+    let is_allowed = match &destination {
+        // The connection also knows the responses that it may send.
+        Destination::Topic(name) | Destination::Reply(name) => {
+            !is_reserved(name.as_bytes())
+                && (!conn.restricts_publish() || conn.may_publish(&destination::subject_of(name)))
+        }
+        Destination::Queue(wish) => {
+            permissions::publish(who, "", wish.name.as_bytes()).is_ok()
+                || conn.may_publish(subject_of(&wish.name).as_bytes())
+        }
+        Destination::Exchange(route) => {
+            permissions::publish(who, &route.exchange, route.key.as_bytes()).is_ok()
+        }
+    };
+    is_allowed.then_some(destination).ok_or_else(forbidden)
+}
+
+/// What a frame says besides the payload. `None`: its queue is being looked up.
+fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
+    let text = frame.require("destination")?;
+    let mut place = None;
+    let (queues, subject) = match authorize(connection, conn, &text, frame.body.len())? {
+        Destination::Topic(name) | Destination::Reply(name) => {
+            (Vec::new(), Some(destination::subject_of(&name)))
+        }
+        Destination::Queue(wish) => match queue::find(connection, frame, wish)? {
+            Some(stream) => (vec![stream], None),
+            None => return Ok(None),
+        },
+        Destination::Exchange(route) => {
+            let own: Vec<_> = frame.message_headers().collect();
+            let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &own)? else {
+                return Ok(None);
+            };
+            let subject = reaches_topic
+                .then(|| routed_subject(route.key.as_bytes()))
+                .flatten();
+            place = Some(route);
+            (streams, subject)
+        }
+    };
+    let from_exchange = place.is_some();
+    if (from_exchange || subject.is_none())
+        && let Some(text) = frame.headers.get("expiration")
+        && text.trim().parse::<u64>().is_err()
+    {
+        return Err(Refusal::session(format!(
+            "invalid expiration {text:?}: expected a number of milliseconds"
+        )));
+    }
+    let mut headers = encode_headers(connection, conn, frame)?;
+    if let Some(correlated) = Correlated::of_destination(&text) {
+        headers = correlated.apply(&headers);
+    }
+    if let Some(route) = place {
+        headers = with_route(&headers, &route.exchange, route.key.as_bytes());
+    }
+    let (level, apart) = match (queues.len() > 1).then(|| connection.local.front.store()) {
+        Some(Some(store)) => {
+            let apart = queues.iter().filter(|queue| store.queues.keeps_refused(queue));
+            (store.streams.try_level_2(), apart.count())
+        }
+        _ => (None, 0),
+    };
+    Ok(Some(Message {
+        queues,
+        subject,
+        from_exchange,
+        headers,
+        level,
+        apart,
+    }))
+}
+
+/// The frame's header block, in which a `/temp-queue/` is replaced by an address that responders can use.
+fn encode_headers(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Vec<u8>, Refusal> {
+    let reply_to = frame.headers.get("reply-to").unwrap_or_default();
+    let inbox = reply_to
+        .strip_prefix(TEMPORARY)
+        .map(|name| temporary(connection, conn, &reply_to, name))
+        .transpose()?;
+    let headers = frame.message_headers().map(|(name, value)| match &inbox {
+        Some(inbox) if name == "reply-to" => (name, reply::to_destination(inbox).into()),
+        _ => (name, value),
+    });
+    let session = connection.session.borrow();
+    let user = session.client.as_ref().and_then(|client| client.principal.user());
+    Ok(stomp::encode(headers, user.unwrap_or("guest")))
+}
+
+/// A place for answers that lasts as long as the connection, which gets them without asking.
+fn temporary(connection: &Connection, conn: &Rc<Conn>, key: &str, name: &str) -> Result<Vec<u8>, Refusal> {
+    let mut subject = format!("_INBOX.stomp.{:x}.{}.", connection.local.front.start, conn.id()).into_bytes();
+    address::to_token(name.as_bytes(), &mut subject);
+    if subject.len() > MAX_REPLY_BYTES {
+        return Err(Refusal::Destination(key.into(), "has a name that is too long"));
+    }
+    let id = Id::Live(Live {
+        key,
+        has_id: true,
+        ..Live::default()
+    });
+    let most = connection.local.front.config.load().max_subscriptions;
+    if conn.subscription(&id.write()).is_none() && conn.subscription_count() >= 2 * most {
+        return Err(Refusal::session(
+            "too many subscriptions (stomp.max_subscriptions)",
+        ));
+    }
+    let subscribed = connection
+        .local
+        .worker
+        .subscribe_internal(conn, &subject, None, &id.write());
+    subscribed.map_err(|error| Refusal::session(format!("cannot subscribe to {key:?}: {error:?}")))?;
+    Ok(subject)
+}
+
+/// A payload, and the reference-counted buffer that contains it, if there is one.
+type Payload<'a> = (&'a [u8], Option<&'a Bytes>);
+
+/// Publishes a message to its topic. Returns whether it is being stored.
+fn publish(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    message: &Message,
+    (payload, buffer): Payload<'_>,
+    ack: Option<Ack<'_>>,
+) -> Result<bool, Refusal> {
+    let Some(subject) = &message.subject else {
+        return Ok(false);
+    };
+    let routes = routes(connection);
+    if ack.is_some()
+        && routes.is_none()
+        && connection
+            .local
+            .front
+            .stored_elsewhere
+            .load()
+            .contains(&conn.account())
+    {
+        return Err(Refusal::session(
+            "cannot confirm the message: connect to a node that has streams",
+        ));
+    }
+    let sender = Sender {
+        buffer,
+        is_delegated: message.from_exchange,
+        ..Sender::new(&connection.local.worker, conn, routes.as_ref())
+    };
+    let routed = mainstem_routing::Message {
+        origin: Origin::STOMP,
+        subject,
+        headers: &message.headers,
+        payload,
+        at_least_once: ack.is_some(),
+        from_exchange: message.from_exchange,
+        exclude: &message.queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
+        ..Default::default()
+    };
+    mainstem_routing::publish(sender, &routed, ack)
+        .map_err(|_| Refusal::Forbidden(String::from_utf8_lossy(subject).into()))
+}
+
+/// Sends a message to its topic and its queues, whose outcomes come under `number`.
+pub(crate) fn dispatch(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    message: &Message,
+    payload: Payload<'_>,
+    number: u64,
+) -> Result<(), Refusal> {
+    // Uses up a response; for a topic, the core does that.
+    if let [queue] = &message.queues[..]
+        && !message.from_exchange
+        && conn.restricts_publish()
+        && !conn.admit_publish(subject_of_stream(queue).as_bytes())
+    {
+        return Err(Refusal::Forbidden(format!("/queue/{}", name_of(queue))));
+    }
+    let ticket = Ticket {
+        worker: connection.local.worker.index() as u16,
+        conn: conn.id(),
+        number,
+    };
+    if message.subject.is_some() {
+        let ack = Ack {
+            front: FrontId::STOMP,
+            ticket: &ticket.encode(),
+        };
+        let ack = outcomes::is_asked(connection, number).then_some(ack);
+        if !publish(connection, conn, message, payload, ack)? || ack.is_none() {
+            answered(connection, conn, number);
+        }
+    }
+    let sharing = message
+        .level
+        .map(|level| connection.local.own.batch.borrow_mut().share(level));
+    let (store, priority) = (connection.local.front.store(), priority_of(&message.headers));
+    message.queues.iter().try_for_each(|queue| {
+        let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
+        store_in(
+            connection,
+            (queue, subject.as_bytes()),
+            (message, payload.0),
+            sharing,
+            ticket,
+        )
+    })
+}
+
+fn store_in(
+    connection: &Connection,
+    (stream, subject): (&StreamRef, &[u8]),
+    (message, payload): (&Message, &[u8]),
+    sharing: Option<Sharing>,
+    ticket: Ticket,
+) -> Result<(), Refusal> {
+    if let Some(store) = connection.local.front.store()
+        && store.queues.keeps_refused(stream)
+    {
+        let message = store::message(subject, &message.headers, payload);
+        let node = Arc::clone(&store.node);
+        let tell =
+            move |outcomes: &mut dyn Iterator<Item = Published<'_>>| outcomes::published(&node, outcomes);
+        let offer = (stream, &message, &ticket.encode()[..]);
+        store.queues.offer(&store.runtime, offer, tell);
+        return Ok(());
+    }
+    let bytes = subject.len() + message.headers.len() + payload.len();
+    let mut batch = connection.local.own.batch.borrow_mut();
+    let mut publishing = batch.to(stream, 1, bytes).map_err(Refusal::Streams)?;
+    publishing.push_shared(
+        sharing,
+        &store::message(subject, &message.headers, payload),
+        &ticket.encode(),
+    );
+    if stream.is_full() {
+        let stream = stream.clone();
+        connection.session.borrow_mut().step = Some(Step::new(async move {
+            while stream.is_full() {
+                tokio::time::sleep(STALL_CHECK).await;
+            }
+            let then: Then = Box::new(|_, _| Ok(()));
+            then
+        }));
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! Exchanges, which clients of AMQP or an operator have declared: a SEND goes to the queues that are bound, and a subscription reads a
+//! queue of its own.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mainstem_core::Conn;
+use mainstem_message::stomp::Header;
+use mainstem_queues::{DELAY, Life, QueueError, Wish, owner_subject, stream_of};
+use mainstem_streams::StreamRef;
+use mainstem_streams::error::Error;
+use mainstem_topology::{Message, Refusal as Refused, Topology};
+use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
+use wire_stomp::Frame;
+
+use crate::connection::dispatch::{Step, Then};
+use crate::connection::{Connection, WithClient};
+use crate::consume::encoder::Id;
+use crate::error::{CloseReason, Kind, Refusal};
+use crate::session::client::Client;
+use crate::session::destination::Route;
+use crate::session::queue;
+use crate::session::store::Store;
+
+/// What a client knows of exchanges.
+#[derive(Default)]
+pub(crate) struct Known {
+    topology: Option<Arc<Topology>>,
+    /// For the frame that waits, all that its queues need was fetched, or its queue was bound.
+    is_prepared: bool,
+}
+
+/// The queues of a message, and whether it reaches `amq.topic`.
+/// `None`: something is being looked up, and the frame has to wait.
+pub(crate) fn route(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    route: &Route,
+    headers: &[Header<'_>],
+) -> Result<Option<(Vec<StreamRef>, bool)>, Refusal> {
+    let (store, account) = parts(connection)?;
+    let Some(topology) = topology(connection, frame, &route.exchange)? else {
+        return Ok(None);
+    };
+    let refuse = |why| Err(Refusal::Destination(route.to_string(), why));
+    if topology.is_internal(&route.exchange) {
+        return refuse("refers to an internal exchange");
+    }
+    if topology.delays(&route.exchange) && headers.iter().any(|(name, _)| name == DELAY) {
+        return refuse("supports x-delay only from AMQP clients");
+    }
+    let fields = headers.iter().filter(|(name, _)| name.len() <= MAX_SHORT_BYTES);
+    let fields = fields.map(|(name, value)| (&**name, Value::Text(value.as_bytes())));
+    let mut table = Vec::new();
+    let message = Message {
+        keys: &[route.key.as_bytes()],
+        properties: &Properties {
+            headers: Some(Table::build(&mut table, fields)),
+            ..Properties::default()
+        },
+    };
+    let (mut queues, mut lacks_some) = (Vec::new(), false);
+    let reaches_topic = topology.route(&route.exchange, &message, |name| {
+        match store.streams.find(&account, &stream_of(name)) {
+            Ok(stream) => queues.push(stream),
+            Err(_) => lacks_some = true,
+        }
+    })?;
+    // Another node may have made it just now.
+    let looks_up = lacks_some && store.streams.is_clustered();
+    // The first message that is written once for several queues changes the format of the log.
+    let steps_up = queues.len() > 1 && store.streams.try_level_2().is_none();
+    if !take_prepared(connection) && (looks_up || steps_up) {
+        let work = async move {
+            if looks_up {
+                store.streams.refresh().await?;
+            }
+            if steps_up {
+                store.streams.level_2().await?;
+            }
+            Ok(())
+        };
+        step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+        return Ok(None);
+    }
+    Ok(Some((queues, reaches_topic)))
+}
+
+/// The queue of a subscription that ends with its connection.
+pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
+    let (owner, id) = (owner(connection, conn), Id::Owner.write());
+    if conn.subscription(&id).is_none() {
+        // Before it is there, so that nobody takes it for a lost one.
+        let subject = owner_subject(&owner);
+        let subscribed = connection
+            .local
+            .worker
+            .subscribe_internal(conn, subject.as_bytes(), None, &id);
+        subscribed.map_err(|error| {
+            Refusal::session(format!("cannot create the subscription's queue: {error:?}"))
+        })?;
+    }
+    let number = connection.with_client(|client| client.readers.last_number());
+    Ok(Wish {
+        name: format!("stomp-subscription-{owner}.{}", number.unwrap_or_default()).into(),
+        is_made: true,
+        is_implicit: true,
+        life: Life {
+            is_transient: true,
+            is_auto_delete: false,
+            owner: Some(owner),
+        },
+        ..Wish::default()
+    })
+}
+
+/// What the temporary queues of a connection are marked with.
+pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
+    format!("{:016x}.{}", connection.local.front.start, conn.id()).into()
+}
+
+/// Makes a queue, and binds it. False: that is under way, and the frame has to wait.
+pub(crate) fn bind(
+    connection: &Connection,
+    conn: &Conn,
+    frame: &Frame<'_>,
+    (wish, route): (&Wish, &Route),
+) -> Result<bool, Refusal> {
+    queue::check_subscription(connection, frame, wish)?;
+    if topology(connection, frame, &route.exchange)?.is_none() {
+        return Ok(false);
+    }
+    if queue::readable(connection, conn, frame, wish.clone())?.is_none() {
+        return Ok(false);
+    }
+    if take_prepared(connection) {
+        return Ok(true);
+    }
+    let ((store, _), wish) = (parts(connection)?, wish.clone());
+    let principal = connection
+        .with_client(|client| client.principal.clone())
+        .ok_or_else(Refusal::no_queues)?;
+    let work = async move { store.queues.bind_subscription(&principal, &wish).await };
+    step(connection, frame, work, |known, ()| known.is_prepared = true)?;
+    Ok(false)
+}
+
+/// The client is gone, and so go its temporary queues. Those that are missed here go with other queues whose owners are lost.
+pub(crate) fn leave(connection: &Connection, client: &Client) {
+    let Some(store) = connection.local.front.store() else {
+        return;
+    };
+    for stream in client.temporary_queues() {
+        let store = Arc::clone(&store);
+        store.runtime.clone().spawn(async move {
+            if let Err(error) = store.queues.expire(&stream).await {
+                tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
+            }
+        });
+    }
+}
+
+/// The exchanges of the client's account, of which this is one. `None`: they are being looked up, and the frame has to wait.
+fn topology(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    exchange: &str,
+) -> Result<Option<Arc<Topology>>, Refusal> {
+    let known = connection.with_client(|client| client.exchanges.topology.clone());
+    if let Some(topology) = known.flatten() {
+        match topology.exchange(exchange) {
+            Ok(_) => return Ok(Some(topology)),
+            Err(Refused::Stale) => {}
+            Err(refused) => return Err(refused.into()),
+        }
+    }
+    let (store, account) = parts(connection)?;
+    let work = async move { store.queues.topology(&account).await };
+    step(connection, frame, work, |known, topology| {
+        known.topology = Some(topology)
+    })?;
+    Ok(None)
+}
+
+fn parts(connection: &Connection) -> Result<(Arc<Store>, Box<str>), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let account = connection.with_client(|client| client.principal.account().name.as_str().into());
+    Ok((store, account.unwrap_or_default()))
+}
+
+fn take_prepared(connection: &Connection) -> bool {
+    let taken = connection.with_client(|client| std::mem::take(&mut client.exchanges.is_prepared));
+    taken.unwrap_or_default()
+}
+
+/// Does something where streams are, and notes what came of it. Then the frame has its turn again; an error ends the connection.
+fn step<T: Send + 'static>(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    work: impl Future<Output = Result<T, QueueError>> + Send + 'static,
+    note: impl FnOnce(&mut Known, T) + 'static,
+) -> Result<(), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let (doing, receipt) = (store.runtime.spawn(work), frame.receipt());
+    let receipt = receipt.map(|receipt| (&*receipt).into());
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let done = doing.await.unwrap_or(Err(Error::NotAvailable.into()));
+        let then: Then = Box::new(move |connection, _| {
+            let done =
+                done.map_err(|refused| CloseReason::told(Kind::Refused, refused.to_string(), receipt))?;
+            connection.with_client(|client| note(&mut client.exchanges, done));
+            Ok(())
+        });
+        then
+    }));
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! A client's transactions and destinations.
+
+pub(crate) mod client;
+pub(crate) mod destination;
+pub(crate) mod exchanges;
+pub(crate) mod queue;
+pub(crate) mod store;
+pub(crate) mod transactions;

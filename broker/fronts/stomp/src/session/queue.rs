@@ -1,0 +1,101 @@
+//! Queues by their names: what stands behind each is looked up once for a connection, or made.
+
+use mainstem_core::Conn;
+use mainstem_queues::{Arguments, QueueError, Wish};
+use mainstem_streams::StreamRef;
+use mainstem_streams::error::Error;
+use wire_stomp::Frame;
+
+use crate::connection::dispatch::{Step, Then};
+use crate::connection::{Connection, WithClient};
+use crate::error::Refusal;
+use crate::session::exchanges;
+
+/// Queues that a connection remembers; those beyond are looked up again.
+const MAX_KNOWN: usize = 1_024;
+
+fn refusal(error: QueueError, frame: &Frame<'_>, wish: &Wish) -> Refusal {
+    match error {
+        QueueError::Streams(Error::StreamNotFound) => Refusal::NoQueue(wish.name.to_string()),
+        QueueError::Streams(Error::StreamNameInUse) => Refusal::OtherQueue(wish.name.to_string()),
+        QueueError::Streams(error) => Refusal::Streams(error),
+        QueueError::Inequivalent(differs) => Refusal::Inequivalent(differs),
+        QueueError::Denied(_) => {
+            Refusal::Forbidden(frame.headers.get("destination").unwrap_or_default().into())
+        }
+        QueueError::Topology(_) | QueueError::Disabled => Refusal::session(error.to_string()),
+    }
+}
+
+/// Refuses a forbidden SUBSCRIBE before it creates anything.
+pub(crate) fn check_subscription(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    wish: &Wish,
+) -> Result<(), Refusal> {
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let checked = connection.with_client(|client| store.queues.check_subscription(&client.principal, wish));
+    checked
+        .unwrap_or(Ok(()))
+        .map_err(|error| refusal(error, frame, wish))
+}
+
+/// The stream of a queue that a SUBSCRIBE reads. `None`: as with [`find`].
+pub(crate) fn readable(
+    connection: &Connection,
+    conn: &Conn,
+    frame: &Frame<'_>,
+    wish: Wish,
+) -> Result<Option<StreamRef>, Refusal> {
+    check_subscription(connection, frame, &wish)?;
+    let Some(stream) = find(connection, frame, wish)? else {
+        return Ok(None);
+    };
+    let store = connection.local.front.store();
+    let owner = store.and_then(|store| store.queues.life_of(&stream).owner);
+    if owner.is_some_and(|owner| owner != exchanges::owner(connection, conn)) {
+        let why = "is exclusive to another connection";
+        return Err(Refusal::Destination(frame.require("destination")?.into(), why));
+    }
+    Ok(Some(stream))
+}
+
+/// The stream of a queue. `None`: it is being looked up, and the frame has to wait.
+pub(crate) fn find(
+    connection: &Connection,
+    frame: &Frame<'_>,
+    mut wish: Wish,
+) -> Result<Option<StreamRef>, Refusal> {
+    wish.arguments = Arguments::of_headers(frame.headers.iter())?;
+    let known = connection.with_client(|client| match client.queues.get(&wish) {
+        Some(Ok(stream)) => Some(Ok(stream.clone())),
+        // The next frame may have better luck.
+        Some(Err(_)) => client.queues.remove(&wish),
+        None => None,
+    });
+    if let Some(known) = known.flatten() {
+        return known.map(Some).map_err(|error| refusal(error, frame, &wish));
+    }
+    let Some(store) = connection.local.front.store() else {
+        return Err(Refusal::no_queues());
+    };
+    let Some(principal) = connection.with_client(|client| client.principal.clone()) else {
+        return Ok(None);
+    };
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        let (runtime, known) = (store.runtime.clone(), wish.clone());
+        let opening = runtime.spawn(async move { store.queues.queue(&principal, &wish).await });
+        let opened = opening.await.unwrap_or(Err(Error::NotAvailable.into()));
+        let then: Then = Box::new(move |connection, _| {
+            connection.with_client(|client| {
+                if client.queues.len() >= MAX_KNOWN {
+                    client.queues.clear();
+                }
+                client.queues.insert(known, opened);
+            });
+            Ok(())
+        });
+        then
+    }));
+    Ok(None)
+}
