@@ -2,9 +2,9 @@
 //! own configuration, at the start and after a reload.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError};
 
+use arc_swap::ArcSwap;
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
 use mainstem_streams::StreamRef;
@@ -46,30 +46,30 @@ pub(crate) struct Suspensions {
 /// The queues of which one kind of forwarding is suspended.
 #[derive(Default)]
 struct Suspended {
-    queues: RwLock<HashSet<StreamId>>,
-    count: AtomicUsize,
+    queues: ArcSwap<HashSet<StreamId>>,
+    writer: Mutex<()>,
 }
 
 impl Suspended {
     fn count(&self) -> usize {
-        self.count.load(Ordering::Acquire)
+        self.queues.load().len()
     }
 
     fn contains(&self, queue: StreamId) -> bool {
-        self.count() > 0
-            && self
-                .queues
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .contains(&queue)
+        self.queues.load().contains(&queue)
     }
 
     /// `decide` gets the old state. It runs under the lock, so that an older decision never replaces a newer one.
     fn update(&self, queue: StreamId, decide: impl FnOnce(bool) -> bool) -> bool {
-        let mut queues = self.queues.write().unwrap_or_else(PoisonError::into_inner);
-        let is_suspended = decide(queues.remove(&queue));
-        queues.extend(is_suspended.then_some(queue));
-        self.count.store(queues.len(), Ordering::Release);
+        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_suspended = self.contains(queue);
+        let is_suspended = decide(was_suspended);
+        if is_suspended != was_suspended {
+            let mut queues = HashSet::clone(&self.queues.load());
+            queues.remove(&queue);
+            queues.extend(is_suspended.then_some(queue));
+            self.queues.store(Arc::new(queues));
+        }
         is_suspended
     }
 }

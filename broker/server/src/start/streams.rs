@@ -219,7 +219,7 @@ pub(super) async fn start(
     streams.serve(Service::Mqtt, &tickets, |mqtt, request| mqtt.asked(request));
     streams.serve(Service::Kafka, kafka, |kafka, request| kafka.asked(request));
     streams.serve(Service::Queues, &queues, |queues, request| queues.asked(request));
-    let of_mqtt = front_mqtt::Store::new(&mqtt, Arc::clone(&streams), tickets, Handle::current());
+    let of_mqtt = front_mqtt::Store::new(mqtt, Arc::clone(&streams), tickets, Handle::current());
     mqtt.set_store(Some(of_mqtt));
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     queues.open(&streams, &topologies);

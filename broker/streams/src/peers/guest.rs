@@ -94,6 +94,11 @@ impl Guest {
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
     }
 
+    /// The format version that the host supports.
+    pub fn host_level(&self) -> u32 {
+        self.host().map_or(0, |host| self.transport.level(host))
+    }
+
     /// Takes over what has changed, from the node that is turned to.
     async fn look(&self) -> Option<()> {
         let mut known = self.known.lock().await;

@@ -131,7 +131,6 @@ pub(crate) async fn describe_configs(
             kind: resource.kind,
             name: resource.name.clone(),
             configs,
-            ..DescribedResource::default()
         }
     };
     let mut results = Vec::with_capacity(request.resources.len());

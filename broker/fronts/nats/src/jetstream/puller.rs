@@ -1,6 +1,6 @@
 //! Names the user in a pull that goes to another node, because only a replica knows the consumer well enough to authorize it.
 //!
-//! The header can only cause a refusal, so a client gains nothing by sending it. Older nodes ignore it.
+//! The header can only cause a refusal, so a client gains nothing by sending it.
 
 use std::sync::Arc;
 
@@ -13,6 +13,13 @@ use super::guard::{self, ApiGuard};
 use super::headers::{self, Builder};
 
 const HEADER: &str = "Mainstem-Puller";
+
+/// Whether all nodes know the header.
+pub(super) fn is_supported(jetstream: &JetStream) -> bool {
+    jetstream
+        .streams()
+        .is_some_and(|streams| streams.load_level().max(streams.cluster_level()) >= 4)
+}
 
 /// A copy of a run, with the user's name as the first header of each message.
 pub(super) struct Attributed<'a> {

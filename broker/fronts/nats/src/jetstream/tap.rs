@@ -151,7 +151,8 @@ impl Tap for ApiTap {
         };
         let attributed = place
             .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run));
+            .and_then(|_| Attributed::new(source, run))
+            .filter(|_| super::puller::is_supported(&self.jetstream));
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
@@ -324,7 +325,8 @@ impl Tap for AckTap {
         let place = streams.place(&self.account.name, stream);
         let attributed = place
             .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run));
+            .and_then(|_| Attributed::new(source, run))
+            .filter(|_| super::puller::is_supported(&self.jetstream));
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
