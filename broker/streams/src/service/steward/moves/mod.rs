@@ -239,7 +239,10 @@ fn fate(passage: Passage, placed: &Placed, group: u32) -> Option<(u64, Step)> {
         Passage::Frozen(number) if is_current(number) => None,
         Passage::Frozen(number) => Some((number, Step::Thaw)),
         Passage::Arriving(number) | Passage::Arrived(number) if is_current(number) => None,
-        Passage::Arrived(number) if placed.group == group && placed.moves.came_by == number => {
+        // `passage` was read before `placed`, so the rest of the move may have completed in between.
+        Passage::Arriving(number) | Passage::Arrived(number)
+            if placed.group == group && placed.moves.came_by == number =>
+        {
             Some((number, Step::CutOver))
         }
         Passage::Arriving(number) | Passage::Arrived(number) => Some((number, Step::Forget)),
@@ -313,6 +316,7 @@ mod tests {
             (Passage::Arrived(3), &goes, 21, None),
             (Passage::Frozen(3), &came, 20, Some((3, Step::Forget))),
             (Passage::Arrived(3), &came, 21, Some((3, Step::CutOver))),
+            (Passage::Arriving(3), &came, 21, Some((3, Step::CutOver))),
             (Passage::Frozen(3), &stayed, 20, Some((3, Step::Thaw))),
             (Passage::Arrived(3), &stayed, 21, Some((3, Step::Forget))),
             (Passage::Arriving(3), &stayed, 21, Some((3, Step::Forget))),
