@@ -41,7 +41,8 @@ impl Server {
         }
         match all.is_empty() {
             true => bail!(
-                "request timed out after {:?} (--timeout): the user needs permission to publish to {prefix}>",
+                "request timed out after {:?} (--timeout): the user needs permission to publish to {prefix}>, \
+                 and for the topics and queues that the command reads or changes",
                 self.timeout
             ),
             false => Ok(all),
