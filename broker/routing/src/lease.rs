@@ -99,7 +99,14 @@ impl Routes {
     /// Like [`ready`](Self::ready), for messages whose capturing stream may not be known yet.
     pub(crate) async fn ready_with_streams(self: &Arc<Self>) -> Result<(), Error> {
         if self.may_lack_streams() {
-            self.catch_up().await?;
+            let caught_up = async {
+                while self.catch_up().await.is_err() {
+                    sleep(RETRY_DELAY).await;
+                }
+            };
+            timeout(QUORUM_TIMEOUT, caught_up)
+                .await
+                .map_err(|_| Error::NotAvailable)?;
         }
         self.ready().await
     }

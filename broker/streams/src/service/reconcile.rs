@@ -54,7 +54,10 @@ impl Streams {
         };
         let reconciled = async {
             self.reconcile_one(lane, &placed).await?;
-            self.grow(&placed).await
+            match self.meta.with(|names| names.get(placed.id)) {
+                Some(now) if now.group == lane.number() && now.moves.to.is_none() => self.grow(&now).await,
+                _ => Ok(()),
+            }
         };
         if let Err(error) = reconciled.await {
             tracing::warn!(stream = %placed.config.name, account = %placed.account, %error, "failed to reconcile stream");
