@@ -52,7 +52,7 @@ pub use service::messages::{Batch, BatchEnd};
 pub use service::replication::{Replication, UnderReplicated};
 pub use service::tail::Tail;
 pub use service::{
-    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Member, MembersChanged,
+    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Level5, Member, MembersChanged,
     NodeError, NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams,
     accept_loss,
 };

@@ -13,7 +13,7 @@ use crate::service::Streams;
 
 /// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
 /// would be an entry that stops the group.
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// Between two tries to raise the level for those who do not wait for that.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -26,6 +26,14 @@ pub struct Level<const N: u32>(());
 pub type Level2 = Level<2>;
 /// Durable routing across protocols, and protobuf calls between nodes.
 pub type Level4 = Level<4>;
+/// The schema registry, HTTP sessions, stored Kafka groups and conditional stream updates.
+pub type Level5 = Level<5>;
+
+impl From<Level5> for Level4 {
+    fn from(_: Level5) -> Self {
+        Self(())
+    }
+}
 
 #[derive(Default)]
 pub(in crate::service) struct Gate {
@@ -51,6 +59,11 @@ impl Streams {
         self.level().await
     }
 
+    /// Like [`level_2`](Streams::level_2), for version 5.
+    pub async fn level_5(&self) -> Result<Option<Level5>, Error> {
+        self.level().await
+    }
+
     /// Never waits: if version 2 is not active, activation starts in the background. Call it on a runtime.
     pub fn try_level_2(self: &Arc<Self>) -> Option<Level2> {
         self.try_level()
@@ -58,6 +71,11 @@ impl Streams {
 
     /// Like [`try_level_2`](Streams::try_level_2), for version 4.
     pub fn try_level_4(self: &Arc<Self>) -> Option<Level4> {
+        self.try_level()
+    }
+
+    /// Like [`try_level_2`](Streams::try_level_2), for version 5.
+    pub fn try_level_5(self: &Arc<Self>) -> Option<Level5> {
         self.try_level()
     }
 

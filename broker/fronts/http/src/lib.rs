@@ -1,0 +1,1 @@
+//! The HTTP gateway to NATS, MQTT, AMQP and STOMP.

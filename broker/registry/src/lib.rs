@@ -1,0 +1,1 @@
+//! The schema registry, stored in one replicated stream per account.
