@@ -13,6 +13,7 @@ use crate::interest::{LocalInterest, places};
 use crate::message::{Batch, Entry, Origin};
 use crate::node::{Node, WorkerMessage};
 use crate::outbound::BufferPool;
+use crate::restricted::Markers;
 use crate::route::Route;
 use crate::routes::RouteCache;
 use crate::subject;
@@ -39,6 +40,7 @@ pub struct Worker {
     conns: RefCell<HashMap<u64, Rc<Conn>, foldhash::fast::RandomState>>,
     accounts: RefCell<Vec<Option<Rc<LocalAccount>>>>,
     routes: RefCell<RouteCache>,
+    pub(crate) markers: RefCell<Markers>,
     pub(crate) pool: RefCell<BufferPool>,
     pub(crate) dirty: RefCell<Vec<Rc<Conn>>>,
     /// Runs for other workers and peers, collected until the end of the read batch.
@@ -80,6 +82,7 @@ impl Worker {
             conns: RefCell::default(),
             accounts: RefCell::default(),
             routes: RefCell::new(RouteCache::new(entries)),
+            markers: RefCell::default(),
             pool: RefCell::default(),
             dirty: RefCell::default(),
             outgoing: RefCell::default(),
@@ -148,6 +151,11 @@ impl Worker {
             self.unsubscribe_all(conn);
         }
         conn.set_principal(principal);
+        if let Some(local) = self.account(conn.account()) {
+            for subscription in conn.subscriptions.borrow().iter() {
+                self.update_marker(&subscription.0, &local);
+            }
+        }
     }
 
     /// Makes a subscription. It is visible to every worker when this returns, and peers hear of it before anything that
@@ -196,6 +204,8 @@ impl Worker {
             return Err(SubscribeError::AccountLimit);
         }
         let subscription = Subscription::new(Rc::clone(conn), filter, queue, id);
+        // The marker first, so that no node sees the member without it.
+        self.update_marker(&subscription, &local);
         local.interest.borrow_mut().insert(&subscription, &local.account);
         conn.subscriptions.borrow_mut().insert(ById(subscription));
         Ok(())
@@ -223,6 +233,7 @@ impl Worker {
         subscription.conn().io().unsubscribed(subscription.id());
         if let Some(local) = self.account(subscription.conn().account()) {
             local.interest.borrow_mut().remove(subscription, &local.account);
+            self.update_marker(subscription, &local);
             local.account.unsubscribe();
         }
     }

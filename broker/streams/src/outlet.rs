@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use mainstem_record::{Batch, Native};
 
 use crate::Lead;
-use crate::config::StreamConfig;
+use crate::config::{ConsumerConfig, StreamConfig};
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::letters::{Cause, DeadLetters, QueuePolicy};
@@ -50,9 +50,25 @@ pub trait Outlet: Send + Sync + 'static {
     /// Somebody subscribes to the subject.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
 
-    /// Whether a push consumer of this owner may deliver now. Otherwise it is paused.
-    fn may_push(&self, _to: &Target, _owner: &str) -> bool {
+    /// Why permissions keep a push consumer from delivering now. It is paused meanwhile.
+    fn push_denial(&self, _to: &Target, _consumer: &ConsumerRef, _config: &ConsumerConfig) -> Option<String> {
+        None
+    }
+
+    /// Whether the pull of this [`asker`](crate::PullRequest::asker) may be served. If not, the frontend has answered it.
+    fn authorize_pull(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _config: &ConsumerConfig,
+        _asker: &[u8],
+    ) -> bool {
         true
+    }
+
+    /// Changes whenever waiting pulls must be authorized again.
+    fn access_generation(&self) -> u64 {
+        0
     }
 
     /// What became of publishes of an account by one front, in the order of the log: each ticket comes back once. Those whose

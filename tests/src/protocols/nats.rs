@@ -87,6 +87,10 @@ impl Nats {
         self.request_json(&format!("$JS.API.{api}"), &Message::new(body.to_string()))
     }
 
+    pub fn join(&mut self, filter: &str, group: &str) -> Result<()> {
+        self.flush(format!("SUB {filter} {group} {}\r\n", unique_name()))
+    }
+
     pub fn create_stream(&mut self, name: &str, mut config: Value) -> Result<()> {
         config["num_replicas"] = self.endpoint.replicas.into();
         config["allow_direct"] = true.into();

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Error, Result, ensure};
-use mainstem_tests::cluster::Cluster;
+use mainstem_tests::cluster::{Cluster, free_ports};
 use mainstem_tests::jetstream::Api;
-use mainstem_tests::watch;
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::{binaries, stomp, watch};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -162,4 +164,48 @@ fn monitoring_says_that_there_are_no_streams() -> Result<()> {
         ensure!(health == json!({"status": "ok"}), "{query}: {health}");
     }
     Ok(())
+}
+
+const NO_STREAMS: &str = "streams: {enabled: false}\n";
+
+fn confirm(server: &Server) -> Result<()> {
+    stomp::Client::connect(stomp::address(server)?)?.put("/topic/s.a", "x")
+}
+
+#[test]
+fn a_node_that_cannot_reach_its_peers_gives_no_receipt() -> Result<()> {
+    let absent = free_ports(1)?[0];
+    let cluster = format!("cluster: {{listen: '127.0.0.1:0', peers: ['127.0.0.1:{absent}']}}\n");
+    let refused = confirm(&stomp::start(&format!("{NO_STREAMS}{cluster}"))?);
+    ensure!(format!("{refused:?}").contains("cannot confirm"), "{refused:?}");
+    Ok(())
+}
+
+#[test]
+fn a_cluster_without_any_streams_gives_receipts() -> Result<()> {
+    let servers = stomp::start_cluster_with(&binaries::broker()?, NO_STREAMS)?;
+    servers
+        .iter()
+        .try_for_each(|server| retry(PATIENCE, || confirm(server)))
+}
+
+#[tokio::test]
+async fn a_push_consumer_created_through_a_node_without_streams_has_an_owner() -> Result<()> {
+    let users = "authorization { users: [{user: app, password: app, permissions: {publish: {deny: [DENIED]}}}] }\nno_auth_user: app\n";
+    let cluster = Cluster::start_with(3, users).await?;
+    let guest = cluster.guest()?;
+    let mut api = Api::open(&guest).await?;
+    until_served(&mut api).await?;
+    api.stream("s", json!({})).await?;
+    api.consumer("s", "c", json!({"deliver_subject": "out"})).await?;
+    api.subscribe("out").await?;
+    for node in (0..3).map(|number| cluster.node(number)) {
+        let path = node.folder().join("server.conf");
+        std::fs::write(&path, std::fs::read_to_string(&path)?.replace("DENIED", "out"))?;
+        node.signal(Signal::HUP)?;
+    }
+    retry(PATIENCE, || {
+        ensure!((0..3).any(|number| cluster.node(number).log().contains("its owner \"app\"")));
+        Ok(())
+    })
 }

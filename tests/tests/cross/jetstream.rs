@@ -101,11 +101,12 @@ fn a_pending_pull_on_a_queue_obeys_a_new_allow_list() -> Result<()> {
     producer.send("q", &Message::new("before"))?;
     assert_eq!(app.receive()?.body, "before");
     brokers.reload(&config(Some(json!({"subscribe": {"allow": ["_INBOX.>"]}}))))?;
-    admin.subscribe(&inbox)?;
     producer.send("q", &Message::new("after"))?;
-    assert_eq!(admin.receive()?.body, "after");
-    admin.publish(&inbox, &Message::new("sentinel"))?;
-    assert_eq!(app.receive()?.body, "sentinel");
+    assert_eq!(
+        admin.request("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_q.queue", &Message::new("1"))?,
+        "after"
+    );
+    assert_eq!(app.receive()?.body, "", "expected the refusal");
     Ok(())
 }
 
@@ -193,5 +194,67 @@ fn a_puback_is_not_sent_to_a_denied_subject() -> Result<()> {
         assert_eq!(admin.receive()?.get(Property::ReplyTo).as_deref(), Some(reply));
     }
     assert_eq!(serde_json::from_str::<Value>(&app.receive()?.body)?["seq"], 2);
+    Ok(())
+}
+
+#[test]
+fn waiting_pulls_are_authorized_again_after_a_reload() -> Result<()> {
+    let brokers = Brokers::start(3, &config(None))?;
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    admin.create_stream("s", json!({}))?;
+    create(&mut admin, "c", json!({"ack_policy": "none"}))?;
+    let next = "$JS.API.CONSUMER.MSG.NEXT.s.c";
+    for denial in [
+        json!({"subscribe": {"deny": ["s.secret"]}}),
+        json!({"publish": {"deny": ["out"]}}),
+    ] {
+        brokers.reload(&config(None))?;
+        let mut apps = Vec::new();
+        for node in 0..3 {
+            let mut app = connect(&brokers, node, "app")?;
+            app.subscribe("out")?;
+            app.publish(
+                next,
+                &Message::new("1")
+                    .with(Property::ReplyTo, "out")
+                    .with_header("Mainstem-User", ADMIN),
+            )?;
+            apps.push(app);
+        }
+        retry(PATIENCE, || {
+            let info = admin.call("CONSUMER.INFO.s.c", &json!({}))?;
+            ensure!(info["num_waiting"] == 3, "{info}");
+            Ok(())
+        })?;
+        brokers.reload(&config(Some(denial)))?;
+        admin.store("s.secret", &Message::new("secret"))?;
+        assert_eq!(admin.request(next, &Message::new("1"))?, "secret");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_denied_member_cannot_use_up_the_messages_of_a_deliver_group() -> Result<()> {
+    let brokers = Brokers::start(3, &config(Some(json!({"subscribe": {"deny": ["s.secret"]}}))))?;
+    let mut admin = connect(&brokers, 0, ADMIN)?;
+    admin.create_stream("s", json!({}))?;
+    admin.store("s.secret", &Message::new("secret"))?;
+    for (node, name) in ["a", "b", "c"].into_iter().enumerate() {
+        create(
+            &mut admin,
+            name,
+            json!({"ack_policy": "none", "deliver_subject": name, "deliver_group": "g"}),
+        )?;
+        let mut app = connect(&brokers, node, "app")?;
+        app.join(name, "g")?;
+        retry(PATIENCE, || {
+            let logs: String = (0..3).map(|node| brokers.server(node).log()).collect();
+            ensure!(logs.matches("push consumer paused").count() > node, "{logs}");
+            Ok(())
+        })?;
+        admin.join(name, "g")?;
+        drop(app);
+        assert_eq!(admin.receive()?.body, "secret");
+    }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
@@ -20,6 +21,7 @@ pub struct Access {
     users: ArcSwap<Authenticator>,
     pool: HashPool,
     reloads: watch::Sender<()>,
+    generation: AtomicU64,
 }
 
 /// Why a client is not admitted, or no longer is.
@@ -68,6 +70,7 @@ impl Access {
             users: ArcSwap::from_pointee(Authenticator::new(config, accounts)),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),
+            generation: AtomicU64::new(0),
         }))
     }
 
@@ -76,7 +79,13 @@ impl Access {
         self.users.store(Arc::new(
             Authenticator::new(config, accounts).after(&self.users.load()),
         ));
+        self.generation.fetch_add(1, Ordering::Release);
         self.reloads.send_replace(());
+    }
+
+    /// Counts reloads. A decision holds for as long as this is unchanged.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// Signals each reload.
@@ -194,14 +203,24 @@ impl Access {
             .ok_or(AuthError::NoAccess)
     }
 
+    /// An anonymous client of `account`; `None` if the broker requires authentication.
+    pub fn anonymous(&self, account: Arc<Account>) -> Option<Principal> {
+        (!self.users.load().is_required()).then_some(Principal {
+            proof: Proof::Anonymous,
+            account,
+            permissions: None,
+            client_id: None,
+        })
+    }
+
     /// Updates a connection's principal after a reload.
     ///
     /// # Errors
     /// The connection must be closed: as [`renew`](Self::renew), or it exceeds a lowered connection limit.
     pub fn recheck(&self, connected: &mut Connected) -> Result<(), AuthError> {
         let outcome = self.renew(connected).and_then(|principal| {
-            if !connected.is_counted || (principal.service_name().is_none() && principal.account.try_evict())
-            {
+            let is_evicted = || principal.service_name().is_none() && principal.account.try_evict();
+            if !connected.is_exempt && (!connected.is_counted || is_evicted()) {
                 connected.is_counted = false;
                 return Err(AuthError::ConnectionLimit);
             }

@@ -9,7 +9,7 @@ use mainstem_core::Node;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
 use mainstem_routing::{BoxFuture, Router};
-use mainstem_streams::config::StreamConfig;
+use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{
     Advisory, Cause, ConsumerRef, DeadLetters, Delivery, Error, FrontId, Outlet, Published, QueuePolicy,
     Room, Said, Selector, Status, StreamRef, Target,
@@ -62,8 +62,22 @@ impl Outlet for Fronts {
         }
     }
 
-    fn may_push(&self, to: &Target, owner: &str) -> bool {
-        self.jetstream.may_push(to, owner)
+    fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
+        self.jetstream.push_denial(to, consumer, config)
+    }
+
+    fn authorize_pull(
+        &self,
+        to: &Target,
+        consumer: &ConsumerRef,
+        config: &ConsumerConfig,
+        asker: &[u8],
+    ) -> bool {
+        self.jetstream.authorize_pull(to, consumer, config, asker)
+    }
+
+    fn access_generation(&self) -> u64 {
+        self.jetstream.access_generation()
     }
 
     fn published(&self, front: FrontId, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {

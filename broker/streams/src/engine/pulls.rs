@@ -55,14 +55,32 @@ impl Engine {
                 account: consumer.handle.stream().account().clone(),
                 subject: request.reply,
             },
+            asker: request.asker,
             left: request.batch.max(1),
             bytes_left: (request.max_bytes > 0).then_some(request.max_bytes),
             delivered: 0,
+            burst_bytes: 0,
             no_wait: request.no_wait,
             expires_ns: (request.expires_ns > 0).then(|| now_ns.saturating_add(request.expires_ns)),
             heartbeat_ns: request.idle_heartbeat_ns,
             next_heartbeat_ns: None,
         };
+        if !self
+            .parts
+            .outlet
+            .authorize_pull(&waiting.to, &consumer.handle, &consumer.config, &waiting.asker)
+        {
+            return;
+        }
+        if consumer.owners.is_some() {
+            consumer.note_demand(
+                request.window.map_or(0, |window| window.room),
+                self.parts.clock.wall_ns(),
+            );
+            if let Some(window) = request.window.filter(|window| window.room == 0) {
+                return self.withdraw(key, &waiting.to.subject, window.seen);
+            }
+        }
         waiting.beat(now_ns);
         consumer.admit(waiting);
         self.make_ready(key);
@@ -82,7 +100,7 @@ impl Engine {
         if consumer.waiting.len() >= max_waiting {
             self.drop_deaf_requests(key);
         }
-        if request.no_wait {
+        if request.no_wait && !self.consumers.get(&key)?.awaits_claims() {
             let there_are = self.waiting_messages(key);
             let consumer = self.consumers.get(&key)?;
             if there_are == 0 && request.expires_ns == 0 {
@@ -136,6 +154,13 @@ impl Consumer {
             if request.left == 0 {
                 return;
             }
+        }
+        if self.owners.is_some() && request.no_wait {
+            // A get may be repeated while it waits, and never becomes the single active consumer.
+            self.waiting
+                .requests
+                .retain(|of| of.to.subject != request.to.subject);
+            return self.waiting.push(request);
         }
         let awaits_claims = self.awaits_claims();
         let admitted = match &mut self.single {

@@ -1,6 +1,7 @@
 //! The push side of a consumer: whether somebody listens, and flow control.
 
 use super::awaited::Wait;
+use crate::config::ConsumerConfig;
 use crate::handle::ConsumerRef;
 use crate::outlet::{Outlet, Target};
 
@@ -73,23 +74,19 @@ impl Push {
         self.look_after_ns = (self.look_after_ns * 2).min(longest_ns);
     }
 
-    /// Whether the owner may publish to the deliver subject. The periodic interest check resumes a paused consumer.
+    /// Whether permissions allow delivery. The periodic interest check resumes a paused consumer.
     pub(super) fn authorize(
         &mut self,
         outlet: &dyn Outlet,
         consumer: &ConsumerRef,
-        owner: Option<&str>,
+        config: &ConsumerConfig,
     ) -> bool {
-        let is_denied = owner.is_some_and(|owner| !outlet.may_push(&self.to, owner));
-        if is_denied && !self.is_denied {
-            tracing::warn!(
-                ?consumer,
-                owner,
-                "push consumer paused: its owner is denied the deliver subject"
-            );
+        let denial = outlet.push_denial(&self.to, consumer, config);
+        if let Some(reason) = denial.as_ref().filter(|_| !self.is_denied) {
+            tracing::warn!(?consumer, "push consumer paused: {reason}");
         }
-        self.is_denied = is_denied;
-        !is_denied
+        self.is_denied = denial.is_some();
+        !self.is_denied
     }
 
     /// It may deliver, as far as the recipient is concerned.

@@ -190,12 +190,19 @@ impl Engine {
         push.looked(active, self.now_ns, consumers);
     }
 
-    /// Ends pull requests whose time is over or whose sender is gone.
+    /// Ends pull requests that have expired, or are no longer permitted.
     pub(super) fn end_requests(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
         let (now_ns, outlet, handle) = (self.now_ns, &self.parts.outlet, &consumer.handle);
+        let generation = outlet.access_generation();
+        if consumer.waiting.authorized.replace(generation) != Some(generation) {
+            let requests = &mut consumer.waiting.requests;
+            requests.retain(|request| {
+                outlet.authorize_pull(&request.to, handle, &consumer.config, &request.asker)
+            });
+        }
         if !consumer.waiting.is_due(now_ns) {
             return;
         }
@@ -241,7 +248,7 @@ impl Engine {
             if let Status::Heartbeat { stalled, .. } = &mut heartbeat {
                 *stalled = push.stalled();
             }
-            if push.authorize(&**outlet, handle, consumer.config.owner()) {
+            if push.authorize(&**outlet, handle, &consumer.config) {
                 outlet.status(&push.to, handle, &heartbeat);
             }
             push.next_heartbeat_ns = Some(now_ns + consumer.config.idle_heartbeat_ns as u64);

@@ -11,6 +11,7 @@ use crate::types::{PullRequest, Window};
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) to: Target,
+    pub(super) asker: Bytes,
     /// Those that are less urgent get what this one leaves.
     pub(super) urgency: i64,
     /// It takes only some messages of its queue.
@@ -21,6 +22,8 @@ pub(super) struct Waiting {
     pub(super) bytes_left: Option<u64>,
     /// Messages that it got.
     pub(super) delivered: u64,
+    /// Bytes sent since its reader last asked.
+    pub(super) burst_bytes: usize,
     pub(super) no_wait: bool,
     pub(super) expires_ns: Option<u64>,
     pub(super) heartbeat_ns: u64,
@@ -79,6 +82,7 @@ impl Waiting {
         self.left += other.left.min(room.saturating_sub(self.left));
         self.expires_ns = self.expires_ns.max(other.expires_ns);
         self.window = other.window;
+        self.burst_bytes = 0;
     }
 
     /// What to say when it ends before it got all.
@@ -112,8 +116,7 @@ impl Waiting {
             // As often as can be asked for in the time that is left.
             idle_heartbeat_ns: self.heartbeat_ns.min(expires_ns / 2),
             reply: self.to.subject.clone(),
-            // Its consumer was there: who asks needs not be known.
-            asker: Bytes::new(),
+            asker: self.asker.clone(),
             window: self.window.map(|(window, _)| window),
         }
     }
@@ -143,6 +146,8 @@ pub(super) struct Queue {
     due_ns: Option<u64>,
     /// There may be some that do not wait.
     pub(super) any_no_wait: bool,
+    /// The [generation](Outlet::access_generation) in which all requests were last authorized.
+    pub(super) authorized: Option<u64>,
 }
 
 impl Queue {
@@ -235,11 +240,13 @@ mod tests {
                 account: "A".into(),
                 subject: bytes::Bytes::from_static(b"inbox"),
             },
+            asker: Bytes::new(),
             urgency: 0,
             selector: None,
             left,
             bytes_left: None,
             delivered: 0,
+            burst_bytes: 0,
             no_wait: false,
             expires_ns: Some(expires_ns),
             heartbeat_ns: 0,

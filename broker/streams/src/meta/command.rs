@@ -25,6 +25,7 @@ const CHANGE_GROUP: u8 = 33;
 const REMOVE_GROUP: u8 = 34;
 const STARTED: u8 = 35;
 const USE_LEVEL: u8 = 36;
+const UPDATE_IF: u8 = 37;
 
 /// What changes names. Time and limits stand in it, put there by the leader.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +40,12 @@ pub(crate) enum MetaCommand {
     },
     Update {
         id: StreamId,
+        config: StreamConfig,
+    },
+    /// An update that is refused unless the configuration is still `expected`. Requires format 5.
+    UpdateIf {
+        id: StreamId,
+        expected: Box<StreamConfig>,
         config: StreamConfig,
     },
     Delete {
@@ -140,6 +147,14 @@ impl MetaCommand {
                 out.put_varint(id.0);
                 config.encode(&mut out);
             }
+            Self::UpdateIf { id, expected, config } => {
+                out.put_u8(UPDATE_IF);
+                out.put_varint(id.0);
+                let mut encoded = Vec::new();
+                expected.encode(&mut encoded);
+                out.put_bytes(&encoded);
+                config.encode(&mut out);
+            }
             Self::Delete { id } => {
                 out.put_u8(DELETE);
                 out.put_varint(id.0);
@@ -211,6 +226,11 @@ impl MetaCommand {
             }),
             UPDATE => Ok(Self::Update {
                 id: StreamId(bytes.varint()?),
+                config: StreamConfig::decode(&mut bytes)?,
+            }),
+            UPDATE_IF => Ok(Self::UpdateIf {
+                id: StreamId(bytes.varint()?),
+                expected: Box::new(StreamConfig::decode(&mut Reader::new(bytes.bytes()?))?),
                 config: StreamConfig::decode(&mut bytes)?,
             }),
             DELETE => Ok(Self::Delete {

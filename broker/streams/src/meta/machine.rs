@@ -160,7 +160,12 @@ impl State {
                 self.put(&placed);
                 Ok(Changed::Stream(placed))
             }
-            MetaCommand::Update { id, config } => {
+            MetaCommand::UpdateIf { id, expected, .. }
+                if self.names.get(id).is_some_and(|now| *now.config != *expected) =>
+            {
+                Err(Error::NotAvailable)
+            }
+            MetaCommand::Update { id, config } | MetaCommand::UpdateIf { id, config, .. } => {
                 let Some(before) = self.names.get(id) else {
                     return Err(Error::StreamNotFound);
                 };

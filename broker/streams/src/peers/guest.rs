@@ -1,11 +1,12 @@
 //! A node of a cluster that has no streams itself: it knows what those of the others capture, and which node to turn to.
 
-use std::collections::BTreeMap;
-use std::future::ready;
+use std::collections::{BTreeMap, HashSet};
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -17,6 +18,7 @@ use super::codec::{Answered, Question, encode_answered};
 use super::{ask, serve};
 use crate::command::StreamId;
 use crate::service::Led;
+use crate::{Error, ROUTE_LEASE};
 
 /// Streams of one answer.
 pub(super) const PAGE: u64 = 1024;
@@ -27,6 +29,9 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// Time between two looks at whether something changed, and before it is known whether there are streams.
 const LOOK: Duration = Duration::from_secs(1);
 const FIRST_LOOKS: Duration = Duration::from_millis(50);
+
+/// After this time, a majority of nodes without streams is enough to conclude that the cluster has none.
+const ABSENT_PEER_GRACE: Duration = Duration::from_secs(5);
 
 /// What a stream of another node captures.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +64,20 @@ pub struct Guest {
     moved: Notify,
     /// One look at a time.
     known: Mutex<Known>,
+    storage: ArcSwap<Storage>,
+    configured_peers: usize,
+    started: Instant,
+}
+
+/// Which accounts have streams on other nodes.
+enum Storage {
+    Unknown,
+    /// No node has streams.
+    Absent,
+    Listed {
+        accounts: HashSet<Box<str>>,
+        at: Instant,
+    },
 }
 
 #[derive(Default)]
@@ -68,7 +87,7 @@ struct Known {
 }
 
 impl Guest {
-    pub fn new(transport: &Arc<Transport>, changed: CapturesChanged) -> Arc<Self> {
+    pub fn new(transport: &Arc<Transport>, configured_peers: usize, changed: CapturesChanged) -> Arc<Self> {
         Arc::new(Self {
             transport: Arc::clone(transport),
             changed,
@@ -76,6 +95,9 @@ impl Guest {
             found: Notify::new(),
             moved: Notify::new(),
             known: Mutex::default(),
+            storage: ArcSwap::from_pointee(Storage::Unknown),
+            configured_peers,
+            started: Instant::now(),
         })
     }
 
@@ -99,6 +121,25 @@ impl Guest {
         self.host().map_or(0, |host| self.transport.level(host))
     }
 
+    /// Whether the account is known to have no durable destination, so that a message can be confirmed without being stored.
+    pub fn is_live_only(&self, account: &str) -> bool {
+        match &**self.storage.load() {
+            Storage::Unknown => false,
+            Storage::Absent => true,
+            Storage::Listed { accounts, at } => at.elapsed() < ROUTE_LEASE && !accounts.contains(account),
+        }
+    }
+
+    fn set_listed(&self, known: &Known, at: Instant) {
+        let accounts = known
+            .streams
+            .values()
+            .map(|stream| &*stream.account)
+            .collect::<HashSet<_>>();
+        let accounts = accounts.into_iter().map(Box::from).collect();
+        self.storage.store(Arc::new(Storage::Listed { accounts, at }));
+    }
+
     /// Takes over what has changed, from the node that is turned to.
     async fn look(&self) -> Option<()> {
         let mut known = self.known.lock().await;
@@ -106,6 +147,7 @@ impl Guest {
             Some(host) => host,
             None => self.turn_from(None).await?,
         };
+        let asked_at = Instant::now();
         let now = match self.list(host, known.version).await {
             Some(now) => now,
             None => {
@@ -117,6 +159,7 @@ impl Guest {
         if now.version != known.version {
             self.take(&mut known, now);
         }
+        self.set_listed(&known, asked_at);
         Some(())
     }
 
@@ -124,17 +167,44 @@ impl Guest {
     /// which there are, and has requests wait until it can.
     async fn turn_from(&self, host: Option<NodeId>) -> Option<NodeId> {
         let others = self.transport.peers().into_iter().map(|peer| peer.id);
-        let asked: FuturesUnordered<_> = others
+        let mut asked: FuturesUnordered<_> = others
             .filter(|node| Some(*node) != host)
             .map(async |node| {
                 let led = ask::<Vec<Led>>(&self.transport, node, &Question::Led, ANSWER).await;
-                matches!(led, Answered::Done(_)).then_some(node)
+                (node, led)
             })
             .collect();
-        let found = asked.filter_map(ready).next().await?;
-        self.host.store(found, Ordering::Relaxed);
-        self.found.notify_one();
-        Some(found)
+        // The configured peers may include this node.
+        let nodes = (asked.len() + 1)
+            .max(self.configured_peers)
+            .max(self.configured_peers.min(1) + 1);
+        let mut without_streams = 1;
+        while let Some((node, led)) = asked.next().await {
+            match led {
+                Answered::Done(_) => {
+                    self.storage.store(Arc::new(Storage::Unknown));
+                    self.host.store(node, Ordering::Relaxed);
+                    self.found.notify_one();
+                    return Some(node);
+                }
+                Answered::Refused(Error::StreamNotFound) => without_streams += 1,
+                // The answer of such a node before format 5.
+                Answered::NotLeader
+                    if self.transport.level(node) < 5 && self.transport.is_connected(node, Service::Ask) =>
+                {
+                    without_streams += 1
+                }
+                _ => {}
+            }
+        }
+        let is_conclusive = match self.started.elapsed() < ABSENT_PEER_GRACE {
+            true => nodes > 1 && without_streams == nodes,
+            false => 2 * without_streams > nodes,
+        };
+        if is_conclusive && self.host.load(Ordering::Relaxed) == 0 {
+            self.storage.store(Arc::new(Storage::Absent));
+        }
+        None
     }
 
     /// All that is captured, as a node says; `None`: it does not. Nothing is listed where the version is the known one.
@@ -199,6 +269,10 @@ impl Guest {
                 Some(captured) => {
                     (self.changed)(&captured);
                     known.streams.insert(*id, captured);
+                    match **self.storage.load() {
+                        Storage::Listed { at, .. } => self.set_listed(&known, at),
+                        _ => self.storage.store(Arc::new(Storage::Unknown)),
+                    }
                 }
                 None => {
                     if let Some(before) = known.streams.remove(id) {
@@ -243,7 +317,12 @@ impl Handler for Desk {
     }
 
     fn request(&self, from: NodeId, body: Bytes, answer: Answer) {
-        let (Some(guest), Ok(Question::Named(streams))) = (self.0.upgrade(), Question::decode(&body)) else {
+        let question = Question::decode(&body);
+        if let Ok(Question::Led) = question {
+            // Unlike a node whose store is still opening, this one has no streams at all.
+            return serve::send::<u64>(answer, &Answered::Refused(Error::StreamNotFound));
+        }
+        let (Some(guest), Ok(Question::Named(streams))) = (self.0.upgrade(), question) else {
             return serve::send::<u64>(answer, &Answered::NotLeader);
         };
         tokio::spawn(async move {

@@ -52,7 +52,9 @@ pub struct UnderReplicated {
 
 fn implied(config: &StreamConfig) -> i32 {
     let is_managed = MANAGED.iter().any(|prefix| config.name.starts_with(prefix));
-    if is_managed && config.num_replicas <= 1 {
+    // Kafka users choose two replicas to survive one failure, which takes three here.
+    let is_topic_pair = config.num_replicas == 2 && config.metadata.contains_key(TOPIC_KEY);
+    if is_topic_pair || (is_managed && config.num_replicas <= 1) {
         REPLICAS
     } else {
         config.num_replicas.max(1)
@@ -118,12 +120,13 @@ impl Streams {
             replicas,
             "changing the replica count of stream"
         );
-        let grown = self
-            .change_stream(&MetaCommand::Update {
-                id: placed.id,
-                config,
-            })
-            .await?;
+        // Another node may have updated the stream since this one read it.
+        let (id, expected) = (placed.id, Box::new(StreamConfig::clone(&placed.config)));
+        let update = match self.level_5().await? {
+            Some(_) => MetaCommand::UpdateIf { id, expected, config },
+            None => MetaCommand::Update { id, config },
+        };
+        let grown = self.change_stream(&update).await?;
         self.apply_newest_config(grown).await
     }
 

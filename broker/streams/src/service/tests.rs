@@ -226,3 +226,21 @@ async fn a_consumer_in_use_follows_a_change_that_came_another_way() {
     drop(lane);
     streams.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_conditional_update_does_not_revert_another() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_storage, streams) = start(folder.path()).await;
+    let before = create(&streams, "s").await;
+    let update = |max_msgs| MetaCommand::UpdateIf {
+        id: before.id,
+        expected: Box::new(StreamConfig::clone(&before.config)),
+        config: StreamConfig {
+            max_msgs,
+            ..StreamConfig::clone(&before.config)
+        },
+    };
+    streams.change_names(&update(7)).await.unwrap();
+    assert!(streams.change_names(&update(8)).await.is_err());
+    assert_eq!(streams.locate(ACCOUNT, "s").unwrap().0.config.max_msgs, 7);
+}

@@ -13,6 +13,8 @@ const SOURCE_BYTES: usize = 28;
 pub(crate) struct Asker<'a> {
     pub(crate) source: Source,
     pub(crate) subject: &'a [u8],
+    /// Empty if unknown.
+    pub(crate) user: &'a str,
 }
 
 impl<'a> Asker<'a> {
@@ -24,12 +26,14 @@ impl<'a> Asker<'a> {
             worker,
             conn,
         } = self.source;
-        let mut both = Vec::with_capacity(reply.len() + self.subject.len() + SOURCE_BYTES);
+        let mut both =
+            Vec::with_capacity(reply.len() + self.subject.len() + self.user.len() + 2 + SOURCE_BYTES);
         both.extend_from_slice(reply);
         both.put_u32(account.0);
         both.put_u64(node);
         both.put_u64(worker as u64);
         both.put_u64(conn);
+        both.put_bytes(self.user.as_bytes());
         both.extend_from_slice(self.subject);
         let both = Bytes::from(both);
         (both.slice(..reply.len()), both.slice(reply.len()..))
@@ -47,8 +51,13 @@ impl<'a> Asker<'a> {
             worker: bytes.u64()? as usize,
             conn: bytes.u64()?,
         };
+        let user = std::str::from_utf8(bytes.bytes()?).unwrap_or_default();
         let subject = bytes.rest();
-        Ok(Self { source, subject })
+        Ok(Self {
+            source,
+            subject,
+            user,
+        })
     }
 }
 
@@ -65,7 +74,11 @@ mod tests {
             conn: 1 << 50,
         };
         for subject in [&b"$JS.ACK.S.c.1.2.3.4.5"[..], b""] {
-            let asker = Asker { source, subject };
+            let asker = Asker {
+                source,
+                subject,
+                user: "app",
+            };
             let (reply, packed) = asker.pack(b"inbox");
             assert_eq!(reply, "inbox");
             assert_eq!(Asker::unpack(&packed).ok(), Some(asker));

@@ -176,6 +176,7 @@ impl Answer<'_, '_> {
                 let asker = Asker {
                     source: request.source,
                     subject: subject.as_bytes(),
+                    user: "",
                 };
                 let jetstream = self.outgoing.jetstream;
                 jetstream.tell_nobody(&request.account, asker, &request.reply);

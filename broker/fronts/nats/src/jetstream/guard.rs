@@ -81,21 +81,48 @@ pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a 
     }
 }
 
-/// A denied message is withheld from this user, so the consumer must redeliver it for the others. An unknown consumer is
-/// left to the stream's leader.
+/// An unknown consumer is left to the stream's leader.
 pub(super) fn may_pull(
     principal: &Principal,
     (stream, consumer): (&str, &str),
     catalog: &impl Catalog,
 ) -> bool {
-    let account = &principal.account().name;
-    let may_read = |filters: &[&str]| may_read(principal, filters, || catalog.stream(account, stream));
+    !principal.denies_any(b">", Reach::All)
+        || catalog
+            .consumer(&principal.account().name, stream, consumer)
+            .is_none_or(|config| may_share(principal, stream, &config, catalog))
+}
+
+/// A denied message is withheld from this user, so the consumer must redeliver it for the others.
+pub(super) fn may_share(
+    principal: &Principal,
+    stream: &str,
+    config: &ConsumerConfig,
+    catalog: &impl Catalog,
+) -> bool {
+    let lookup = || catalog.stream(&principal.account().name, stream);
     is_managed(stream)
-        || may_read(&[])
-        || catalog.consumer(account, stream, consumer).is_none_or(|config| {
-            (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
-                || may_read(&config.filters().collect::<Vec<_>>())
-        })
+        || (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
+        || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
+}
+
+/// Whether a pull that is waiting may still be served.
+pub(super) fn may_keep_pulling(
+    principal: &Principal,
+    stream: &str,
+    config: &ConsumerConfig,
+    catalog: &impl Catalog,
+) -> bool {
+    match is_managed(stream) {
+        true => may_use_managed(principal, stream, true),
+        false => may_share(principal, stream, config, catalog),
+    }
+}
+
+/// Whether this API subject creates or updates a consumer.
+pub(super) fn creates_consumer(subject: &[u8]) -> bool {
+    let request = request_of(subject).and_then(|request| std::str::from_utf8(request).ok());
+    matches!(request.and_then(Op::parse), Some(Op::ConsumerCreate(_)))
 }
 
 fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
@@ -200,6 +227,14 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
         Some(queue) if is_reserved(queue.as_bytes()) => principal.has_full_access(),
         Some(queue) if only_reads => principal.may_receive(queue.as_bytes()),
         Some(queue) => principal.may_manage(queue.as_bytes()),
+        // These hold clients' messages, and full access does not cover their `$` subjects.
+        None if matches!(
+            stream,
+            mainstem_routing::UNDELIVERABLE_STREAM | "$MQTT_msgs" | "$MQTT_rmsgs"
+        ) =>
+        {
+            principal.has_full_access() && principal.may_receive_all(b">", Reach::All)
+        }
         None => principal.has_full_access(),
     }
 }

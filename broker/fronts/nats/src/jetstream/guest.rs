@@ -128,7 +128,7 @@ impl Tap for GuestTap {
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
-        let attributed = Attributed::new(source, run).filter(|_| self.guest.host_level() >= 4);
+        let attributed = Attributed::new(source, run, || self.guest.host_level());
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         let host = self.guest.host();
         let is_handed_over =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::{Gate, Injection, Node};
+use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{
     Advisory, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored, Target,
 };
@@ -13,7 +14,7 @@ use mainstem_streams::{
 use super::asker::Asker;
 use super::error::ApiError;
 use super::headers::Builder;
-use super::{JetStream, ack, advisory, pull, status};
+use super::{JetStream, ack, advisory, owner, pull, puller, status};
 
 /// Bodies from this size on are referenced instead of copied. A reference holds on to the whole frame it points into.
 const SHARED_BYTES: usize = 16 << 10;
@@ -69,10 +70,22 @@ impl Outlet for JetStream {
         self.account(account).has_interest(subject)
     }
 
-    /// A removed owner stops nothing, so that users and keys can be rotated.
-    fn may_push(&self, to: &Target, owner: &str) -> bool {
-        let owner = self.front.access.owner(owner, &self.account(&to.account), None);
-        owner.is_none_or(|owner| owner.may_reply_to(&to.subject))
+    fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
+        owner::push_denial(self, to, consumer, config)
+    }
+
+    fn authorize_pull(
+        &self,
+        to: &Target,
+        consumer: &ConsumerRef,
+        config: &ConsumerConfig,
+        asker: &[u8],
+    ) -> bool {
+        puller::authorize(self, to, consumer, config, asker)
+    }
+
+    fn access_generation(&self) -> u64 {
+        self.front.access.generation()
     }
 
     /// Tickets are reply subjects.
@@ -98,6 +111,10 @@ impl Outlet for JetStream {
     }
 
     fn pass_on(&self, consumer: &ConsumerRef, said: Said) {
+        let headers = match &said {
+            Said::Pull(request) => puller::headers_of(self, &request.asker),
+            Said::Ack(ack) => puller::headers_of(self, &ack.asker),
+        };
         let (subject, reply, payload) = match said {
             Said::Pull(request) => {
                 let payload = pull::write(&request);
@@ -115,7 +132,7 @@ impl Outlet for JetStream {
         let account = self.account(consumer.stream().account());
         let mut injection = Injection::new(&account).captured();
         let subject = subject.as_bytes();
-        injection.push(subject, subject, &reply, b"", payload.as_bytes());
+        injection.push(subject, subject, &reply, &headers, payload.as_bytes());
         self.front.node.inject(injection);
     }
 

@@ -1,25 +1,46 @@
-//! Determines the owner of a push consumer, on the node that its creator is connected to.
+//! The permissions that apply to a push consumer: those of its owner, and of the members of its deliver group.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::Source;
 use mainstem_core::subject::is_inbox;
 use mainstem_streams::config::ConsumerConfig;
+use mainstem_streams::{ConsumerRef, Target};
 
 use super::JetStream;
 use super::api::Request;
+use super::guard::{self, ApiGuard};
 use super::json::{self, request::ConsumerCreate};
-use super::subject::Op;
 
 /// Leaves time to answer before a client's default timeout.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The user who asks for a consumer. Call it on the publisher's worker.
-pub(super) fn requester(op: &Op<'_>, source: Source) -> Option<Box<str>> {
-    match op {
-        Op::ConsumerCreate(_) if source.node == 0 => mainstem_front::local_conn(source.conn)?.user(),
-        _ => None,
+/// Why the consumer must pause. A removed owner stops nothing, so that users and keys can be rotated.
+pub(super) fn push_denial(
+    jetstream: &JetStream,
+    to: &Target,
+    consumer: &ConsumerRef,
+    config: &ConsumerConfig,
+) -> Option<String> {
+    let account = || jetstream.account(&to.account);
+    let principal = |user: &str| jetstream.front.access.owner(user, &account(), None);
+    if let Some(owner) = config.owner()
+        && principal(owner).is_some_and(|owner| !owner.may_reply_to(&to.subject))
+    {
+        return Some(format!("its owner {owner:?} is denied the deliver subject"));
     }
+    if config.deliver_group.is_empty() {
+        return None;
+    }
+    let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
+    let members = account().restricted_members(&to.subject, config.deliver_group.as_bytes());
+    let denied = members.iter().find(|user| {
+        principal(user)
+            .is_some_and(|member| !guard::may_share(&member, consumer.stream().name(), config, &catalog))
+    })?;
+    Some(format!(
+        "group member {denied:?} is denied some of its messages, which would be lost"
+    ))
 }
 
 /// Whether the consumer needs an owner, and all nodes support owners.

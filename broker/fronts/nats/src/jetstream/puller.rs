@@ -1,24 +1,69 @@
-//! Names the user in a pull that goes to another node, because only a replica knows the consumer well enough to authorize it.
+//! Names the user in a request that goes to another node, and authorizes pulls where their consumer runs.
 //!
-//! The header can only cause a refusal, so a client gains nothing by sending it.
+//! A client gains nothing by sending these headers: the broker's come first, and local requests use the connection's user.
 
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::auth::Reach;
-use mainstem_core::{Entry, Run, Source, Span, address};
+use mainstem_core::{Entry, Run, Source, Span, address, subject};
+use mainstem_streams::config::ConsumerConfig;
+use mainstem_streams::{ConsumerRef, Target};
 
 use super::JetStream;
+use super::asker::Asker;
 use super::guard::{self, ApiGuard};
 use super::headers::{self, Builder};
 
+/// A user with subscribe deny rules, who is refused by a node that does not know the name. Requires format 4.
 const HEADER: &str = "Mainstem-Puller";
+/// Any user. Requires format 5.
+const USER_HEADER: &str = "Mainstem-User";
 
-/// Whether all nodes know the header.
-pub(super) fn is_supported(jetstream: &JetStream) -> bool {
+/// The format that all nodes support.
+pub(super) fn level(jetstream: &JetStream) -> u32 {
     jetstream
         .streams()
-        .is_some_and(|streams| streams.load_level().max(streams.cluster_level()) >= 4)
+        .map_or(0, |streams| match streams.load_level() {
+            active @ 5.. => active,
+            active => active.max(streams.cluster_level()),
+        })
+}
+
+/// The user behind a request; empty if unknown. Call it on the publisher's worker.
+pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
+    if source.node == 0
+        && let Some(conn) = mainstem_front::local_conn(source.conn)
+    {
+        return conn.user().unwrap_or_default();
+    }
+    let mut user = Vec::new();
+    if let Some(token) = headers::value(block, USER_HEADER) {
+        address::token_to_name(token, &mut user);
+    }
+    String::from_utf8_lossy(&user).into()
+}
+
+/// The start of a header block in which each of `names` has the user as its value.
+fn naming(user: &str, names: impl IntoIterator<Item = &'static str>) -> Vec<u8> {
+    let mut block = b"NATS/1.0\r\n".to_vec();
+    for name in names {
+        block.extend_from_slice(name.as_bytes());
+        block.extend_from_slice(b": ");
+        address::name_to_token(user.as_bytes(), &mut block);
+        block.extend_from_slice(b"\r\n");
+    }
+    block
+}
+
+/// The headers of a request that a former leader passes on.
+pub(super) fn headers_of(jetstream: &JetStream, asker: &[u8]) -> Vec<u8> {
+    match Asker::unpack(asker) {
+        Ok(Asker { user, .. }) if !user.is_empty() && level(jetstream) >= 5 => {
+            [&naming(user, [USER_HEADER])[..], b"\r\n"].concat()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// A copy of a run, with the user's name as the first header of each message.
@@ -29,20 +74,29 @@ pub(super) struct Attributed<'a> {
 }
 
 impl<'a> Attributed<'a> {
-    /// `None` unless a local user with subscribe deny rules pulls. Call it on the publisher's worker.
-    pub(super) fn new(source: Source, run: &Run<'a>) -> Option<Self> {
+    /// `None` unless a local user pulls or creates a consumer. Call it on the publisher's worker.
+    pub(super) fn new(source: Source, run: &Run<'a>, level: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
-        if source.node != 0 || !run.subject.starts_with(b"$JS.") || !run.entries.iter().any(is_pull) {
+        if source.node != 0
+            || !run.subject.starts_with(b"$JS.")
+            || !(run.entries.iter().any(is_pull) || guard::creates_consumer(run.subject))
+        {
             return None;
         }
-        let principal = mainstem_front::local_conn(source.conn)?.restricted_principal()?;
-        let user = principal
-            .user()
-            .filter(|_| principal.denies_any(b">", Reach::All))?;
-        let mut prefix = format!("NATS/1.0\r\n{HEADER}: ").into_bytes();
-        address::name_to_token(user.as_bytes(), &mut prefix);
-        prefix.extend_from_slice(b"\r\n");
+        let conn = mainstem_front::local_conn(source.conn)?;
+        let (user, level) = (conn.user()?, level());
+        let has_deny_rules = conn
+            .restricted_principal()
+            .is_some_and(|principal| principal.denies_any(b">", Reach::All));
+        let names = [
+            (level >= 4 && has_deny_rules).then_some(HEADER),
+            (level >= 5).then_some(USER_HEADER),
+        ];
+        if names == [None, None] {
+            return None;
+        }
+        let prefix = naming(&user, names.into_iter().flatten());
         let (mut buffer, mut entries) = (Vec::new(), Vec::new());
         for entry in run.entries {
             let ((block, payload), start) = (parts(entry), buffer.len());
@@ -98,8 +152,44 @@ pub(super) fn refuse(jetstream: &JetStream, account: &Arc<Account>, run: &Run<'_
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let is_refused = !principal.is_some_and(|principal| guard::may_pull(&principal, target, &catalog));
     if is_refused && !entry.reply.is_empty() {
-        let status = Builder::status(403, "Permissions Violation").finish();
-        jetstream.send(account, run.reply(entry), &status, b"");
+        send_refusal(jetstream, account, run.reply(entry));
     }
     is_refused
+}
+
+/// See [`Outlet::authorize_pull`](mainstem_streams::Outlet::authorize_pull). Frontends authorize their internal inboxes themselves.
+pub(super) fn authorize(
+    jetstream: &JetStream,
+    to: &Target,
+    consumer: &ConsumerRef,
+    config: &ConsumerConfig,
+    asker: &[u8],
+) -> bool {
+    let user = Asker::unpack(asker).map_or("", |asker| asker.user);
+    if user.is_empty() || subject::is_internal(&to.subject) {
+        return true;
+    }
+    let account = jetstream.account(&to.account);
+    let principal = jetstream.front.access.owner(user, &account, None);
+    let Some(principal) = principal.filter(|principal| principal.is_restricted()) else {
+        return true;
+    };
+    if !principal.may_reply_to(&to.subject) {
+        return false;
+    }
+    let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
+    let is_permitted = guard::may_keep_pulling(&principal, consumer.stream().name(), config, &catalog);
+    if !is_permitted {
+        send_refusal(jetstream, &account, &to.subject);
+    }
+    is_permitted
+}
+
+fn send_refusal(jetstream: &JetStream, account: &Arc<Account>, reply: &[u8]) {
+    jetstream.send(
+        account,
+        reply,
+        &Builder::status(403, "Permissions Violation").finish(),
+        b"",
+    );
 }

@@ -14,7 +14,7 @@ use super::asker::Asker;
 use super::headers::{self, Builder};
 use super::puller::{self, Attributed};
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED};
-use super::{API_LEVEL, JetStream, Tapped, owner, pull, status};
+use super::{API_LEVEL, JetStream, Tapped, pull, status};
 use crate::journey;
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
@@ -151,8 +151,7 @@ impl Tap for ApiTap {
         };
         let attributed = place
             .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run))
-            .filter(|_| super::puller::is_supported(&self.jetstream));
+            .and_then(|_| Attributed::new(source, run, || puller::level(&self.jetstream)));
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
@@ -171,10 +170,15 @@ impl Tap for ApiTap {
                 continue;
             }
             let (block, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
+            let user = match op {
+                Op::Next { .. } | Op::ConsumerCreate(_) => puller::user(source, block),
+                _ => Box::default(),
+            };
             let asked = Asked {
                 asker: Asker {
                     source,
                     subject: run.subject,
+                    user: &user,
                 },
                 reply: run.reply(entry),
                 too_new: wants_newer(block),
@@ -255,7 +259,9 @@ impl ApiTap {
         let request = Request {
             account: Arc::clone(&self.account),
             source: asked.asker.source,
-            owner: owner::requester(op, asked.asker.source),
+            owner: Some(asked.asker.user)
+                .filter(|user| !user.is_empty())
+                .map(Box::from),
             subject: subject.into(),
             reply: Bytes::copy_from_slice(asked.reply),
             body: Bytes::copy_from_slice(asked.body),
@@ -325,8 +331,7 @@ impl Tap for AckTap {
         let place = streams.place(&self.account.name, stream);
         let attributed = place
             .filter(|place| *place != Place::Here)
-            .and_then(|_| Attributed::new(source, run))
-            .filter(|_| super::puller::is_supported(&self.jetstream));
+            .and_then(|_| Attributed::new(source, run, || puller::level(&self.jetstream)));
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         if pass_on(&self.jetstream, source, place, run) {
             return;
@@ -345,11 +350,16 @@ impl Tap for AckTap {
             if puller::refuse(&self.jetstream, &self.account, run, entry) {
                 continue;
             }
-            let (_, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
+            let (block, payload) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let reply = run.reply(entry);
+            let user = match payload.starts_with(b"+NXT") {
+                true => puller::user(source, block),
+                false => Box::default(),
+            };
             let asker = Asker {
                 source,
                 subject: run.subject,
+                user: &user,
             };
             let known =
                 subject.is_some_and(|subject| self.acknowledge(&streams, &subject, asker, reply, payload));
