@@ -25,9 +25,9 @@ COPY --from=build /out/mainstem /usr/local/bin/mainstem
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER 999:999
 VOLUME /data
-# NATS, MQTT, STOMP, AMQP, Kafka, cluster, monitoring.
-EXPOSE 4222 1883 61613 5672 9092 6222 8222
+# NATS, MQTT, STOMP, AMQP, Kafka, HTTP gateway, REST proxy, schema registry, cluster, monitoring.
+EXPOSE 4222 1883 61613 5672 9092 8090 8082 8081 6222 8222
 # SIGTERM drains the node: it transfers leadership and asks clients to reconnect to other nodes.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["mainstem"]
-CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", "--kafka-host", "0.0.0.0"]
+CMD ["serve", "--data-dir", "/data", "--mqtt-host", "0.0.0.0", "--stomp-host", "0.0.0.0", "--amqp-host", "0.0.0.0", "--kafka-host", "0.0.0.0", "--http-host", "0.0.0.0", "--rest-host", "0.0.0.0", "--registry-host", "0.0.0.0"]

@@ -4,10 +4,10 @@
 #
 # Ports are published on 127.0.0.1:
 #
-#         NATS  MQTT  AMQP  STOMP  Kafka  monitoring
-#   n1    4222  1883  5672  61613  9092   8222
-#   n2    4223  1884  5673  61614  9093   8223
-#   n3    4224  1885  5674  61615  9094   8224
+#         NATS  MQTT  AMQP  STOMP  Kafka  HTTP  REST  registry  monitoring
+#   n1    4222  1883  5672  61613  9092   8090  8082  8081      8222
+#   n2    4223  1884  5673  61614  9093   8190  8182  8181      8223
+#   n3    4224  1885  5674  61615  9094   8290  8282  8281      8224
 #
 # NATS and Kafka clients discover nodes by their advertised addresses. For clients on other hosts or in other containers,
 # change `ports`, MAINSTEM_NATS_CLIENT_ADVERTISE and MAINSTEM_KAFKA_ADVERTISE.
@@ -41,6 +41,7 @@ x-node: &node
 x-command: &serve >-
   serve --config /etc/mainstem.yaml --data-dir /data --nats-host 0.0.0.0 --admin-host 0.0.0.0 --admin-port 8222
   --mqtt-host 0.0.0.0 --amqp-host 0.0.0.0 --stomp-host 0.0.0.0 --kafka-host 0.0.0.0
+  --http-host 0.0.0.0 --rest-host 0.0.0.0 --registry-host 0.0.0.0
   --cluster-listen 0.0.0.0:6222 --cluster-peers n1:6222,n2:6222,n3:6222 --drain-timeout 30s
 
 services:
@@ -59,6 +60,9 @@ services:
       - "127.0.0.1:5672:5672"
       - "127.0.0.1:61613:61613"
       - "127.0.0.1:9092:9092"
+      - "127.0.0.1:8090:8090"
+      - "127.0.0.1:8082:8082"
+      - "127.0.0.1:8081:8081"
       - "127.0.0.1:8222:8222"
     volumes: ["n1:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n2:
@@ -76,6 +80,9 @@ services:
       - "127.0.0.1:5673:5672"
       - "127.0.0.1:61614:61613"
       - "127.0.0.1:9093:9092"
+      - "127.0.0.1:8190:8090"
+      - "127.0.0.1:8182:8082"
+      - "127.0.0.1:8181:8081"
       - "127.0.0.1:8223:8222"
     volumes: ["n2:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n3:
@@ -93,6 +100,9 @@ services:
       - "127.0.0.1:5674:5672"
       - "127.0.0.1:61615:61613"
       - "127.0.0.1:9094:9092"
+      - "127.0.0.1:8290:8090"
+      - "127.0.0.1:8282:8082"
+      - "127.0.0.1:8281:8081"
       - "127.0.0.1:8224:8222"
     volumes: ["n3:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
 

@@ -16,7 +16,8 @@ def every_node_serves_five_protocols(world: World) -> None:
     world.install(SPACE)
     world.await_rollout(SPACE)
     ports = {port["name"]: port["port"] for port in world.api.get("Service", SPACE, RELEASE)["spec"]["ports"]}
-    expect(ports == {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092}, f"Service: {ports}")
+    native = {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092}
+    expect(ports == native | {"http": 8090, "rest": 8082, "registry": 8081}, f"Service: {ports}")
     login = world.login(SPACE, "app")
     pods = [f"{pod}.{RELEASE}-nodes.{SPACE}.svc" for pod in world.pods(SPACE)]
     # A copy, because the kubelet replaces the file whenever a pod of another case changes.

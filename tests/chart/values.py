@@ -75,10 +75,11 @@ def ports_can_be_off(world: World) -> None:
     def render(setting: str) -> str:
         return world.helm("template", RELEASE, str(CHART), "--set", f"usersSecret=users,config.{setting}")
 
-    for protocol in ("mqtt", "stomp", "amqp", "kafka"):
+    for protocol in ("mqtt", "stomp", "amqp", "kafka", "http", "rest", "registry"):
         expect(render(f"{protocol}.port=off") == render(f"{protocol}.enabled=false"), f"{protocol} is still enabled")
     for protocol in ("nats", "mqtt", "stomp"):
         expect("websocket" not in render(f"{protocol}.websocket.port=off"), f"{protocol} still has a WebSocket port")
+    expect("name: registry" not in render("nats.websocket.port=8081"), "the registry took a configured port")
 
 
 def wrong_values_are_refused(world: World) -> None:

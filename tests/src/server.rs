@@ -101,12 +101,21 @@ impl Launch {
         let file = folder.join("mainstem.yaml");
         std::fs::write(&file, yaml)?;
         Ok(launch
+            .free_http_ports()
             .env("MAINSTEM_PORTS_FILE_DIR", folder)
             .arg("serve")
             .arg("--config")
             .arg(file)
             .args(["--nats-host", "127.0.0.1", "--nats-port", "0"])
             .args(["--admin-host", "127.0.0.1", "--admin-port", "0"]))
+    }
+
+    /// Uses variables, because older binaries would refuse the flags.
+    #[must_use]
+    pub fn free_http_ports(self) -> Self {
+        ["HTTP", "REST", "REGISTRY"].iter().fold(self, |launch, api| {
+            launch.env(format!("MAINSTEM_{api}_PORT"), "0")
+        })
     }
 
     #[must_use]

@@ -1,6 +1,5 @@
 //! Sockets of the monitoring server: bind, accept, TLS, connections and their end.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -8,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -20,12 +20,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
+use tower_service::Service as _;
 
 use crate::config::AdminConfig;
 use crate::error::AdminError;
 use crate::limits::{self, CONNECTION_AGE, HANDSHAKE_TIME, HEAD_TIME, LINGER, MAX_HEAD_BYTES};
 use crate::registry::Registry;
-use crate::site::Site;
+use crate::site;
 
 /// Pause after a failed accept (no file descriptor left), so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -73,8 +74,8 @@ where
     let metrics_addr = metrics.as_ref().map(|bound| bound.addr);
 
     let sites = [
-        (monitoring, Site::monitoring(&registry, &config.base_path)),
-        (metrics, Site::metrics(&registry)),
+        (monitoring, site::monitoring(&registry, &config.base_path)),
+        (metrics, site::metrics(&registry)),
     ];
     let (stop, stopping) = watch::channel(());
     let mut tasks = JoinSet::new();
@@ -82,7 +83,7 @@ where
         if let Some(Bound { listener, .. }) = bound {
             let door = Door {
                 tls: tls.clone(),
-                site: Arc::new(site),
+                site,
                 stopping: stopping.clone(),
             };
             tasks.spawn(accept(listener, door));
@@ -127,7 +128,7 @@ fn bind(host: &str, port: Option<u16>) -> Result<Option<Bound>, AdminError> {
 #[derive(Clone)]
 struct Door {
     tls: Option<watch::Receiver<Arc<rustls::ServerConfig>>>,
-    site: Arc<Site>,
+    site: Router,
     /// Closed when the server shall stop.
     stopping: watch::Receiver<()>,
 }
@@ -178,9 +179,9 @@ async fn connect(stream: TcpStream, mut door: Door) {
         .as_ref()
         .map(|tls| TlsAcceptor::from(Arc::clone(&tls.borrow())));
     let ended = match acceptor {
-        None => converse(stream, Arc::clone(&door.site), &mut door.stopping).await,
+        None => converse(stream, door.site, &mut door.stopping).await,
         Some(tls) => match timeout(HANDSHAKE_TIME, tls.accept(stream)).await {
-            Ok(Ok(stream)) => converse(stream, Arc::clone(&door.site), &mut door.stopping).await,
+            Ok(Ok(stream)) => converse(stream, door.site, &mut door.stopping).await,
             Ok(Err(problem)) => Err(problem.into()),
             Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
         },
@@ -195,19 +196,13 @@ type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 /// Serves requests until the client leaves, the connection is old, or the server stops.
 async fn converse<T>(
     stream: T,
-    site: Arc<Site>,
+    site: Router,
     stopping: &mut watch::Receiver<()>,
 ) -> Result<(), ConnectionError>
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(move |request: hyper::Request<Incoming>| {
-        let site = Arc::clone(&site);
-        async move {
-            let uri = request.uri();
-            Ok::<_, Infallible>(site.answer(request.method(), uri.path(), uri.query()).await)
-        }
-    });
+    let service = service_fn(move |request: hyper::Request<Incoming>| site.clone().call(request));
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIME)

@@ -1,10 +1,13 @@
-//! From a request to the endpoint's answer: which endpoint, when, and for how long.
+//! The routers of the monitoring listeners, and the limits on their requests.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::routing::get;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -22,102 +25,95 @@ const HEALTHZ: &str = "/healthz";
 const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
 
-/// The endpoints of one listener.
-pub(crate) struct Site {
-    base_path: String,
-    endpoints: HashMap<&'static str, Endpoint>,
-    counts: Arc<RequestCounts>,
-    turns: Arc<Semaphore>,
-}
+/// Handlers by path, each with the path under which it is counted.
+type Routes = BTreeMap<&'static str, (&'static str, Handler)>;
 
 #[derive(Clone)]
 struct Endpoint {
     path: &'static str,
     handler: Handler,
+    counts: Arc<RequestCounts>,
+    /// Shared by all endpoints of a listener.
+    turns: Arc<Semaphore>,
 }
 
-impl Site {
-    /// All endpoints, below `base_path`.
-    pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Self {
-        let base_path = normalized(base_path);
-        let mut handlers = registry.routes.clone();
-        handlers
-            .entry(HEALTHZ)
-            .or_insert_with(|| registry.health_handler());
-        handlers
-            .entry(METRICS)
-            .or_insert_with(|| registry.metrics_handler());
-        let index = index::endpoint(&base_path, handlers.keys().copied());
-        handlers.entry(ROOT).or_insert(index);
-        let mut site = Self::new(base_path, registry);
-        site.endpoints = handlers
-            .into_iter()
-            .map(|(path, handler)| (path, Endpoint { path, handler }))
-            .collect();
-        for (path, target) in &registry.aliases {
-            if let Some(endpoint) = site.endpoints.get(target).cloned() {
-                site.endpoints.entry(path).or_insert(endpoint);
-            }
+/// All endpoints, below `base_path`.
+pub(crate) fn monitoring(registry: &Registry, base_path: &str) -> Router {
+    let base_path = normalized(base_path);
+    let mut routes = builtin(registry);
+    routes.extend(
+        registry
+            .routes
+            .iter()
+            .map(|(path, handler)| (*path, (*path, Arc::clone(handler)))),
+    );
+    let index = index::endpoint(&base_path, routes.keys().copied());
+    routes.entry(ROOT).or_insert((ROOT, index));
+    let bare_base = (!base_path.is_empty()).then_some(("", ROOT));
+    for (path, target) in registry.aliases.clone().into_iter().chain(bare_base) {
+        if let Some(route) = routes.get(target).cloned() {
+            routes.entry(path).or_insert(route);
         }
-        site
     }
+    router(registry, &base_path, routes)
+}
 
-    /// Metrics and health only.
-    pub(crate) fn metrics(registry: &Registry) -> Self {
-        let mut site = Self::new(String::new(), registry);
-        for (path, handler) in [
-            (METRICS, registry.metrics_handler()),
-            (HEALTHZ, registry.health_handler()),
-        ] {
-            site.endpoints.insert(path, Endpoint { path, handler });
-        }
-        site
-    }
+/// Metrics and health only.
+pub(crate) fn metrics(registry: &Registry) -> Router {
+    router(registry, "", builtin(registry))
+}
 
-    fn new(base_path: String, registry: &Registry) -> Self {
-        Self {
-            base_path,
-            endpoints: HashMap::new(),
+fn builtin(registry: &Registry) -> Routes {
+    Routes::from([
+        (HEALTHZ, (HEALTHZ, registry.health_handler())),
+        (METRICS, (METRICS, registry.metrics_handler())),
+    ])
+}
+
+fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
+    let turns = Arc::new(Semaphore::new(MAX_REQUESTS));
+    // The base path is literal text, even where it looks like a route pattern.
+    let base_path = base_path.replace('{', "{{").replace('}', "}}");
+    let mut router = Router::new().without_v07_checks();
+    for (route, (path, handler)) in routes {
+        let endpoint = Endpoint {
+            path,
+            handler,
             counts: registry.request_counts(),
-            turns: Arc::new(Semaphore::new(MAX_REQUESTS)),
-        }
+            turns: Arc::clone(&turns),
+        };
+        router = router.route(
+            &format!("{base_path}{route}"),
+            get(answer).fallback(refuse).with_state(endpoint),
+        );
     }
+    router.fallback(refuse)
+}
 
-    /// Answers one request, whatever it is.
-    pub(crate) async fn answer(
-        &self,
-        method: &Method,
-        path: &str,
-        query: Option<&str>,
-    ) -> Response<Delivery> {
-        if method != Method::GET && method != Method::HEAD {
-            let mut response = respond(Reply::error(405, "method not allowed: use GET or HEAD\n"), None);
-            response
-                .headers_mut()
-                .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-            return response;
-        }
-        let Some(endpoint) = self.find(path) else {
-            return respond(Reply::not_found(), None);
-        };
-        self.counts.add(endpoint.path);
-        let Ok(Ok(turn)) = timeout(REQUEST_TIME, Arc::clone(&self.turns).acquire_owned()).await else {
-            return respond(Reply::error(503, "too many concurrent requests\n"), None);
-        };
-        let request = Request {
-            path: endpoint.path.into(),
-            query: Query::parse(query.unwrap_or_default()),
-        };
-        match timeout(REQUEST_TIME, (endpoint.handler)(request)).await {
-            Ok(reply) => respond(reply, Some(turn)),
-            Err(_) => respond(Reply::error(503, "request timed out\n"), None),
-        }
+async fn answer(State(endpoint): State<Endpoint>, RawQuery(query): RawQuery) -> Response<Delivery> {
+    endpoint.counts.add(endpoint.path);
+    let Ok(Ok(turn)) = timeout(REQUEST_TIME, endpoint.turns.acquire_owned()).await else {
+        return respond(Reply::error(503, "too many concurrent requests\n"), None);
+    };
+    let request = Request {
+        path: endpoint.path.into(),
+        query: Query::parse(&query.unwrap_or_default()),
+    };
+    match timeout(REQUEST_TIME, (endpoint.handler)(request)).await {
+        Ok(reply) => respond(reply, Some(turn)),
+        Err(_) => respond(Reply::error(503, "request timed out\n"), None),
     }
+}
 
-    fn find(&self, path: &str) -> Option<&Endpoint> {
-        let path = path.strip_prefix(self.base_path.as_str())?;
-        self.endpoints.get(if path.is_empty() { ROOT } else { path })
+async fn refuse(method: Method) -> Response<Delivery> {
+    if method == Method::GET || method == Method::HEAD {
+        return respond(Reply::not_found(), None);
     }
+    let mut response = respond(Reply::error(405, "method not allowed: use GET or HEAD\n"), None);
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    response
 }
 
 /// `/base/` and `base` mean `/base`.
@@ -148,7 +144,7 @@ fn respond(reply: Reply, turn: Option<OwnedSemaphorePermit>) -> Response<Deliver
 
 /// A response's body, handed out in pieces. It keeps its request's turn until the last piece is taken, so that
 /// answers waiting for slow readers count as requests under way.
-pub(crate) struct Delivery {
+struct Delivery {
     rest: Bytes,
     _turn: Option<OwnedSemaphorePermit>,
 }

@@ -1,1 +1,28 @@
-//! Serving HTTP: connections, limits, authentication and origin checks.
+//! Serves an axum router as a frontend: connections, limits, authentication, origin checks and forwarding between nodes.
+//!
+//! An API supplies an [`App`], whose handlers extract the [`Caller`]. This crate must never know an API's routes.
+
+mod app;
+mod body;
+mod caller;
+mod config;
+mod connection;
+mod content;
+mod forward;
+mod front;
+mod login;
+mod metrics;
+mod origin;
+mod socket;
+
+pub use app::{App, Rejection};
+pub use caller::Caller;
+pub use config::{Api, HttpConfig};
+pub use content::{JsonScanner, json, media_type, negotiate};
+pub use forward::{ForwardError, Relay, identity};
+pub use front::Front;
+pub use metrics::Metrics;
+
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

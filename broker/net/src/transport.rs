@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::accept::Place;
 use crate::layers::{Decoded, LayerError, Layers};
+use crate::pipe::Pipe;
 
 /// Bytes that one layered write wraps at a time.
 const WRAP_BYTES: usize = 16 << 10;
@@ -20,6 +21,8 @@ const WIRE_BYTES: usize = 64 << 10;
 pub struct Transport {
     /// `None` once closed.
     stream: Option<TcpStream>,
+    /// Replaces the socket for a client in this process.
+    pipe: Option<Pipe>,
     wrapped: Option<Box<Wrapped>>,
     /// Behind the socket: it is free again when that is closed.
     place: Option<Place>,
@@ -55,10 +58,21 @@ impl Transport {
         });
         Ok(Self {
             stream: Some(TcpStream::from_std(stream)?),
+            pipe: None,
             wrapped,
             place,
             is_unprompted: false,
         })
+    }
+
+    pub fn of_pipe(pipe: Pipe) -> Self {
+        Self {
+            stream: None,
+            pipe: Some(pipe),
+            wrapped: None,
+            place: None,
+            is_unprompted: false,
+        }
     }
 
     /// Protocol bytes are not socket bytes: read with [`Transport::poll_read_wrapped`].
@@ -76,6 +90,11 @@ impl Transport {
     /// # Errors
     /// As the socket.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        if let Some(pipe) = &self.pipe {
+            let read = ready!(pipe.poll_read(cx, buffer.len()));
+            buffer[..read.len()].copy_from_slice(&read);
+            return Poll::Ready(Ok(read.len()));
+        }
         if self.is_unprompted {
             return match (&*SockRef::from(&*open(&mut self.stream)?)).read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
@@ -87,6 +106,18 @@ impl Transport {
         Poll::Ready(Ok(buffer.filled().len()))
     }
 
+    /// Reads into `buffer` without initializing it, so that the pages of an idle connection's buffer stay untouched.
+    ///
+    /// # Errors
+    /// As the socket.
+    pub fn poll_read_uninit(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(open(&mut self.stream)?).poll_read(cx, buffer)
+    }
+
     /// Reads into the spare room of `buffer`, which must have some; 0: the peer is done.
     ///
     /// # Errors
@@ -96,6 +127,11 @@ impl Transport {
         cx: &mut Context<'_>,
         buffer: &mut bytes::BytesMut,
     ) -> Poll<io::Result<usize>> {
+        if let Some(pipe) = &self.pipe {
+            let read = ready!(pipe.poll_read(cx, buffer.capacity() - buffer.len()));
+            buffer.extend_from_slice(&read);
+            return Poll::Ready(Ok(read.len()));
+        }
         tokio_util::io::poll_read_buf(Pin::new(open(&mut self.stream)?), cx, buffer)
     }
 
@@ -137,7 +173,10 @@ impl Transport {
     /// # Errors
     /// As the socket.
     pub fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.stream.as_ref().ok_or_else(closed)?.poll_write_ready(cx)
+        match &self.pipe {
+            Some(pipe) => pipe.poll_writable(cx).map(Ok),
+            None => self.stream.as_ref().ok_or_else(closed)?.poll_write_ready(cx),
+        }
     }
 
     /// Writes some of `slices`; returns how many of their bytes are taken care of.
@@ -146,7 +185,10 @@ impl Transport {
     /// `WouldBlock` when the socket takes nothing now; else as the socket.
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let Some(wrapped) = &mut self.wrapped else {
-            return open(&mut self.stream)?.try_write_vectored(slices);
+            return match &self.pipe {
+                Some(pipe) => pipe.try_write(slices),
+                None => open(&mut self.stream)?.try_write_vectored(slices),
+            };
         };
         let mut taken = 0;
         for slice in slices {
@@ -208,6 +250,7 @@ impl Transport {
             let _ = self.flush_wire();
         }
         self.wrapped = None;
+        self.pipe = None;
         Some((self.stream.take()?, self.place.take()))
     }
 }

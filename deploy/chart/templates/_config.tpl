@@ -8,6 +8,9 @@
 {{- $stomp := $given.stomp | default dict -}}
 {{- $amqp := $given.amqp | default dict -}}
 {{- $kafka := $given.kafka | default dict -}}
+{{- $http := $given.http | default dict -}}
+{{- $rest := $given.rest | default dict -}}
+{{- $registry := $given.registry | default dict -}}
 {{- if eq "off" (toString $nats.port) -}}
 {{- fail "config.nats.port cannot be off: `mainstem cluster` and `helm test` need the NATS port" -}}
 {{- end -}}
@@ -15,7 +18,7 @@
 {{- fail "config.admin.port cannot be off: probes need the monitoring port" -}}
 {{- end -}}
 {{- /* Beside the chart's `enabled: true`, the broker would read `port: off` as the default port. */ -}}
-{{- range $front := list $nats $mqtt $stomp $amqp $kafka -}}
+{{- range $front := list $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
 {{- if eq "off" (toString $front.port) -}}
 {{- $_ := set (unset $front "port") "enabled" false -}}
 {{- end -}}
@@ -43,12 +46,23 @@
   "admin" (dict "host" "0.0.0.0" "port" 8222)
   "cluster" (dict "name" $name "listen" "0.0.0.0:6222" "peers" $peers "founder" (first $peers))
 -}}
+{{- /* An HTTP API stays off if the values give its default port to another listener. */ -}}
+{{- $admin := $given.admin | default dict -}}
+{{- $taken := list (toString $admin.metrics_port) -}}
+{{- range $front := list $admin $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
+{{- $taken = concat $taken (list (toString $front.port) (toString ($front.websocket | default dict).port)) -}}
+{{- end -}}
+{{- range $api, $port := dict "http" 8090 "rest" 8082 "registry" 8081 -}}
+{{- $enabled := or (hasKey (get $given $api | default dict) "port") (not (has (toString $port) $taken)) -}}
+{{- $hosts := list (printf "%s.%s" $name $.Release.Namespace) -}}
+{{- $_ := set $config $api (dict "enabled" $enabled "host" "0.0.0.0" "port" $port "allowed_hosts" $hosts) -}}
+{{- end -}}
 {{- with (.Values.resources.limits | default dict).memory -}}
 {{- $_ := set $config "streams" (dict "max_memory" (printf "%dMiB" (div (include "mainstem.mebibytes" . | int64) 2))) -}}
 {{- end -}}
 {{- if include "mainstem.tlsSecret" (list . "clients") -}}
 {{- $files := dict "cert_file" (print $folder "/clients-tls/tls.crt") "key_file" (print $folder "/clients-tls/tls.key") -}}
-{{- range $front := list $nats $mqtt $stomp $amqp $kafka -}}
+{{- range $front := list $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
 {{- $checks := $front.tls | default dict -}}
 {{- $tls := deepCopy $files -}}
 {{- if or $checks.verify $checks.verify_and_map -}}
@@ -64,6 +78,9 @@
 {{- $_ := set $given "stomp" $stomp -}}
 {{- $_ := set $given "amqp" $amqp -}}
 {{- $_ := set $given "kafka" $kafka -}}
+{{- $_ := set $given "http" $http -}}
+{{- $_ := set $given "rest" $rest -}}
+{{- $_ := set $given "registry" $registry -}}
 {{- end -}}
 {{- if include "mainstem.tlsSecret" (list . "nodes") -}}
 {{- $_ := set $config.cluster "tls" (dict "cert_file" (print $folder "/nodes-tls/tls.crt") "key_file" (print $folder "/nodes-tls/tls.key") "ca_file" (print $folder "/nodes-tls/ca.crt")) -}}
@@ -109,5 +126,10 @@ amqp: {{ $config.amqp.port }}
 {{- end }}
 {{- if $config.kafka.enabled }}
 kafka: {{ $config.kafka.port }}
+{{- end }}
+{{- range $api, $front := pick $config "http" "rest" "registry" }}
+{{- if $front.enabled }}
+{{ $api }}: {{ $front.port }}
+{{- end }}
 {{- end }}
 {{- end }}

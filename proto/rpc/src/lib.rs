@@ -14,6 +14,36 @@ pub mod cluster {
     tonic::include_proto!("mainstem.cluster.v1");
 }
 
+/// Calls of the schema registry: `proto/registry.proto`.
+pub mod registry {
+    tonic::include_proto!("mainstem.registry.v1");
+
+    impl crate::Call for ReadRequest {
+        const NUMBER: u8 = 208;
+        type Response = ReadResponse;
+    }
+}
+
+/// Calls of the HTTP frontends: `proto/http.proto`.
+pub mod http {
+    tonic::include_proto!("mainstem.http.v1");
+
+    impl crate::Call for ForwardRequest {
+        const NUMBER: u8 = 176;
+        type Response = ForwardResponse;
+    }
+
+    impl crate::Call for ReadRequest {
+        const NUMBER: u8 = 177;
+        type Response = ReadResponse;
+    }
+
+    impl crate::Call for OffsetRequest {
+        const NUMBER: u8 = 178;
+        type Response = OffsetResponse;
+    }
+}
+
 /// Calls of the topic service: `proto/topics.proto`.
 pub mod topics {
     tonic::include_proto!("mainstem.topics.v1");

@@ -27,7 +27,7 @@ struct Script {
 
 impl Script {
     fn start() -> Result<Self> {
-        let distances: Vec<u16> = [0, 100, 200, 300, 400, 500, 2000, 4000]
+        let distances: Vec<u16> = [0, 100, 200, 300, 400, 500, 600, 700, 800, 2000, 4000]
             .iter()
             .flat_map(|kind| [*kind, kind + 1, kind + 2])
             .collect();

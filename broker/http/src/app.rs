@@ -1,0 +1,91 @@
+//! An API's routes and its error format.
+
+use std::panic::AssertUnwindSafe;
+
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{StatusCode, request};
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt as _;
+use tower_service::Service as _;
+
+use crate::content::media_type;
+
+/// Longer error messages, which quote a client's input, are truncated.
+const MAX_MESSAGE_CHARS: usize = 2048;
+
+pub struct App {
+    pub router: Router,
+    /// Renders an error in the API's format.
+    pub error: fn(Rejection) -> Response,
+    /// Paths that need no authentication.
+    pub public: &'static [&'static str],
+    /// Whether the handler reads and bounds this request's body itself. Other bodies are buffered before it runs.
+    pub streams_body: fn(&request::Parts) -> bool,
+}
+
+/// An error that [`App::error`] renders.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Rejection {
+    pub status: StatusCode,
+    pub message: String,
+}
+
+impl Rejection {
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        let mut message = message.into();
+        if let Some((end, _)) = message.char_indices().nth(MAX_MESSAGE_CHARS) {
+            message = format!("{}...", &message[..end]);
+        }
+        Self { status, message }
+    }
+
+    pub(crate) fn unavailable(message: impl ToString) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message.to_string())
+    }
+}
+
+impl IntoResponse for Rejection {
+    fn into_response(self) -> Response {
+        (self.status, self.message).into_response()
+    }
+}
+
+impl App {
+    pub fn new(router: Router, error: fn(Rejection) -> Response) -> Self {
+        Self {
+            // Without `with_state`, axum would build a handler's service anew for each request.
+            router: router.layer(DefaultBodyLimit::disable()).with_state(()),
+            error,
+            public: &[],
+            streams_body: |_| false,
+        }
+    }
+
+    pub(crate) async fn call(&self, request: Request) -> Response {
+        let response = match AssertUnwindSafe(self.router.clone().call(request))
+            .catch_unwind()
+            .await
+        {
+            Ok(Ok(response)) => response,
+            Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        };
+        let status = response.status();
+        if status.as_u16() < 400 || media_type(response.headers()).is_some_and(|kind| kind != "text/plain") {
+            return response;
+        }
+        // A plain error is a `Rejection` or one of axum's own.
+        let (mut head, body) = response.into_parts();
+        let message = match axum::body::to_bytes(body, usize::MAX).await {
+            Ok(text) if !text.is_empty() => String::from_utf8_lossy(&text).into_owned(),
+            _ => format!("HTTP {status}"),
+        };
+        let mut response = (self.error)(Rejection::new(status, message));
+        head.headers.remove(CONTENT_TYPE);
+        head.headers.remove(CONTENT_LENGTH);
+        response.headers_mut().extend(head.headers);
+        response
+    }
+}

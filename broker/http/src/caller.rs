@@ -1,0 +1,112 @@
+//! The authenticated client of a request.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::FromRequestParts;
+use axum::http::header::HOST;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, request};
+use bytes::Bytes;
+use mainstem_core::auth::Principal;
+use mainstem_core::budget::Charge;
+use tokio::time::timeout;
+
+use crate::app::Rejection;
+use crate::body::poll_chunk;
+use crate::config::HttpConfig;
+use crate::front::{Front, Lifecycle};
+
+#[derive(Clone)]
+pub struct Caller {
+    pub principal: Principal,
+    /// [`Access::generation`](mainstem_core::auth::Access::generation) before the principal was obtained.
+    pub(crate) generation: u64,
+    pub(crate) front: Arc<Front>,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) is_tls: bool,
+    pub(crate) is_forwarded: bool,
+}
+
+impl<S: Sync> FromRequestParts<S> for Caller {
+    type Rejection = StatusCode;
+
+    async fn from_request_parts(parts: &mut request::Parts, _: &S) -> Result<Self, StatusCode> {
+        parts.extensions.get().cloned().ok_or(StatusCode::UNAUTHORIZED)
+    }
+}
+
+impl Caller {
+    /// Renews the principal if there was a reload. A long response calls this before each delivery.
+    ///
+    /// # Errors
+    /// The user was deleted or its credentials changed.
+    pub fn refresh(&mut self) -> Result<(), Rejection> {
+        let generation = self.front.access.generation();
+        if generation != self.generation {
+            self.principal = self.front.access.renew(&self.principal)?;
+            self.generation = generation;
+        }
+        Ok(())
+    }
+
+    /// Waits for a reload, and renews the principal. Cancel safe.
+    ///
+    /// # Errors
+    /// The response must end: as [`refresh`](Self::refresh), or the node is draining.
+    pub async fn changed(&mut self) -> Result<(), Rejection> {
+        self.lifecycle.reloaded().await?;
+        self.refresh()
+    }
+
+    pub fn config(&self) -> Arc<HttpConfig> {
+        self.front.config.load_full()
+    }
+
+    /// An empty share of the node's request memory.
+    pub fn charge(&self) -> Charge {
+        self.front.node.budget.charge()
+    }
+
+    /// The next chunk of a [streamed](crate::App::streams_body) body. `charge` covers what the handler has buffered.
+    ///
+    /// # Errors
+    /// The body is malformed or idle, memory is exhausted, or as [`changed`](Self::changed).
+    pub async fn next_chunk(
+        &mut self,
+        body: &mut Body,
+        charge: &mut Charge,
+    ) -> Result<Option<Bytes>, Rejection> {
+        let idle = Duration::from_millis(self.config().idle_timeout_ms);
+        loop {
+            tokio::select! {
+                biased;
+                changed = self.changed() => changed?,
+                chunk = timeout(idle, poll_fn(|cx| poll_chunk(body, charge, cx))) => {
+                    self.refresh()?;
+                    return chunk.map_err(|_| Rejection::new(StatusCode::REQUEST_TIMEOUT, "the request body is idle"))?;
+                }
+            }
+        }
+    }
+
+    /// Whether another node received the request.
+    pub fn is_forwarded(&self) -> bool {
+        self.is_forwarded
+    }
+
+    /// The scheme and authority that the client used, which may be a load balancer's.
+    pub fn base_url(&self, headers: &HeaderMap) -> String {
+        let first = |name: &str| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
+        let is_tls = first("x-forwarded-proto").map_or(self.is_tls, |scheme| scheme == "https");
+        let host = first("x-forwarded-host").or_else(|| first(HOST.as_str()));
+        let host = host.filter(|host| host.len() <= 260 && host.parse::<Authority>().is_ok());
+        format!(
+            "{}://{}",
+            if is_tls { "https" } else { "http" },
+            host.unwrap_or("localhost")
+        )
+    }
+}

@@ -1,0 +1,209 @@
+//! One HTTP/1 connection, and the checks that its requests pass before they are routed.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, RETRY_AFTER, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::{HeaderValue, Method, StatusCode, Uri};
+use axum::response::Response;
+use http_body::Body as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use mainstem_net::Accepted;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::app::{App, Rejection};
+use crate::config::{Api, HttpConfig};
+use crate::front::Front;
+use crate::login::Client;
+use crate::socket::Socket;
+use crate::{body, origin};
+
+/// Bounds a request head, and hyper's read and write buffers.
+const BUFFER_BYTES: usize = 64 << 10;
+/// How long the current response may take once its connection has to close.
+const GRACE: Duration = Duration::from_secs(1);
+
+pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
+    let client = Client {
+        front: Arc::clone(front),
+        peer: accepted.peer,
+        tls: accepted.tls.take().map(Box::new),
+        lifecycle: front.lifecycle(),
+        connected: Mutex::default(),
+    };
+    let (config, open) = (front.config.load(), front.connections.subscribe());
+    let is_excess = (1..front.connections.receiver_count()).contains(&config.max_connections);
+    let Ok(mut socket) = Socket::new(accepted, Duration::from_millis(config.write_deadline_ms)) else {
+        return;
+    };
+    tokio::spawn(async move {
+        if let Err(error) = serve(&client, &mut socket, is_excess).await {
+            tracing::debug!(peer = %client.peer, "HTTP connection ended: {error}");
+        }
+        drop((client, open));
+        socket.close().await;
+    });
+}
+
+async fn serve(client: &Client, socket: &mut Socket, is_excess: bool) -> hyper::Result<()> {
+    let (config, has_request) = (client.front.config.load_full(), AtomicBool::new(false));
+    let service = service_fn(|request: Request<Incoming>| {
+        has_request.store(true, Relaxed);
+        // Boxed, so that its memory is freed while a response streams.
+        Box::pin(async move { Ok::<_, Infallible>(respond(client, request.map(Body::new), is_excess).await) })
+    });
+    let mut connection = pin!(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(Duration::from_millis(config.idle_timeout_ms))
+            .max_buf_size(BUFFER_BYTES)
+            .keep_alive(!is_excess)
+            .serve_connection(TokioIo::new(socket), service)
+    );
+    let first_request = if is_excess {
+        GRACE
+    } else {
+        Duration::from_millis(config.read_timeout_ms)
+    };
+    let mut lifecycle = client.lifecycle.clone();
+    loop {
+        tokio::select! {
+            biased;
+            reloaded = lifecycle.reloaded() => if reloaded.is_err() || !client.recheck() {
+                break;
+            },
+            ended = connection.as_mut() => return ended,
+            () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
+                return Ok(());
+            },
+        }
+    }
+    connection.as_mut().graceful_shutdown();
+    timeout(GRACE, connection).await.unwrap_or(Ok(()))
+}
+
+async fn respond(client: &Client, request: Request, is_excess: bool) -> Response {
+    let (front, started) = (&client.front, Instant::now());
+    let (config, app) = (front.config.load_full(), front.app.load_full());
+    let (origin, has_body) = (
+        origin::allowed(&config, request.headers()),
+        !request.body().is_end_stream(),
+    );
+    let handled = match is_excess {
+        true => Err(Rejection::unavailable(format!(
+            "connection limit reached ({}.max_connections is {})",
+            config.api.section(),
+            config.max_connections
+        ))),
+        false => handle(client, &config, &app, request).await,
+    };
+    let is_unread = has_body && handled.is_err();
+    let mut response = handled.unwrap_or_else(app.error);
+    let status = response.status();
+    let mut default = |name, value| {
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
+    };
+    default(X_CONTENT_TYPE_OPTIONS, "nosniff");
+    default(CACHE_CONTROL, "no-store");
+    match status {
+        StatusCode::UNAUTHORIZED => default(WWW_AUTHENTICATE, r#"Basic realm="mainstem", charset="UTF-8""#),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => default(RETRY_AFTER, "1"),
+        _ => {}
+    }
+    if is_unread {
+        default(CONNECTION, "close");
+    }
+    if let Some(origin) = origin {
+        origin::share(response.headers_mut(), origin);
+    }
+    front.counts.record(status, started.elapsed());
+    response
+}
+
+async fn handle(
+    client: &Client,
+    config: &HttpConfig,
+    app: &App,
+    request: Request,
+) -> Result<Response, Rejection> {
+    let (mut head, mut body) = request.into_parts();
+    let budget = &client.front.node.budget;
+    if client.tls.is_none() && client.front.access.users().admits_anonymous() {
+        origin::check_host(config, &head.headers)?;
+    }
+    origin::check_site(config, &head.headers)?;
+    if let Some(response) = origin::preflight(&head) {
+        return Ok(response);
+    }
+    if config.api != Api::Gateway
+        && let Some(uri) = without_trailing_slash(&head.uri)
+    {
+        head.uri = uri;
+    }
+    let authorization = head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+    if app.public.contains(&head.uri.path()) {
+        return Ok(app.call(Request::from_parts(head, Body::empty())).await);
+    }
+    let mut caller = client.authenticate(config, authorization).await?;
+    // The gateway treats bodies as opaque payloads.
+    if config.api != Api::Gateway
+        && head
+            .headers
+            .get(CONTENT_ENCODING)
+            .is_some_and(|coding| coding != "identity")
+    {
+        return Err(Rejection::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "compressed request bodies are not supported",
+        ));
+    }
+    let mut charge = budget.charge();
+    if head.method == Method::GET {
+        // A response cannot be refused once it has consumed messages, so room is checked beforehand.
+        charge.set(2 * BUFFER_BYTES);
+        if !charge.has_room() {
+            return Err(Rejection::unavailable(
+                "request memory is exhausted (limits.request_budget)",
+            ));
+        }
+        charge.set(0);
+    }
+    if !body.is_end_stream() && !(app.streams_body)(&head) {
+        body = body::read(body, config, &mut charge).await?.into();
+        caller.refresh()?;
+    }
+    head.extensions.insert(caller);
+    let (head, mut body) = app.call(Request::from_parts(head, body)).await.into_parts();
+    if body
+        .size_hint()
+        .exact()
+        .is_some_and(|length| length > BUFFER_BYTES as u64)
+    {
+        let bytes = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .map_err(Rejection::unavailable)?;
+        body = body::charged(bytes, budget.charge()).into();
+    }
+    Ok(Response::from_parts(head, body))
+}
+
+fn without_trailing_slash(uri: &Uri) -> Option<Uri> {
+    let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty())?;
+    uri.query()
+        .map_or_else(|| path.parse(), |query| format!("{path}?{query}").parse())
+        .ok()
+}

@@ -1,0 +1,172 @@
+//! Runs a request on the node that owns its state.
+//!
+//! A call between nodes times out, and a response may take any time or never end. So the forwarding node pulls the response in
+//! parts, one call each, which also applies the client's backpressure.
+
+mod relay;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::AUTHORIZATION;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use futures_util::{StreamExt as _, stream};
+use mainstem_core::auth::Principal;
+use mainstem_rpc::http::{ForwardRequest, ForwardResponse, Header, HttpRequest, Identity};
+use mainstem_streams::{Error, Level4};
+
+pub use self::relay::Relay;
+use crate::app::Rejection;
+use crate::caller::Caller;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ForwardError {
+    /// Nothing took effect.
+    #[error("the node that handles this request is unreachable, or the cluster is being upgraded")]
+    Unreachable,
+    #[error("the node that handles this request stopped responding; the outcome is unknown")]
+    OutcomeUnknown,
+}
+
+impl From<ForwardError> for Rejection {
+    fn from(error: ForwardError) -> Self {
+        match error {
+            ForwardError::Unreachable => Self::unavailable(error),
+            ForwardError::OutcomeUnknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+        }
+    }
+}
+
+/// Names a principal for [`Relay::principal`] on another node.
+pub fn identity(principal: &Principal) -> Identity {
+    Identity {
+        account: principal.account().name.clone(),
+        user: principal.user().map(str::to_owned),
+    }
+}
+
+impl Caller {
+    /// Runs `request` through the same API on `node`, as the same user. Dropping the future or the response cancels the handler there.
+    ///
+    /// # Errors
+    /// A request is forwarded at most once, and only when format 5 is active.
+    pub async fn forward(&self, node: u64, request: Request) -> Result<Response, ForwardError> {
+        let relay = self
+            .front
+            .relay
+            .load_full()
+            .filter(|_| !self.is_forwarded)
+            .ok_or(ForwardError::Unreachable)?;
+        let level = relay
+            .streams
+            .level_5()
+            .await
+            .ok()
+            .flatten()
+            .ok_or(ForwardError::Unreachable)?;
+        let (config, (mut head, body)) = (self.config(), request.into_parts());
+        head.headers.remove(AUTHORIZATION);
+        let request = HttpRequest {
+            api: config.api.section().into(),
+            identity: Some(identity(&self.principal)),
+            method: head.method.to_string(),
+            uri: head.uri.to_string(),
+            headers: encode(&head.headers),
+            body: axum::body::to_bytes(body, config.max_body_bytes)
+                .await
+                .map_err(|_| ForwardError::Unreachable)?,
+            tls: self.is_tls,
+        };
+        let mut exchange = Exchange {
+            relay,
+            level: level.into(),
+            node,
+            id: rand::random(),
+            has_ended: false,
+        };
+        let mut first = exchange.pull(Some(request)).await?;
+        while first.status == 0 {
+            first = exchange.pull(None).await?;
+        }
+        let mut response = Response::new(match first.end {
+            true => Body::from(first.body),
+            false => {
+                let rest = stream::try_unfold(exchange, |mut exchange| async move {
+                    match exchange.has_ended {
+                        true => Ok::<_, ForwardError>(None),
+                        false => Ok(Some((exchange.pull(None).await?.body, exchange))),
+                    }
+                });
+                Body::from_stream(stream::iter([Ok(first.body)]).chain(rest))
+            }
+        });
+        *response.status_mut() =
+            StatusCode::from_u16(first.status as u16).map_err(|_| ForwardError::OutcomeUnknown)?;
+        *response.headers_mut() = decode(first.headers);
+        Ok(response)
+    }
+}
+
+struct Exchange {
+    relay: Arc<Relay>,
+    level: Level4,
+    node: u64,
+    id: u64,
+    has_ended: bool,
+}
+
+impl Exchange {
+    async fn pull(&mut self, request: Option<HttpRequest>) -> Result<ForwardResponse, ForwardError> {
+        let call = ForwardRequest {
+            exchange: self.id,
+            request,
+            cancel: false,
+        };
+        match self.relay.streams.call(self.level, self.node, &call).await {
+            Ok(part) => {
+                self.has_ended = part.end;
+                Ok(part)
+            }
+            Err(Error::NotAvailable) if call.request.is_some() => Err(ForwardError::Unreachable),
+            Err(_) => Err(ForwardError::OutcomeUnknown),
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            let (streams, level, node) = (Arc::clone(&self.relay.streams), self.level, self.node);
+            let call = ForwardRequest {
+                exchange: self.id,
+                request: None,
+                cancel: true,
+            };
+            self.relay
+                .runtime
+                .spawn(async move { streams.call(level, node, &call).await });
+        }
+    }
+}
+
+fn encode(headers: &HeaderMap) -> Vec<Header> {
+    headers
+        .iter()
+        .map(|(name, value)| Header {
+            name: name.to_string(),
+            value: value.as_bytes().to_vec().into(),
+        })
+        .collect()
+}
+
+fn decode(headers: Vec<Header>) -> HeaderMap {
+    let decode = |Header { name, value }| {
+        Some((
+            HeaderName::try_from(name).ok()?,
+            HeaderValue::from_maybe_shared(value).ok()?,
+        ))
+    };
+    headers.into_iter().filter_map(decode).collect()
+}

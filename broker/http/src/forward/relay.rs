@@ -1,0 +1,175 @@
+//! The receiving side of forwarded requests.
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use mainstem_core::Node;
+use mainstem_core::auth::{Access, AuthError, Principal};
+use mainstem_rpc::http::{ForwardRequest, ForwardResponse, HttpRequest, Identity};
+use mainstem_streams::Streams;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::{decode, encode};
+use crate::caller::Caller;
+use crate::front::Front;
+use crate::lock;
+
+/// A pull is answered within this time, well before the call times out.
+const PULL_WAIT: Duration = Duration::from_secs(6);
+/// An exchange that is not pulled for this long is cancelled.
+const ABANDONED: Duration = Duration::from_secs(30);
+/// Chunks that are ready are combined up to this size.
+const PART_BYTES: usize = 64 << 10;
+
+/// Each waiting pull occupies one of a link's calls, which replication needs too.
+const MAX_EXCHANGES: usize = 16_384;
+
+type Pull = oneshot::Sender<ForwardResponse>;
+
+/// Connects a node's HTTP frontends to those of the other nodes.
+pub struct Relay {
+    pub(super) streams: Arc<Streams>,
+    pub(super) runtime: Handle,
+    node: Arc<Node>,
+    access: Arc<Access>,
+    fronts: Mutex<HashMap<&'static str, Weak<Front>>>,
+    exchanges: Mutex<HashMap<u64, mpsc::Sender<Pull>>>,
+}
+
+impl Relay {
+    /// Forwarded requests run on the current runtime.
+    pub fn start(streams: &Arc<Streams>, node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
+        let relay = Arc::new(Self {
+            streams: Arc::clone(streams),
+            runtime: Handle::current(),
+            node: Arc::clone(node),
+            access: Arc::clone(access),
+            fronts: Mutex::default(),
+            exchanges: Mutex::default(),
+        });
+        streams.serve_call(&relay, |relay: Arc<Self>, call: ForwardRequest| {
+            // Outside the future, so that a cancellation cannot overtake its request.
+            let part = relay.pull(call);
+            // No response would mean that nothing took effect. After an empty part, the next pull fails instead.
+            async move { Some(part?.await.unwrap_or_default()) }
+        });
+        relay
+    }
+
+    /// The current permissions of a client that was authenticated earlier, or by another node.
+    pub fn principal(&self, identity: &Identity) -> Option<Principal> {
+        let account = self.node.accounts.get_or_create(&identity.account);
+        let principal = self
+            .access
+            .owner(identity.user.as_deref().unwrap_or_default(), &account, None);
+        match identity.user {
+            Some(_) => principal,
+            // The shared token has no restrictions, and the authenticating node checks it again after a reload.
+            None if self.access.users().is_required() => Some(Principal::service("http", account, None)),
+            None => principal,
+        }
+    }
+
+    pub(crate) fn register(&self, front: &Arc<Front>) {
+        lock(&self.fronts).insert(front.config.load().api.section(), Arc::downgrade(front));
+    }
+
+    fn pull(self: &Arc<Self>, call: ForwardRequest) -> Option<oneshot::Receiver<ForwardResponse>> {
+        let id = call.exchange;
+        if call.cancel {
+            lock(&self.exchanges).remove(&id);
+        } else if let Some(request) = call.request
+            && lock(&self.exchanges).len() < MAX_EXCHANGES
+        {
+            let (response, relay) = (self.run(request)?, Arc::clone(self));
+            let (sender, pulls) = mpsc::channel(1);
+            lock(&self.exchanges).insert(id, sender);
+            self.runtime.spawn(async move {
+                answer(pulls, Box::pin(response).map(parts).flatten_stream()).await;
+                lock(&relay.exchanges).remove(&id);
+            });
+        }
+        let (pull, part) = oneshot::channel();
+        lock(&self.exchanges).get(&id)?.try_send(pull).ok()?;
+        Some(part)
+    }
+
+    fn run(&self, forwarded: HttpRequest) -> Option<impl Future<Output = Response> + use<>> {
+        let front = lock(&self.fronts).get(&*forwarded.api)?.upgrade()?;
+        let (generation, lifecycle, app) =
+            (self.access.generation(), front.lifecycle(), front.app.load_full());
+        let (principal, is_tls) = (self.principal(&forwarded.identity?), forwarded.tls);
+        let mut request = Request::builder()
+            .method(&*forwarded.method)
+            .uri(forwarded.uri)
+            .body(Body::from(forwarded.body))
+            .ok()?;
+        *request.headers_mut() = decode(forwarded.headers);
+        Some(async move {
+            let Some(principal) = principal else {
+                return (app.error)(AuthError::NoAccess.into());
+            };
+            request.extensions_mut().insert(Caller {
+                principal,
+                generation,
+                front,
+                lifecycle,
+                is_tls,
+                is_forwarded: true,
+            });
+            app.call(request).await
+        })
+    }
+}
+
+/// Answers each pull with the next part, until the last one or a cancellation.
+async fn answer(mut pulls: mpsc::Receiver<Pull>, parts: impl Stream<Item = ForwardResponse>) -> Option<()> {
+    let mut parts = pin!(parts);
+    loop {
+        let pull = timeout(ABANDONED, pulls.recv()).await.ok()??;
+        let part = tokio::select! {
+            biased;
+            _ = pulls.recv() => return None,
+            part = parts.next() => part?,
+            () = sleep(PULL_WAIT) => ForwardResponse::default(),
+        };
+        let is_last = part.end;
+        pull.send(part).ok().filter(|()| !is_last)?;
+    }
+}
+
+/// Splits a response into parts. If its body fails, the stream ends without a last part.
+fn parts(response: Response) -> impl Stream<Item = ForwardResponse> {
+    let (head, body) = response.into_parts();
+    let first = ForwardResponse {
+        status: head.status.as_u16().into(),
+        headers: encode(&head.headers),
+        ..ForwardResponse::default()
+    };
+    stream::unfold((first, body), |(mut part, mut body)| async move {
+        let mut bytes = Vec::new();
+        while !part.end && bytes.len() < PART_BYTES {
+            let frame = match body.frame().now_or_never() {
+                Some(frame) => frame,
+                None if part.status == 0 && bytes.is_empty() => body.frame().await,
+                None => break,
+            };
+            part.end = frame.is_none() || body.is_end_stream();
+            if let Some(frame) = frame {
+                bytes.extend_from_slice(&frame.ok()?.into_data().unwrap_or_default());
+            }
+        }
+        part.body = bytes.into();
+        Some((part, (ForwardResponse::default(), body)))
+    })
+}
