@@ -7,10 +7,11 @@ import statistics
 import subprocess
 import tempfile
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-PROTOCOLS = ("nats", "mqtt", "amqp", "stomp", "kafka", "admin")
+PROTOCOLS = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "admin")
 BASELINE = "MQTT subscriber"
 READERS = {
     BASELINE: [],
@@ -31,21 +32,27 @@ def await_addresses(broker: subprocess.Popen[bytes], directory: Path) -> dict[st
     raise SystemExit(f"the broker did not start:\n{(directory / 'log').read_text()}")
 
 
-def measure(binary: Path, reader: list[str], options: list[str]) -> float:
-    """Returns deliveries per second. Each run has a new broker, so that it pays for no earlier run's routes."""
-    serve = [str(binary), "serve"]
+@contextmanager
+def serve(binary: Path) -> Iterator[dict[str, str]]:
+    """Runs a new broker on free ports, and yields its addresses."""
+    command = [str(binary), "serve"]
     for name in PROTOCOLS:
-        serve += [f"--{name}-host=127.0.0.1", f"--{name}-port=0"]
+        command += [f"--{name}-host=127.0.0.1", f"--{name}-port=0"]
     with tempfile.TemporaryDirectory() as directory, Path(directory, "log").open("w") as log:
         environment = os.environ | {"MAINSTEM_PORTS_FILE_DIR": directory}
-        with subprocess.Popen(serve, cwd=directory, env=environment, stdout=log, stderr=log) as broker:
+        with subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log) as broker:
             try:
-                addresses = await_addresses(broker, Path(directory))
-                urls = [argument.format(**addresses) for argument in ["--url", "mqtt://{mqtt}", *reader]]
-                bench = [str(binary), "bench", "mqtt", "pubsub", "--qos", "1", "--json", *urls, *options]
-                return float(json.loads(subprocess.check_output(bench))["per_second"])
+                yield await_addresses(broker, Path(directory))
             finally:
                 broker.kill()
+
+
+def measure(binary: Path, reader: list[str], options: list[str]) -> float:
+    """Returns deliveries per second. Each run has a new broker, so that it pays for no earlier run's routes."""
+    with serve(binary) as addresses:
+        urls = [argument.format(**addresses) for argument in ["--url", "mqtt://{mqtt}", *reader]]
+        bench = [str(binary), "bench", "mqtt", "pubsub", "--qos", "1", "--json", *urls, *options]
+        return float(json.loads(subprocess.check_output(bench))["per_second"])
 
 
 def main() -> None:

@@ -1,0 +1,77 @@
+//! Rows of the REST proxy's consumer instances. They share the offsets stream, so that they move with the group coordinator.
+
+use bytes::Bytes;
+use mainstem_streams::command::Conditions;
+use mainstem_streams::table::Expected;
+use mainstem_streams::{Chain, Lead, Level5};
+use wire_kafka::ErrorCode;
+
+use super::offsets::{STREAM, TABLE, token};
+use crate::error::of_coordinator;
+use crate::service::Topics;
+
+/// Between the group and the instance's name. Only these rows have five tokens.
+const INFIX: &str = "rest.consumer.instance";
+
+/// An account's rows, during one term of this node as its coordinator.
+pub struct InstanceTable {
+    account: String,
+    lead: Lead,
+}
+
+impl InstanceTable {
+    pub fn open(store: &Topics, _: Level5, account: &str) -> Result<Self, ErrorCode> {
+        Ok(Self {
+            account: account.to_owned(),
+            lead: store.coordinated(account)?.1,
+        })
+    }
+
+    pub fn is_current(&self, store: &Topics) -> bool {
+        store
+            .coordinated(&self.account)
+            .is_ok_and(|(_, lead)| lead == self.lead)
+    }
+
+    pub async fn load(&self, store: &Topics) -> Result<Vec<Bytes>, ErrorCode> {
+        let rows = TABLE
+            .of(&store.streams, &self.account)
+            .scan(Some(&format!("*.{INFIX}.*")))
+            .collect()
+            .await;
+        Ok(rows
+            .map_err(|error| of_coordinator(&error))?
+            .into_iter()
+            .map(|row| row.payload)
+            .collect())
+    }
+
+    pub async fn put(&self, store: &Topics, group: &str, name: &str, value: &[u8]) -> Result<(), ErrorCode> {
+        let ((stream, _), key) = (store.coordinated(&self.account)?, key(group, name));
+        let mut row = TABLE.row(&key, value, Expected::Row(0));
+        // The term fences earlier coordinators.
+        row.conditions = Conditions::default();
+        let stored = store.streams.store_next(&Chain::during(self.lead), &stream, &row);
+        stored.await.map(drop).map_err(|error| of_coordinator(&error))
+    }
+
+    pub async fn remove(&self, store: &Topics, group: &str, name: &str) -> Result<(), ErrorCode> {
+        store.confirm_lead(&self.account, self.lead).await?;
+        let purged = TABLE
+            .of(&store.streams, &self.account)
+            .purge(&key(group, name))
+            .await;
+        purged.map(drop).map_err(|error| of_coordinator(&error))
+    }
+}
+
+impl Topics {
+    /// Notes that `node` did not answer as the account's coordinator.
+    pub fn forget_coordinator(&self, account: &str, node: u64) {
+        self.streams.forget_leader(account, STREAM, node);
+    }
+}
+
+fn key(group: &str, name: &str) -> String {
+    format!("{}.{INFIX}.{}", token(group), token(name))
+}

@@ -1,0 +1,372 @@
+//! Reads decoded, committed records on any node, by asking the partitions' leaders.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, select_all};
+use mainstem_rpc::Call;
+use mainstem_rpc::http::{
+    Cursor, Identity, OffsetRequest, OffsetResponse, PartitionRecords, ReadRequest, ReadResponse, Record,
+    RecordHeader,
+};
+use mainstem_streams::{Place, StreamRef};
+use tokio::time::{sleep, timeout};
+use wire_kafka::{Batch, ErrorCode, InvalidRecords, Seen};
+
+use super::{Fetch, Isolation, Seek, decode};
+use crate::error::code;
+use crate::scope::Scope;
+use crate::service::{Topics, count};
+use crate::topic::Topic;
+
+/// Special timestamps of [`Scope::offset`].
+pub const END: i64 = -1;
+pub const BEGINNING: i64 = -2;
+
+/// A wait on another node cannot be cancelled, so it is kept short.
+const REMOTE_WAIT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause when a partition cannot be watched.
+const BACKOFF: Duration = Duration::from_millis(200);
+/// What each record and header counts at least, so that a size limit also bounds their number.
+const MIN_BYTES: usize = 64;
+
+/// The partitions that one node leads.
+struct Share {
+    streams: Vec<StreamRef>,
+    indexes: Vec<usize>,
+    request: ReadRequest,
+}
+
+impl Scope<'_> {
+    /// Returns about `max_bytes` of records, and at least one if there is any, with one result per cursor. Earlier cursors go first.
+    pub async fn read(&self, cursors: &[Cursor], max_bytes: usize) -> Vec<PartitionRecords> {
+        let (shares, mut results) = self.by_leader(cursors);
+        let max_bytes = (max_bytes / shares.len().max(1)) as u64;
+        let reads = shares.into_iter().map(|(node, mut share)| async move {
+            share.request.max_bytes = max_bytes;
+            (self.read_at(node, &share).await, share.indexes)
+        });
+        for (response, indexes) in join_all(reads).await {
+            match response {
+                Ok(response) => indexes
+                    .into_iter()
+                    .zip(response.partitions)
+                    .for_each(|(index, found)| results[index] = found),
+                Err(error) => indexes
+                    .into_iter()
+                    .for_each(|index| results[index].error = error.0.into()),
+            }
+        }
+        results
+    }
+
+    /// Waits until there may be records at one of the cursors. It can return early.
+    pub async fn wait(&self, cursors: &[Cursor], mut limit: Duration) {
+        let (shares, results) = self.by_leader(cursors);
+        if results.iter().any(|result| result.error != 0) {
+            limit = limit.min(BACKOFF);
+        }
+        if shares.is_empty() {
+            return sleep(limit).await;
+        }
+        let waits = shares.into_iter().map(|(node, mut share)| {
+            let wait = if self.store.streams.is_clustered() {
+                limit.min(REMOTE_WAIT)
+            } else {
+                limit
+            };
+            share.request.wait_ms = u32::try_from(wait.as_millis() + 1).unwrap_or(u32::MAX);
+            Box::pin(async move {
+                if self.read_at(node, &share).await.is_err() {
+                    sleep(BACKOFF).await;
+                }
+            })
+        });
+        let _ = timeout(limit, select_all(waits)).await;
+    }
+
+    /// The offset of the first record at or after a time, or -1; or [`BEGINNING`] or [`END`].
+    pub async fn offset(&self, topic: &str, partition: i32, timestamp_ms: i64) -> Result<i64, ErrorCode> {
+        let stream = self.partition(self.topic(topic).as_ref(), partition, Topic::may_read)?;
+        let request = OffsetRequest {
+            identity: Some(self.identity()),
+            topic: topic.to_owned(),
+            partition,
+            timestamp_ms,
+        };
+        let response = match self.store.streams.place_when_led(&stream).await {
+            Place::There(node) => self
+                .call(node, &request)
+                .await
+                .inspect_err(|_| self.forget_leader(&stream, node))
+                .inspect(|response| {
+                    if response.error != 0 {
+                        self.forget_leader(&stream, node);
+                    }
+                })?,
+            Place::Here | Place::Nowhere => self.offset_here(&request).await,
+        };
+        if response.error == 0 {
+            Ok(response.offset)
+        } else {
+            Err(ErrorCode(response.error as i16))
+        }
+    }
+
+    /// Also returns an empty result for each cursor, with an error if it has no share.
+    fn by_leader(&self, cursors: &[Cursor]) -> (BTreeMap<u64, Share>, Vec<PartitionRecords>) {
+        let (streams, mut shares) = (&self.store.streams, BTreeMap::new());
+        let mut place = |index, cursor: &Cursor| {
+            let stream = self.partition(
+                self.topic(&cursor.topic).as_ref(),
+                cursor.partition,
+                Topic::may_read,
+            )?;
+            let node = match streams.place_of(&stream) {
+                Place::Here => streams.node_id(),
+                Place::There(node) => node,
+                Place::Nowhere => return Err(ErrorCode::LEADER_NOT_AVAILABLE),
+            };
+            let share = shares.entry(node).or_insert_with(|| Share {
+                streams: Vec::new(),
+                indexes: Vec::new(),
+                request: ReadRequest {
+                    identity: Some(self.identity()),
+                    ..ReadRequest::default()
+                },
+            });
+            share.streams.push(stream);
+            share.indexes.push(index);
+            share.request.cursors.push(cursor.clone());
+            Ok(())
+        };
+        let results = cursors
+            .iter()
+            .enumerate()
+            .map(|(index, cursor)| empty(cursor, place(index, cursor).err().unwrap_or_default()))
+            .collect();
+        (shares, results)
+    }
+
+    fn identity(&self) -> Identity {
+        Identity {
+            account: self.account().to_owned(),
+            user: self.principal.user().map(str::to_owned),
+        }
+    }
+
+    fn forget_leader(&self, stream: &StreamRef, node: u64) {
+        self.store
+            .streams
+            .forget_leader(stream.account(), stream.name(), node);
+    }
+
+    async fn call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, ErrorCode> {
+        let streams = &self.store.streams;
+        let calling = async {
+            streams
+                .call(streams.level_5().await.ok()??.into(), node, request)
+                .await
+                .ok()
+        };
+        timeout(CALL_TIMEOUT, calling)
+            .await
+            .ok()
+            .flatten()
+            .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)
+    }
+
+    async fn read_at(&self, node: u64, share: &Share) -> Result<ReadResponse, ErrorCode> {
+        if node == self.store.streams.node_id() {
+            return Ok(self.read_here(&share.request).await);
+        }
+        let response = self.call(node, &share.request).await?;
+        for (stream, found) in share.streams.iter().zip(&response.partitions) {
+            if found.error == i32::from(ErrorCode::NOT_LEADER_OR_FOLLOWER.0) {
+                self.forget_leader(stream, node);
+            }
+        }
+        Ok(response)
+    }
+
+    async fn offset_here(&self, request: &OffsetRequest) -> OffsetResponse {
+        let seek = match request.timestamp_ms {
+            END => Seek::Latest,
+            BEGINNING => Seek::Earliest,
+            timestamp_ms => Seek::Timestamp(timestamp_ms),
+        };
+        match self
+            .find_offset(
+                self.topic(&request.topic).as_ref(),
+                request.partition,
+                seek,
+                Isolation::ReadCommitted,
+            )
+            .await
+        {
+            Ok((offset, _)) => OffsetResponse { error: 0, offset },
+            Err(error) => OffsetResponse {
+                error: error.0.into(),
+                offset: -1,
+            },
+        }
+    }
+
+    async fn read_here(&self, request: &ReadRequest) -> ReadResponse {
+        let mut response = ReadResponse::default();
+        if request.wait_ms > 0 && !request.cursors.is_empty() {
+            let waits: Vec<_> = request
+                .cursors
+                .iter()
+                .map(|cursor| Box::pin(self.watch(cursor)))
+                .collect();
+            if let Ok((None, ..)) =
+                timeout(Duration::from_millis(request.wait_ms.into()), select_all(waits)).await
+            {
+                sleep(BACKOFF).await;
+            }
+            return response;
+        }
+        let mut room = (request.max_bytes as usize).max(1);
+        for cursor in &request.cursors {
+            if room == 0 {
+                break;
+            }
+            response.partitions.push(
+                self.read_one(cursor, &mut room)
+                    .await
+                    .unwrap_or_else(|error| empty(cursor, error)),
+            );
+        }
+        response
+    }
+
+    async fn watch(&self, cursor: &Cursor) -> Option<()> {
+        let topic = self.topic(&cursor.topic);
+        let (stream, _) = self.led(topic.as_ref(), cursor.partition).ok()?;
+        let mut growth = self.store.streams.growth(stream.account(), stream.name()).ok()?;
+        let (_, ends) = self.led(topic.as_ref(), cursor.partition).ok()?;
+        if ends.stable_seq as i64 <= cursor.offset {
+            growth.reaches(ends.last_seq + 1).await;
+        }
+        Some(())
+    }
+
+    async fn read_one(&self, cursor: &Cursor, room: &mut usize) -> Result<PartitionRecords, ErrorCode> {
+        let (topic, mut fetch) = (
+            self.topic(&cursor.topic),
+            Fetch::new(Some(*room), Isolation::ReadCommitted),
+        );
+        let batches = fetch
+            .partition(self, topic.as_ref(), cursor.partition, cursor.offset, *room)
+            .await?
+            .records
+            .concat();
+        let (mut found, mut rest) = (empty(cursor, ErrorCode::NONE), &batches[..]);
+        while *room > 0
+            && let Ok((batch, after)) = Batch::read(rest)
+        {
+            let (from, max_bytes) = (found.next_offset, *room);
+            rest = after;
+            found.next_offset = from.max(batch.base_offset() + i64::from(batch.last_offset_delta()) + 1);
+            if batch.is_control() {
+                continue;
+            }
+            let decoded = decode::bounded(&self.store.streams, batch.bytes(), move |data, limit| {
+                unpack(data, limit, from, max_bytes)
+            })
+            .await;
+            let decoded = decoded
+                .map_err(|error| code(&error))?
+                .unwrap_or_else(|_| Decoded {
+                    unreadable: batch.count() as u64,
+                    ..Decoded::default()
+                });
+            if decoded.unreadable > 0 {
+                count(&self.store.counts.unreadable, decoded.unreadable);
+                tracing::warn!(
+                    topic = cursor.topic,
+                    partition = cursor.partition,
+                    offset = from,
+                    "skipping records that cannot be decoded"
+                );
+            }
+            *room = room.saturating_sub(decoded.bytes);
+            if let Some(last) = decoded.records.last().filter(|_| *room == 0) {
+                found.next_offset = last.offset + 1;
+            }
+            self.principal
+                .account()
+                .topics
+                .consumed(&cursor.topic, decoded.records.len() as u64);
+            found.records.extend(decoded.records);
+        }
+        Ok(found)
+    }
+}
+
+fn empty(cursor: &Cursor, error: ErrorCode) -> PartitionRecords {
+    PartitionRecords {
+        error: error.0.into(),
+        records: Vec::new(),
+        next_offset: cursor.offset,
+    }
+}
+
+#[derive(Default)]
+struct Decoded {
+    records: Vec<Record>,
+    bytes: usize,
+    unreadable: u64,
+}
+
+/// The records from an offset on, up to the one that reaches `max_bytes`.
+fn unpack(data: &[u8], limit: usize, from: i64, max_bytes: usize) -> Result<Decoded, InvalidRecords> {
+    let ((batch, _), mut decoded) = (Batch::read(data)?, Decoded::default());
+    let size = |key: &[u8], value: Option<&[u8]>| MIN_BYTES.max(key.len() + value.map_or(0, <[u8]>::len));
+    decode::read(data, limit, &mut |number, seen| {
+        let offset = batch.base_offset() + i64::from(number);
+        match seen {
+            _ if offset < from => {}
+            Seen::TooLarge => decoded.unreadable += 1,
+            Seen::Record(record) => {
+                decoded.bytes += size(record.key.unwrap_or_default(), record.value);
+                decoded.bytes += record
+                    .headers()
+                    .map(|header| size(header.name, header.value))
+                    .sum::<usize>();
+                let headers = record.headers().map(|header| RecordHeader {
+                    name: Bytes::copy_from_slice(header.name),
+                    value: header.value.map(Bytes::copy_from_slice),
+                });
+                decoded.records.push(Record {
+                    offset,
+                    timestamp_ms: batch.timestamp_ms(&record),
+                    key: record.key.map(Bytes::copy_from_slice),
+                    value: record.value.map(Bytes::copy_from_slice),
+                    headers: headers.collect(),
+                });
+            }
+        }
+        if decoded.bytes < max_bytes {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    })?;
+    Ok(decoded)
+}
+
+pub(crate) async fn serve_read(store: Arc<Topics>, request: ReadRequest) -> Option<ReadResponse> {
+    let principal = store.routes.principal(request.identity.as_ref()?)?;
+    Some(store.scope(&principal).read_here(&request).await)
+}
+
+pub(crate) async fn serve_offset(store: Arc<Topics>, request: OffsetRequest) -> Option<OffsetResponse> {
+    let principal = store.routes.principal(request.identity.as_ref()?)?;
+    Some(store.scope(&principal).offset_here(&request).await)
+}

@@ -1,0 +1,117 @@
+//! Paths through the Kafka REST proxy.
+
+use anyhow::{Context, Result};
+use mainstem_tests::http;
+use mainstem_tests::protocols::{Client, Kafka};
+use serde_json::{Value, json};
+
+use super::cell::Cell;
+use super::rules::Policy::Checked;
+use super::{Table, reads, writes};
+
+pub fn add(table: &mut Table) {
+    table.add("REST v2 produce", writes::SUBJECT, Checked, |cell| {
+        let body = json!({"records": [{"value": data_encoding::BASE64.encode(cell.probe.body.as_bytes())}]});
+        produce(
+            cell,
+            || Ok(()),
+            |()| {
+                cell.rest
+                    .json("POST", &format!("/topics/{}", cell.subject), &body)?
+                    .ok()
+            },
+        )
+    });
+    table.add("REST v3 record stream", writes::SUBJECT, Checked, |cell| {
+        let open = || {
+            let mut stream = cell.rest.with("transfer-encoding", "chunked").open(
+                "POST",
+                &format!("{}/records", topic_path(cell, &cell.subject)?),
+                b"",
+            )?;
+            stream.write_chunk(r#"{"value":{"type":"STRING","data":"early"}}"#)?;
+            stream.head()?.ok()?;
+            stream.chunk()?;
+            Ok(stream)
+        };
+        produce(cell, open, |mut stream: http::Connection| {
+            stream.write_chunk(&json!({"value": {"type": "STRING", "data": cell.probe.body}}).to_string())?;
+            stream.chunk()
+        })
+    });
+    table.add("REST v3 mainstem.to", writes::SUBJECT, Checked, |cell| {
+        let mut admin = Kafka::connect(&cell.admin)?;
+        admin.create_topic(cell.own, &[])?;
+        cell.writes(
+            |_| {
+                cell.rest
+                    .json(
+                        "PUT",
+                        &format!("{}/configs/mainstem.to", topic_path(cell, cell.own)?),
+                        &json!({"value": cell.subject}),
+                    )?
+                    .ok()
+            },
+            |_| admin.send(cell.own, &cell.probe),
+        )
+    });
+    table.add("REST subscription", reads::SUBJECT, Checked, |cell| {
+        consume(cell, "subscription", &json!({"topics": [cell.subject]}))
+    });
+    table.add("REST topic pattern", reads::SUBJECT, Checked, |cell| {
+        consume(cell, "subscription", &json!({"topic_pattern": cell.subject}))
+    });
+    table.add("REST assignment", reads::SUBJECT, Checked, |cell| {
+        consume(
+            cell,
+            "assignments",
+            &json!({"partitions": [{"topic": cell.subject, "partition": 0}]}),
+        )
+    });
+}
+
+fn topic_path(cell: &Cell, topic: &str) -> Result<String> {
+    let clusters = cell.rest.get("/v3/clusters")?.ok()?;
+    Ok(format!(
+        "/v3/clusters/{}/topics/{topic}",
+        clusters["data"][0]["cluster_id"].as_str().context("no cluster")?
+    ))
+}
+
+fn produce<T, U>(
+    cell: &Cell,
+    prepare: impl FnOnce() -> Result<T>,
+    send: impl FnOnce(T) -> Result<U>,
+) -> Result<bool> {
+    let mut admin = Kafka::connect(&cell.admin)?;
+    admin.create_topic(&cell.subject, &[])?;
+    cell.attempted(send(cell.set_up(|_| prepare())?))?;
+    admin.send(&cell.subject, &cell.sentinel)?;
+    admin.resume(&cell.subject, "")?;
+    cell.receives_probe(&mut admin)
+}
+
+fn consume(cell: &Cell, route: &str, source: &Value) -> Result<bool> {
+    let (mut admin, group) = (Kafka::connect(&cell.admin)?, format!("/consumers/{}", cell.own));
+    admin.create_topic(&cell.subject, &[])?;
+    cell.set_up(|_| {
+        cell.rest
+            .json(
+                "POST",
+                &group,
+                &json!({"name": "i", "auto.offset.reset": "earliest"}),
+            )?
+            .ok()?;
+        cell.rest
+            .json("POST", &format!("{group}/instances/i/{route}"), source)?
+            .ok()
+    })?;
+    admin.send(&cell.subject, &cell.probe)?;
+    // Even without waiting, a poll reads what is stored.
+    let timeout_ms = if cell.case.is_permitted() { 30_000 } else { 0 };
+    cell.reveals_probe(
+        cell.rest
+            .get(&format!("{group}/instances/i/records?timeout={timeout_ms}"))?
+            .ok(),
+    )
+}

@@ -1,0 +1,186 @@
+//! The Kafka REST proxy.
+
+mod consumers;
+mod errors;
+mod v3;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::http::Client;
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::{clients, kafka, watch};
+use serde_json::{Value, json};
+
+/// Three clients, on different nodes if there are several.
+fn connect(nodes: &[Server]) -> Result<[Client; 3]> {
+    let client = |index: usize| {
+        let node = &nodes[index % nodes.len()];
+        retry(PATIENCE, || {
+            watch::text(node, "/readyz").and_then(|_| watch::text(node, "/healthz"))
+        })?;
+        Client::of(node, "rest")
+    };
+    Ok([client(0)?, client(1)?, client(2)?])
+}
+
+fn embedding(client: &Client, format: &str) -> Client {
+    client.with("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
+}
+
+fn path_of(url: &Value) -> Result<String> {
+    Ok(format!(
+        "/{}",
+        url.as_str()
+            .and_then(|url| url.splitn(4, '/').nth(3))
+            .context("no URL")?
+    ))
+}
+
+fn cluster(client: &Client) -> Result<String> {
+    path_of(&client.get("/v3/clusters")?.ok()?["data"][0]["metadata"]["self"])
+}
+
+fn column(rows: &Value, name: &str) -> Vec<Value> {
+    rows.as_array()
+        .into_iter()
+        .flatten()
+        .map(|row| row[name].clone())
+        .collect()
+}
+
+/// Returns the topic's v3 path.
+pub fn create_topic(client: &Client, name: &str, partitions: u32) -> Result<String> {
+    let created = client.json(
+        "POST",
+        &format!("{}/topics", cluster(client)?),
+        &json!({"topic_name": name, "partitions_count": partitions}),
+    )?;
+    path_of(&created.ok()?["metadata"]["self"])
+}
+
+pub fn produce(client: &Client, topic: &str, values: &[Value]) -> Result<()> {
+    let records: Value = values.iter().map(|value| json!({"value": value})).collect();
+    let response = embedding(client, "json")
+        .json("POST", &format!("/topics/{topic}"), &json!({"records": records}))?
+        .ok()?;
+    ensure!(
+        column(&response["offsets"], "offset").iter().all(Value::is_u64),
+        "{response}"
+    );
+    Ok(())
+}
+
+/// Returns the path of an instance that reads JSON from the beginning, unless `settings` say otherwise.
+fn instance(client: &Client, group: &str, mut settings: Value) -> Result<String> {
+    for (name, value) in [("format", "json"), ("auto.offset.reset", "earliest")] {
+        settings
+            .as_object_mut()
+            .context("no object")?
+            .entry(name)
+            .or_insert(value.into());
+    }
+    path_of(
+        &client
+            .json("POST", &format!("/consumers/{group}"), &settings)?
+            .ok()?["base_uri"],
+    )
+}
+
+pub fn subscriber(client: &Client, group: &str, topic: &str, settings: Value) -> Result<String> {
+    let instance = instance(client, group, settings)?;
+    client
+        .json(
+            "POST",
+            &format!("{instance}/subscription"),
+            &json!({"topics": [topic]}),
+        )?
+        .ok()?;
+    Ok(instance)
+}
+
+/// The values of one poll.
+fn poll(client: &Client, instance: &str) -> Result<Vec<Value>> {
+    Ok(column(
+        &client.get(&format!("{instance}/records?timeout=30000"))?.ok()?,
+        "value",
+    ))
+}
+
+#[test]
+fn each_request_may_go_to_another_node() -> Result<()> {
+    kafka::on_one_and_three(|nodes| {
+        let clients = connect(nodes)?;
+        formats(&clients)?;
+        consumers::positions(&clients)?;
+        v3::resources(&clients)
+    })
+}
+
+fn formats([a, b, c]: &[Client; 3]) -> Result<()> {
+    let avro = r#"{"type":"record","name":"R","fields":[{"name":"u","type":["null","bytes"]}]}"#;
+    for (format, schema, values) in [
+        ("binary", None, json!(["AP8=", "", null])),
+        ("json", None, json!([0, false, {}, "", [1.5, {"a": null}], null])),
+        (
+            "avro",
+            Some(avro),
+            json!([{"u": {"bytes": "\u{0}\u{ff}"}}, {"u": null}, null]),
+        ),
+        (
+            "jsonschema",
+            Some(r#"{"type":"object","required":["n"]}"#),
+            json!([{"n": 1}]),
+        ),
+        (
+            "protobuf",
+            Some(r#"syntax = "proto3"; message M { string s = 1; }"#),
+            json!([{"s": "é"}]),
+        ),
+    ] {
+        let (values, path) = (
+            values.as_array().context("no array")?,
+            format!("/topics/{format}"),
+        );
+        let records: Value = values
+            .iter()
+            .map(|value| json!({"key": value, "value": value}))
+            .collect();
+        let first = embedding(a, format)
+            .json(
+                "POST",
+                &path,
+                &json!({"records": records, "key_schema": schema, "value_schema": schema}),
+            )?
+            .ok()?;
+        let by_id = json!({"records": records, "key_schema_id": first["key_schema_id"], "value_schema_id": first["value_schema_id"]});
+        embedding(b, format)
+            .json("POST", &format!("{path}/partitions/0"), &by_id)?
+            .ok()?;
+        let instance = subscriber(b, format, format, json!({"format": format}))?;
+        let records = c.get(&format!("{instance}/records?timeout=30000"))?.ok()?;
+        for part in ["key", "value"] {
+            assert_eq!(
+                column(&records, part),
+                [&values[..], values].concat(),
+                "{format}: {first}"
+            );
+        }
+        a.send("DELETE", &instance, b"")?.ok()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn native_clients_share_groups_and_records() -> Result<()> {
+    let server = kafka::start("")?;
+    let addresses = [
+        server.address("kafka")?,
+        server.address("rest")?,
+        server.address("registry")?,
+    ];
+    clients::Client::Python.passes(
+        "rest_proxy",
+        &addresses.map(|address| address.to_string()),
+        &["groups", "records"],
+    )
+}
