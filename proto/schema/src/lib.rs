@@ -1,1 +1,260 @@
 //! Avro, JSON Schema and Protobuf: parsing, compatibility and conversion to and from JSON.
+//!
+//! Schemas and data are untrusted, so every operation has a limit on its depth and its work. The crate does no I/O: references
+//! resolve only to the given [`Dependency`] list and to built-in Protobuf files.
+
+mod avro;
+mod budget;
+mod json;
+mod protobuf;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use self::budget::Budget;
+pub use self::wire::{Guid, SchemaId, schema_id};
+
+/// The longest schema text.
+pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
+/// The total length of a schema's dependencies.
+pub const MAX_DEPENDENCY_BYTES: usize = 4 << 20;
+/// A stack of this size suffices for any input.
+pub const STACK_SIZE: usize = 32 << 20;
+/// Qualified names repeat their prefix, so long ones would multiply a schema's size.
+const MAX_NAME_BYTES: usize = 512;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Format {
+    #[default]
+    Avro,
+    Json,
+    Protobuf,
+}
+
+impl Format {
+    pub const ALL: [Self; 3] = [Self::Json, Self::Protobuf, Self::Avro];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Avro => "AVRO",
+            Self::Json => "JSON",
+            Self::Protobuf => "PROTOBUF",
+        }
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for Format {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self, Error> {
+        let format = Self::ALL.into_iter().find(|format| format.as_str() == name);
+        format.ok_or_else(|| invalid(format!("unknown schema type {name}")))
+    }
+}
+
+/// A referenced schema. `name` is the Avro type name, the `$ref` URL or the import path.
+#[derive(Clone, Debug)]
+pub struct Dependency {
+    pub name: String,
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("invalid schema: {0}")]
+    InvalidSchema(String),
+    #[error("data does not match the schema: {0}")]
+    InvalidData(String),
+    #[error("schema exceeds {MAX_SCHEMA_BYTES} bytes, or its references exceed {MAX_DEPENDENCY_BYTES} bytes")]
+    TooLarge,
+    #[error("schema or data is too deeply nested or too complex")]
+    TooComplex,
+}
+
+fn invalid(reason: impl fmt::Display) -> Error {
+    Error::InvalidSchema(format!("{:.400}", reason.to_string()))
+}
+
+/// How JSON Schema compatibility treats properties that only one side declares.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum Policy {
+    /// An open object may already hold any value under a new property's name.
+    #[default]
+    Strict,
+    /// Optional properties may be added and removed.
+    Lenient,
+}
+
+/// A parsed schema with its references resolved.
+#[derive(Debug)]
+pub struct Schema {
+    text: String,
+    parsed: Parsed,
+    names: Vec<String>,
+    source_bytes: usize,
+}
+
+#[derive(Debug)]
+enum Parsed {
+    Avro(avro::Schema),
+    Json(json::Schema),
+    Protobuf(prost_reflect::FileDescriptor),
+}
+
+impl Schema {
+    /// `dependencies` is transitive, and lists each schema after those that it uses. Protobuf is `.proto` text or a base64
+    /// `FileDescriptorProto`.
+    pub fn parse(format: Format, text: &str, dependencies: &[Dependency]) -> Result<Self, Error> {
+        let dependency_bytes: usize = dependencies.iter().map(|dependency| dependency.text.len()).sum();
+        if text.len() > MAX_SCHEMA_BYTES || dependency_bytes > MAX_DEPENDENCY_BYTES {
+            return Err(Error::TooLarge);
+        }
+        let (parsed, text) = match format {
+            Format::Avro => {
+                avro::parse(text, dependencies).map(|(schema, text)| (Parsed::Avro(schema), text))?
+            }
+            Format::Json => (Parsed::Json(json::parse(text, dependencies)?), json::minify(text)),
+            Format::Protobuf => {
+                protobuf::parse(text, dependencies).map(|(file, text)| (Parsed::Protobuf(file), text))?
+            }
+        };
+        if text.len() > MAX_SCHEMA_BYTES {
+            return Err(Error::TooLarge);
+        }
+        let names = match &parsed {
+            Parsed::Avro(schema) => vec![schema.name().to_owned()],
+            Parsed::Json(schema) => schema.title.iter().cloned().collect(),
+            Parsed::Protobuf(file) => protobuf::messages(file)
+                .iter()
+                .map(|message| message.full_name().to_owned())
+                .collect(),
+        };
+        Ok(Self {
+            source_bytes: text.len() + dependency_bytes,
+            text,
+            parsed,
+            names,
+        })
+    }
+
+    pub fn format(&self) -> Format {
+        match self.parsed {
+            Parsed::Avro(_) => Format::Avro,
+            Parsed::Json(_) => Format::Json,
+            Parsed::Protobuf(_) => Format::Protobuf,
+        }
+    }
+
+    /// The canonical text, which does not depend on whitespace, comments or redundant Avro namespaces.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// The canonical text with insignificant order removed and Protobuf type names fully qualified.
+    pub fn normalized(&self) -> Result<String, Error> {
+        match &self.parsed {
+            Parsed::Avro(_) => Ok(self.text.clone()),
+            Parsed::Json(_) => Ok(parse_json(&self.text)?.to_string()),
+            Parsed::Protobuf(file) => protobuf::normalize(file),
+        }
+    }
+
+    /// A base64 `FileDescriptorProto` for Protobuf, otherwise the text.
+    pub fn serialized(&self) -> String {
+        match &self.parsed {
+            Parsed::Protobuf(file) => protobuf::serialize(file),
+            _ => self.text.clone(),
+        }
+    }
+
+    /// The record name: Avro's full name, JSON Schema's title, or the first Protobuf message.
+    pub fn name(&self) -> Option<&str> {
+        self.names.first().map(String::as_str)
+    }
+
+    /// The names of all record types that data can have.
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// Enforces Avro's rules for names. Parsing does not, because older libraries produced schemas that break them.
+    pub fn check_names(&self) -> Result<(), Error> {
+        match &self.parsed {
+            Parsed::Avro(schema) => schema.check_names(),
+            _ => Ok(()),
+        }
+    }
+
+    /// An estimate for bounding caches.
+    pub fn memory_bytes(&self) -> usize {
+        match &self.parsed {
+            Parsed::Avro(_) => 1024 + 64 * self.source_bytes,
+            Parsed::Json(schema) => self.source_bytes + schema.memory_bytes,
+            Parsed::Protobuf(file) => {
+                64 * self.source_bytes + 8192 * (1 + file.parent_pool().all_messages().len())
+            }
+        }
+    }
+
+    /// The first reason why this schema cannot read data written with `writer`.
+    pub fn incompatibility(&self, writer: &Self, policy: Policy) -> Result<Option<String>, Error> {
+        let budget = Budget::for_input(self.source_bytes + writer.source_bytes);
+        let outcome = match (&self.parsed, &writer.parsed) {
+            (Parsed::Avro(reader), Parsed::Avro(writer)) => avro::compare(reader, writer, &budget),
+            (Parsed::Json(reader), Parsed::Json(writer)) => json::compare(reader, writer, policy, &budget),
+            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => {
+                protobuf::compare(reader, writer, &budget)
+            }
+            _ => return Ok(Some("the schema types differ".into())),
+        };
+        budget.check()?;
+        Ok(outcome.err().map(|mismatch| mismatch.to_string()))
+    }
+
+    /// Converts JSON to Confluent's wire format. Avro takes its JSON encoding, and also bare union values and omitted fields
+    /// that have defaults. Protobuf uses the first message.
+    pub fn encode(&self, id: u32, value: &Value) -> Result<Vec<u8>, Error> {
+        self.encode_message(id, None, value)
+    }
+
+    /// Like [`encode`](Self::encode), for the Protobuf message with this full or simple name.
+    pub fn encode_message(&self, id: u32, message: Option<&str>, value: &Value) -> Result<Vec<u8>, Error> {
+        let (budget, mut out) = (Budget::for_value(value)?, wire::header(id));
+        let outcome = match &self.parsed {
+            Parsed::Avro(schema) => avro::encode(schema, value, &budget, &mut out),
+            Parsed::Json(schema) => json::encode(schema, value, &budget, &mut out),
+            Parsed::Protobuf(file) => protobuf::encode(file, message, value, &budget, &mut out),
+        };
+        budget.finish(outcome).map(|()| out)
+    }
+
+    /// Converts Confluent's wire format, including its header, to JSON.
+    pub fn decode(&self, framed: &[u8]) -> Result<Value, Error> {
+        let (_, body) = SchemaId::split(framed)?;
+        let budget = Budget::for_input(body.len());
+        budget.finish(match &self.parsed {
+            Parsed::Avro(schema) => avro::decode(schema, body, &budget),
+            Parsed::Json(_) => json::decode(body, &budget),
+            Parsed::Protobuf(file) => protobuf::decode(file, body, &budget),
+        })
+    }
+}
+
+/// serde_json limits nesting to 128 levels, and sorts keys.
+fn parse_json(text: &str) -> Result<Value, Error> {
+    serde_json::from_str(text).map_err(invalid)
+}

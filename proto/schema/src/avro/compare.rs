@@ -1,0 +1,133 @@
+//! The schema resolution rules of the Avro specification.
+
+use std::collections::{HashMap, HashSet};
+use std::mem::discriminant;
+
+use super::{Field, Name, Schema, Type, TypeId, split_name};
+use crate::budget::{At, Budget, Memo, Outcome, STEP, ensure, mismatch};
+
+struct Comparison<'a> {
+    reader: &'a Schema,
+    writer: &'a Schema,
+    budget: &'a Budget,
+    memo: Memo<(TypeId, TypeId)>,
+}
+
+pub fn compare(reader: &Schema, writer: &Schema, budget: &Budget) -> Outcome {
+    Comparison {
+        reader,
+        writer,
+        budget,
+        memo: Memo::default(),
+    }
+    .reads(reader.root, writer.root)
+}
+
+impl Comparison<'_> {
+    fn reads(&self, reader: TypeId, writer: TypeId) -> Outcome {
+        self.memo
+            .compare((reader, writer), self.budget, || self.types(reader, writer))
+    }
+
+    fn types(&self, reader: TypeId, writer: TypeId) -> Outcome {
+        match (&self.reader.types[reader], &self.writer.types[writer]) {
+            (_, Type::Union(branches)) => branches.iter().try_for_each(|branch| self.reads(reader, *branch)),
+            (Type::Union(branches), written) => self.budget.any(
+                branches.iter().map(|branch| self.reads(*branch, writer)),
+                &format!(
+                    "MISSING_UNION_BRANCH: the reader's union cannot read {}",
+                    written.name()
+                ),
+            ),
+            (Type::Array(reader), Type::Array(writer)) => self.reads(*reader, *writer).at("items"),
+            (Type::Map(reader), Type::Map(writer)) => self.reads(*reader, *writer).at("values"),
+            (Type::Fixed(name, size), Type::Fixed(written_name, written)) => {
+                self.names(name, written_name)?;
+                ensure(
+                    size == written,
+                    format_args!("FIXED_SIZE_MISMATCH: the reader expects {size} bytes, not {written}"),
+                )
+            }
+            (
+                Type::Enum {
+                    name,
+                    symbols,
+                    has_default,
+                },
+                Type::Enum {
+                    name: written_name,
+                    symbols: written,
+                    ..
+                },
+            ) => {
+                self.names(name, written_name)?;
+                self.budget.spend(STEP * (symbols.len() + written.len()))?;
+                let known: HashSet<_> = symbols.iter().collect();
+                written.iter().try_for_each(|symbol| {
+                    ensure(
+                        *has_default || known.contains(symbol),
+                        format_args!("MISSING_ENUM_SYMBOLS: the reader lacks {symbol}"),
+                    )
+                })
+            }
+            (Type::Record(name, fields), Type::Record(written_name, written)) => {
+                self.names(name, written_name)?;
+                self.fields(fields, written)
+            }
+            (Type::Long, Type::Int)
+            | (Type::Float, Type::Int | Type::Long)
+            | (Type::Double, Type::Int | Type::Long | Type::Float)
+            | (Type::Bytes, Type::String)
+            | (Type::String, Type::Bytes) => Ok(()),
+            (reader, writer) => ensure(
+                discriminant(reader) == discriminant(writer),
+                format_args!(
+                    "TYPE_MISMATCH: {} cannot be read as {}",
+                    writer.name(),
+                    reader.name()
+                ),
+            ),
+        }
+    }
+
+    fn names(&self, reader: &Name, writer: &Name) -> Outcome {
+        self.spend_on(&reader.aliases)?;
+        let ((namespace, simple), written) = (split_name(&reader.full, ""), split_name(&writer.full, ""));
+        ensure(
+            simple == written.1
+                || reader
+                    .aliases
+                    .iter()
+                    .any(|alias| split_name(alias, namespace) == written),
+            format_args!(
+                "NAME_MISMATCH: the reader expects {}, not {}",
+                reader.full, writer.full
+            ),
+        )
+    }
+
+    fn fields(&self, reader: &[Field], writer: &[Field]) -> Outcome {
+        self.budget.spend(STEP * (reader.len() + writer.len()))?;
+        let written: HashMap<_, _> = writer.iter().map(|field| (&field.name, field.type_id)).collect();
+        reader.iter().try_for_each(|field| {
+            self.spend_on(&field.aliases)?;
+            let outcome = match [&field.name]
+                .into_iter()
+                .chain(&field.aliases)
+                .find_map(|name| written.get(name))
+            {
+                Some(written) => self.reads(field.type_id, *written),
+                None if field.default.is_some() => Ok(()),
+                None => Err(mismatch(
+                    "READER_FIELD_MISSING_DEFAULT_VALUE: the writer lacks a field that has no default",
+                )),
+            };
+            outcome.at(&field.name)
+        })
+    }
+
+    fn spend_on(&self, aliases: &[String]) -> Outcome {
+        self.budget
+            .spend(aliases.iter().map(|alias| STEP + alias.len()).sum())
+    }
+}

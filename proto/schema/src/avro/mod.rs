@@ -1,0 +1,100 @@
+//! Avro schemas, as a graph of types. Logical types are converted as their underlying types, as in Avro's JSON encoding.
+
+mod compare;
+mod decode;
+mod encode;
+mod parse;
+
+use serde_json::Value;
+
+pub use self::compare::compare;
+pub use self::decode::decode;
+pub use self::encode::encode;
+pub use self::parse::parse;
+use crate::{Error, invalid};
+
+/// An index into [`Schema::types`].
+type TypeId = usize;
+
+#[derive(Debug)]
+pub struct Schema {
+    types: Vec<Type>,
+    root: TypeId,
+    /// The first name in the schema's own text that the specification forbids.
+    illegal_name: Option<String>,
+}
+
+#[derive(Debug)]
+enum Type {
+    Null,
+    Boolean,
+    Int,
+    Long,
+    Float,
+    Double,
+    Bytes,
+    String,
+    Array(TypeId),
+    Map(TypeId),
+    Union(Vec<TypeId>),
+    Fixed(Name, usize),
+    Enum {
+        name: Name,
+        symbols: Vec<String>,
+        has_default: bool,
+    },
+    Record(Name, Vec<Field>),
+}
+
+#[derive(Debug)]
+struct Name {
+    full: String,
+    /// As written: an alias without a dot is in the type's namespace.
+    aliases: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Field {
+    name: String,
+    aliases: Vec<String>,
+    type_id: TypeId,
+    default: Option<Value>,
+}
+
+impl Schema {
+    pub fn name(&self) -> &str {
+        self.types[self.root].name()
+    }
+
+    pub fn check_names(&self) -> Result<(), Error> {
+        match &self.illegal_name {
+            Some(name) => Err(invalid(format!("illegal character in the name {name:?}"))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Type {
+    /// Also the type's label in a JSON-encoded union.
+    fn name(&self) -> &str {
+        match self {
+            Self::Null => "null",
+            Self::Boolean => "boolean",
+            Self::Int => "int",
+            Self::Long => "long",
+            Self::Float => "float",
+            Self::Double => "double",
+            Self::Bytes => "bytes",
+            Self::String => "string",
+            Self::Array(_) => "array",
+            Self::Map(_) => "map",
+            Self::Union(_) => "union",
+            Self::Fixed(name, _) | Self::Enum { name, .. } | Self::Record(name, _) => &name.full,
+        }
+    }
+}
+
+/// The namespace and the simple name.
+fn split_name<'a>(name: &'a str, enclosing: &'a str) -> (&'a str, &'a str) {
+    name.rsplit_once('.').unwrap_or((enclosing, name))
+}

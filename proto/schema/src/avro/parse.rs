@@ -1,0 +1,342 @@
+//! Parsing an Avro schema and printing its canonical text in one pass. Attributes are in the order of Avro's Java library.
+
+use std::collections::{HashMap, HashSet};
+
+use serde_json::{Map, Value};
+
+use super::{Field, Name, Schema, Type, TypeId, split_name};
+use crate::{Dependency, Error, MAX_NAME_BYTES, invalid, parse_json};
+
+type Object = Map<String, Value>;
+
+/// The first types of every schema.
+const PRIMITIVES: [Type; 8] = [
+    Type::Null,
+    Type::Boolean,
+    Type::Int,
+    Type::Long,
+    Type::Float,
+    Type::Double,
+    Type::Bytes,
+    Type::String,
+];
+
+#[derive(Default)]
+struct Parser {
+    types: Vec<Type>,
+    named: HashMap<String, TypeId>,
+    /// Types before this one belong to dependencies, and may be defined again.
+    first_own: TypeId,
+    illegal_name: Option<String>,
+}
+
+pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<(Schema, String), Error> {
+    let mut parser = Parser {
+        types: PRIMITIVES.into(),
+        ..Parser::default()
+    };
+    for dependency in dependencies {
+        parser.document(&dependency.text)?;
+    }
+    let (root, text) = parser.document(text)?;
+    Ok((
+        Schema {
+            types: parser.types,
+            root,
+            illegal_name: parser.illegal_name,
+        },
+        text,
+    ))
+}
+
+impl Parser {
+    fn document(&mut self, text: &str) -> Result<(TypeId, String), Error> {
+        (self.first_own, self.illegal_name) = (self.types.len(), None);
+        self.schema(&parse_json(text)?, "")
+    }
+
+    fn add(&mut self, new: Type) -> TypeId {
+        self.types.push(new);
+        self.types.len() - 1
+    }
+
+    fn schema(&mut self, value: &Value, namespace: &str) -> Result<(TypeId, String), Error> {
+        let object = match value {
+            Value::String(name) => return self.reference(name, namespace),
+            Value::Array(branches) => return self.union(branches, namespace),
+            Value::Object(object) => object,
+            _ => return Err(invalid("a type must be a string, an array or an object")),
+        };
+        let kind = string(object, "type")?;
+        let mut leading = vec![("type", quote(kind))];
+        let id = match kind {
+            "record" | "error" | "enum" | "fixed" => {
+                self.named_type(kind, object, namespace, &mut leading)?
+            }
+            "array" | "map" => {
+                let key = if kind == "array" { "items" } else { "values" };
+                let (inner, text) = self.schema(required(object, key)?, namespace)?;
+                leading.push((key, text));
+                self.add(if kind == "array" {
+                    Type::Array(inner)
+                } else {
+                    Type::Map(inner)
+                })
+            }
+            name => match self.reference(name, namespace)? {
+                (id, _) if id < PRIMITIVES.len() => id,
+                named => return Ok(named),
+            },
+        };
+        let mut attributes = with_properties(leading, object, &["name", "namespace", "doc", "aliases"]);
+        if let Type::Fixed(name, _) | Type::Enum { name, .. } | Type::Record(name, _) = &self.types[id] {
+            attributes.extend(print_aliases(&name.aliases));
+        }
+        Ok((
+            id,
+            if attributes.len() == 1 {
+                quote(kind)
+            } else {
+                print(&attributes)
+            },
+        ))
+    }
+
+    fn primitive(&self, name: &str) -> Option<TypeId> {
+        self.types[..PRIMITIVES.len()]
+            .iter()
+            .position(|primitive| primitive.name() == name)
+    }
+
+    fn reference(&self, name: &str, enclosing: &str) -> Result<(TypeId, String), Error> {
+        if let Some(id) = self.primitive(name) {
+            return Ok((id, quote(name)));
+        }
+        let (namespace, simple) = split_name(name, enclosing);
+        let id = self
+            .named
+            .get(&qualify(namespace, simple))
+            .or_else(|| self.named.get(name));
+        let id = *id.ok_or_else(|| invalid(format!("undefined type {name:?}")))?;
+        let is_relative = namespace == enclosing && self.primitive(simple).is_none();
+        Ok((id, quote(if is_relative { simple } else { name })))
+    }
+
+    fn union(&mut self, branches: &[Value], namespace: &str) -> Result<(TypeId, String), Error> {
+        let parsed = branches.iter().map(|branch| self.schema(branch, namespace));
+        let (ids, texts): (Vec<_>, Vec<_>) = parsed.collect::<Result<_, _>>()?;
+        if branches.iter().any(Value::is_array) {
+            return Err(invalid("a union cannot contain a union"));
+        }
+        unique(ids.iter().map(|id| self.types[*id].name()), "union branch")?;
+        Ok((self.add(Type::Union(ids)), format!("[{}]", texts.join(","))))
+    }
+
+    fn named_type(
+        &mut self,
+        kind: &str,
+        object: &Object,
+        enclosing: &str,
+        out: &mut Vec<(&str, String)>,
+    ) -> Result<TypeId, Error> {
+        let declared = object
+            .get("namespace")
+            .and_then(Value::as_str)
+            .unwrap_or(enclosing);
+        let (namespace, simple) = split_name(string(object, "name")?, declared);
+        let name = Name {
+            full: qualify(namespace, simple),
+            aliases: aliases(object)?,
+        };
+        if name.full.len() > MAX_NAME_BYTES {
+            return Err(invalid(format!("a full name exceeds {MAX_NAME_BYTES} bytes")));
+        }
+        name.full.split('.').try_for_each(|part| self.check_name(part))?;
+        let id = self.types.len();
+        let previous = self.named.insert(name.full.clone(), id);
+        if previous.is_some_and(|id| id >= self.first_own) || self.primitive(&name.full).is_some() {
+            return Err(invalid(format!("type {} is already defined", name.full)));
+        }
+        out.push(("name", quote(simple)));
+        out.extend((namespace != enclosing).then(|| ("namespace", quote(namespace))));
+        out.extend(print_doc(object));
+        match kind {
+            "fixed" => {
+                let size = required(object, "size")?
+                    .as_u64()
+                    .and_then(|size| i32::try_from(size).ok());
+                let size = size.ok_or_else(|| invalid("\"size\" must be a non-negative integer"))?;
+                out.push(("size", size.to_string()));
+                self.add(Type::Fixed(name, size as usize));
+            }
+            "enum" => {
+                let symbols = strings(object, "symbols")?;
+                symbols.iter().try_for_each(|symbol| self.check_name(symbol))?;
+                unique(symbols.iter().map(String::as_str), "enum symbol")?;
+                let default = object.get("default").and_then(Value::as_str);
+                if default.is_some_and(|default| !symbols.iter().any(|symbol| symbol == default)) {
+                    return Err(invalid(format!(
+                        "the default of enum {} is not one of its symbols",
+                        name.full
+                    )));
+                }
+                out.push(("symbols", Value::from(&symbols[..]).to_string()));
+                out.extend(default.map(|default| ("default", quote(default))));
+                self.add(Type::Enum {
+                    name,
+                    symbols,
+                    has_default: default.is_some(),
+                });
+            }
+            _ => {
+                // The fields may refer to the record.
+                self.add(Type::Record(name, Vec::new()));
+                let parsed = array(object, "fields")?
+                    .iter()
+                    .map(|field| self.field(field, namespace));
+                let (fields, texts): (Vec<_>, Vec<_>) = parsed.collect::<Result<_, _>>()?;
+                unique(fields.iter().map(|field| &*field.name), "field")?;
+                out.push(("fields", format!("[{}]", texts.join(","))));
+                if let Type::Record(_, slot) = &mut self.types[id] {
+                    *slot = fields;
+                }
+            }
+        }
+        Ok(id)
+    }
+
+    fn field(&mut self, value: &Value, namespace: &str) -> Result<(Field, String), Error> {
+        let object = value
+            .as_object()
+            .ok_or_else(|| invalid("a field must be an object"))?;
+        let name = string(object, "name")?;
+        self.check_name(name)?;
+        let (type_id, text) = self.schema(required(object, "type")?, namespace)?;
+        let field = Field {
+            name: name.to_owned(),
+            aliases: aliases(object)?,
+            type_id,
+            default: object.get("default").cloned(),
+        };
+        let mut out = vec![("name", quote(name)), ("type", text)];
+        out.extend(print_doc(object));
+        out.extend(
+            field
+                .default
+                .as_ref()
+                .map(|default| ("default", default.to_string())),
+        );
+        match object
+            .get("order")
+            .and_then(Value::as_str)
+            .map(str::to_lowercase)
+            .as_deref()
+        {
+            None | Some("ascending") => {}
+            Some(order @ ("descending" | "ignore")) => out.push(("order", quote(order))),
+            Some(order) => return Err(invalid(format!("unknown field order {order:?}"))),
+        }
+        out.extend(print_aliases(&field.aliases));
+        Ok((
+            field,
+            print(&with_properties(out, object, &["doc", "order", "aliases"])),
+        ))
+    }
+
+    fn check_name(&mut self, name: &str) -> Result<(), Error> {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Err(invalid(format!("a name must have 1 to {MAX_NAME_BYTES} bytes")));
+        }
+        if name.starts_with(char::is_numeric) || !name.chars().all(|c| c.is_alphanumeric() || c == '_') {
+            self.illegal_name.get_or_insert_with(|| name.to_owned());
+        }
+        Ok(())
+    }
+}
+
+fn qualify(namespace: &str, simple: &str) -> String {
+    if namespace.is_empty() {
+        simple.to_owned()
+    } else {
+        format!("{namespace}.{simple}")
+    }
+}
+
+fn unique<'a>(mut names: impl Iterator<Item = &'a str>, what: &str) -> Result<(), Error> {
+    let mut seen = HashSet::new();
+    names
+        .find(|name| !seen.insert(*name))
+        .map_or(Ok(()), |name| Err(invalid(format!("duplicate {what} {name}"))))
+}
+
+fn required<'a>(object: &'a Object, key: &str) -> Result<&'a Value, Error> {
+    object
+        .get(key)
+        .ok_or_else(|| invalid(format!("{key:?} is missing")))
+}
+
+fn string<'a>(object: &'a Object, key: &str) -> Result<&'a str, Error> {
+    required(object, key)?
+        .as_str()
+        .ok_or_else(|| invalid(format!("{key:?} must be a string")))
+}
+
+fn array<'a>(object: &'a Object, key: &str) -> Result<&'a Vec<Value>, Error> {
+    required(object, key)?
+        .as_array()
+        .ok_or_else(|| invalid(format!("{key:?} must be an array")))
+}
+
+fn strings(object: &Object, key: &str) -> Result<Vec<String>, Error> {
+    let strings: Option<_> = array(object, key)?
+        .iter()
+        .map(|item| item.as_str().map(str::to_owned))
+        .collect();
+    strings.ok_or_else(|| invalid(format!("{key:?} must contain only strings")))
+}
+
+fn aliases(object: &Object) -> Result<Vec<String>, Error> {
+    let mut aliases = if object.contains_key("aliases") {
+        strings(object, "aliases")?
+    } else {
+        Vec::new()
+    };
+    aliases.sort();
+    aliases.dedup();
+    Ok(aliases)
+}
+
+fn quote(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+fn print_doc(object: &Object) -> Option<(&'static str, String)> {
+    Some(("doc", quote(object.get("doc")?.as_str()?)))
+}
+
+fn print_aliases(aliases: &[String]) -> Option<(&'static str, String)> {
+    (!aliases.is_empty()).then(|| ("aliases", Value::from(aliases).to_string()))
+}
+
+/// Appends the attributes that are neither present nor reserved, in sorted order.
+fn with_properties<'a>(
+    mut attributes: Vec<(&'a str, String)>,
+    object: &'a Object,
+    reserved: &[&str],
+) -> Vec<(&'a str, String)> {
+    let leading = attributes.len();
+    for (key, value) in object {
+        if !reserved.contains(&&**key) && !attributes[..leading].iter().any(|(present, _)| present == key) {
+            attributes.push((key, value.to_string()));
+        }
+    }
+    attributes
+}
+
+fn print(attributes: &[(&str, String)]) -> String {
+    let members: Vec<_> = attributes
+        .iter()
+        .map(|(key, value)| format!("{}:{value}", quote(key)))
+        .collect();
+    format!("{{{}}}", members.join(","))
+}

@@ -1,0 +1,177 @@
+//! Limits on the depth and the work of traversals, and their failures.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::Hash;
+
+use serde_json::Value;
+
+use crate::Error;
+
+/// Costs are in bytes allocated or scanned. This is the cost of visiting one node.
+pub const STEP: usize = 32;
+/// The cost of a nonempty JSON object or Protobuf message: one B-tree node.
+pub const OBJECT: usize = 768;
+/// Nesting of data. Callers serialize and drop values recursively, on ordinary stacks.
+pub const MAX_DATA_DEPTH: usize = 100;
+const MAX_DEPTH: usize = 600;
+const BASE: usize = 1 << 20;
+const PER_INPUT_BYTE: usize = 4096;
+const MAX: usize = 256 << 20;
+
+/// Why data does not match a schema, or a reader a writer.
+#[derive(Clone, Debug)]
+pub struct Mismatch {
+    path: String,
+    reason: String,
+}
+
+pub type Outcome<T = ()> = Result<T, Mismatch>;
+
+pub fn mismatch(reason: impl fmt::Display) -> Mismatch {
+    Mismatch {
+        path: String::new(),
+        reason: format!("{:.300}", reason.to_string()),
+    }
+}
+
+pub fn ensure(condition: bool, reason: impl fmt::Display) -> Outcome {
+    if condition { Ok(()) } else { Err(mismatch(reason)) }
+}
+
+pub trait At {
+    /// Prepends a segment to the path of a failure.
+    fn at(self, segment: impl fmt::Display) -> Self;
+}
+
+impl<T> At for Outcome<T> {
+    fn at(mut self, segment: impl fmt::Display) -> Self {
+        if let Err(Mismatch { path, .. }) = &mut self {
+            *path = format!("/{segment:.100}{path:.300}");
+        }
+        self
+    }
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.path {
+            "" => f.write_str(&self.reason),
+            path => write!(f, "{} at {path}", self.reason),
+        }
+    }
+}
+
+/// Exhaustion is permanent, so a traversal that backtracks over it fails quickly, and [`check`](Self::check) reports it.
+pub struct Budget {
+    left: Cell<usize>,
+    depth: Cell<usize>,
+}
+
+impl Budget {
+    /// Grows with the input, so that a small record cannot cost as much as a large one.
+    pub fn for_input(bytes: usize) -> Self {
+        Self {
+            left: Cell::new(BASE + bytes.saturating_mul(PER_INPUT_BYTE).min(MAX)),
+            depth: Cell::new(0),
+        }
+    }
+
+    pub fn for_value(value: &Value) -> Result<Self, Error> {
+        fn size(value: &Value, levels: usize) -> Option<usize> {
+            let levels = levels.checked_sub(1)?;
+            let content: Option<usize> = match value {
+                Value::String(text) => Some(text.len()),
+                Value::Array(items) => items.iter().map(|item| size(item, levels)).sum(),
+                Value::Object(map) => map
+                    .iter()
+                    .map(|(key, item)| Some(key.len() + size(item, levels)?))
+                    .sum(),
+                _ => Some(0),
+            };
+            Some(2 + content?)
+        }
+        size(value, MAX_DATA_DEPTH + 1)
+            .map(Self::for_input)
+            .ok_or(Error::TooComplex)
+    }
+
+    pub fn spend(&self, cost: usize) -> Outcome {
+        self.left.set(self.left.get().saturating_sub(cost));
+        ensure(self.left.get() > 0, "work limit exceeded")
+    }
+
+    /// Exhausts the budget unless `is_within`.
+    pub fn limit(&self, is_within: bool) -> Outcome {
+        self.spend(if is_within { 0 } else { usize::MAX })
+    }
+
+    /// Runs one level of a recursion. A failure costs extra, for its message.
+    pub fn descend<T>(&self, step: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        let depth = self.depth.get();
+        self.spend(if depth < MAX_DEPTH { STEP } else { usize::MAX })?;
+        self.depth.set(depth + 1);
+        let outcome = step();
+        self.depth.set(depth);
+        if let Err(Mismatch { path, reason }) = &outcome {
+            self.spend(path.len() + reason.len())?;
+        }
+        outcome
+    }
+
+    /// The first success, or else the failure that got deepest.
+    pub fn any<T>(&self, attempts: impl Iterator<Item = Outcome<T>>, reason: &str) -> Outcome<T> {
+        let mut deepest: Option<Mismatch> = None;
+        for attempt in attempts {
+            match attempt {
+                Err(failure) if failure.path.len() > deepest.as_ref().map_or(0, |best| best.path.len()) => {
+                    deepest = Some(failure)
+                }
+                Err(_) => {}
+                success => return success,
+            }
+            self.spend(0)?;
+        }
+        Err(deepest.unwrap_or_else(|| mismatch(reason)))
+    }
+
+    pub fn check(&self) -> Result<(), Error> {
+        self.spend(0).map_err(|_| Error::TooComplex)
+    }
+
+    /// The result of a conversion.
+    pub fn finish<T>(&self, outcome: Outcome<T>) -> Result<T, Error> {
+        self.check()?;
+        outcome.map_err(|mismatch| Error::InvalidData(mismatch.to_string()))
+    }
+}
+
+/// Results for pairs of possibly recursive types. A pair is assumed to be compatible while it is being compared.
+#[derive(Default)]
+pub struct Memo<K> {
+    outcomes: RefCell<HashMap<K, Outcome>>,
+    assumed: RefCell<Vec<K>>,
+}
+
+impl<K: Copy + Eq + Hash> Memo<K> {
+    pub fn compare(&self, pair: K, budget: &Budget, compare: impl FnOnce() -> Outcome) -> Outcome {
+        budget.descend(|| {
+            if let Some(outcome) = self.outcomes.borrow().get(&pair) {
+                return outcome.clone();
+            }
+            budget.spend(8 * STEP)?;
+            let mark = self.assumed.borrow().len();
+            self.assumed.borrow_mut().push(pair);
+            self.outcomes.borrow_mut().insert(pair, Ok(()));
+            compare().inspect_err(|mismatch| {
+                // Later successes may rest on the assumption that has just failed.
+                let mut outcomes = self.outcomes.borrow_mut();
+                for assumed in self.assumed.borrow_mut().drain(mark..) {
+                    outcomes.remove(&assumed);
+                }
+                outcomes.insert(pair, Err(mismatch.clone()));
+            })
+        })
+    }
+}

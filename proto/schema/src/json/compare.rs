@@ -1,0 +1,231 @@
+//! Whether a reader accepts what a writer allows, decided structurally.
+//!
+//! As in Confluent's registry, a property may become required if it has a default or no schema, a list cannot become a tuple,
+//! `oneOf` counts as `anyOf`, and the schemas of `if`, `contains` and `propertyNames` are not compared.
+
+use super::{
+    ALL_TYPES, ANY, ARRAY, BOOLEAN, Bound, MAP, NULL, NUMBER, Node, NodeId, STRING, Schema, Typed, Types,
+    is_multiple,
+};
+use crate::Policy;
+use crate::budget::{At, Budget, Memo, Outcome, STEP, ensure, mismatch};
+
+#[derive(Clone, Copy)]
+struct Comparison<'a> {
+    reader: &'a Schema,
+    writer: &'a Schema,
+    /// The two are swapped, inside `not`.
+    is_reversed: bool,
+    policy: Policy,
+    budget: &'a Budget,
+    memo: &'a Memo<(NodeId, NodeId, Types, bool)>,
+}
+
+pub fn compare(reader: &Schema, writer: &Schema, policy: Policy, budget: &Budget) -> Outcome {
+    let memo = &Memo::default();
+    Comparison {
+        reader,
+        writer,
+        is_reversed: false,
+        policy,
+        budget,
+        memo,
+    }
+    .reads(reader.root, writer.root)
+}
+
+impl Comparison<'_> {
+    fn reads(&self, reader: NodeId, writer: NodeId) -> Outcome {
+        self.reads_as(reader, writer, ALL_TYPES)
+    }
+
+    /// Considers only the writer's values of these types.
+    fn reads_as(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
+        self.memo
+            .compare((reader, writer, types, self.is_reversed), self.budget, || {
+                self.nodes(reader, writer, types)
+            })
+    }
+
+    fn nodes(&self, reader: NodeId, writer: NodeId, types: Types) -> Outcome {
+        const NARROWED: &str = "SUM_TYPE_NARROWED: no alternative of the reader accepts the writer's values";
+        let by_reader = |reader: &NodeId| self.reads_as(*reader, writer, types);
+        let of_writer = |writer: &NodeId| self.reads_as(reader, *writer, types);
+        match (&self.reader.nodes[reader], &self.writer.nodes[writer]) {
+            (Node::Any, _) | (_, Node::Never) | (Node::Conditional(_), Node::Conditional(_)) => Ok(()),
+            (_, Node::All(parts)) if parts.len() == 1 => of_writer(&parts[0]),
+            (Node::All(parts) | Node::Siblings(parts), _) => parts.iter().try_for_each(by_reader),
+            (_, Node::AnyOf(branches) | Node::OneOf(branches)) => branches.iter().try_for_each(of_writer),
+            (Node::AnyOf(branches) | Node::OneOf(branches), written) => match written {
+                Node::All(parts) | Node::Siblings(parts) => self.budget.any(
+                    branches.iter().map(by_reader).chain(parts.iter().map(of_writer)),
+                    NARROWED,
+                ),
+                Node::Typed(typed) if types == ALL_TYPES => [NULL, BOOLEAN, NUMBER, STRING, ARRAY, MAP]
+                    .into_iter()
+                    .filter(|one| typed.intended_types & one != 0)
+                    .try_for_each(|one| self.reads_as(reader, writer, one)),
+                _ => self.budget.any(branches.iter().map(by_reader), NARROWED),
+            },
+            (_, Node::All(parts) | Node::Siblings(parts)) => self.budget.any(
+                parts.iter().map(of_writer),
+                "PRODUCT_TYPE_EXTENDED: the reader adds a constraint",
+            ),
+            (Node::Not(reader), Node::Not(writer)) => {
+                let reversed = Self {
+                    reader: self.writer,
+                    writer: self.reader,
+                    is_reversed: !self.is_reversed,
+                    ..*self
+                };
+                ensure(
+                    reversed.reads(*writer, *reader).is_ok(),
+                    "NOT_TYPE_EXTENDED: the reader excludes more",
+                )
+                .at("not")
+            }
+            (Node::Values(allowed), Node::Values(written)) => written.iter().try_for_each(|value| {
+                self.budget.spend(STEP + value.len())?;
+                ensure(
+                    allowed.contains(value),
+                    format_args!("ENUM_ARRAY_NARROWED: the reader lacks {value:.100}"),
+                )
+                .at("enum")
+            }),
+            (Node::Typed(reader), Node::Typed(writer)) => {
+                self.typed(reader, writer, types & writer.intended_types)
+            }
+            (Node::Never, _) => Err(mismatch("TYPE_NARROWED: the reader allows no value")),
+            _ => Err(mismatch(
+                "TYPE_CHANGED: the reader has a constraint that the writer lacks",
+            )),
+        }
+    }
+
+    fn typed(&self, reader: &Typed, writer: &Typed, types: Types) -> Outcome {
+        ensure(
+            types & !reader.intended_types == 0,
+            "TYPE_CHANGED: the reader does not accept the writer's type",
+        )?;
+        for bound in reader.bounds.iter().filter(|bound| bound.types & types != 0) {
+            not_stricter(
+                writer.bounds.iter().any(|written| implies(written, bound)),
+                bound.keyword,
+            )?;
+        }
+        if let Some(factor) = reader.multiple_of.filter(|_| types & NUMBER != 0) {
+            not_stricter(
+                writer
+                    .multiple_of
+                    .is_some_and(|written| is_multiple(written, factor)),
+                "multipleOf",
+            )?;
+        }
+        if let Some(pattern) = reader.pattern.as_ref().filter(|_| types & STRING != 0) {
+            self.budget.spend(pattern.text.len())?;
+            not_stricter(
+                writer
+                    .pattern
+                    .as_ref()
+                    .is_some_and(|written| written.text == pattern.text),
+                "pattern",
+            )?;
+        }
+        if types & ARRAY != 0 {
+            self.arrays(reader, writer)?;
+        }
+        if types & MAP != 0 {
+            self.requirements(reader, writer)?;
+            self.properties(reader, writer)?;
+        }
+        Ok(())
+    }
+
+    fn arrays(&self, reader: &Typed, writer: &Typed) -> Outcome {
+        not_stricter(writer.unique_items || !reader.unique_items, "uniqueItems")?;
+        not_stricter(reader.min_contains <= writer.min_contains, "minContains")?;
+        not_stricter(
+            reader.max_contains.unwrap_or(f64::MAX) >= writer.max_contains.unwrap_or(f64::MAX),
+            "maxContains",
+        )?;
+        let rest = |typed: &Typed| typed.items.or(typed.unevaluated_items).unwrap_or(ANY);
+        for index in 0..reader.prefix_items.len().max(writer.prefix_items.len()) {
+            let item = |typed: &Typed| typed.prefix_items.get(index).copied().unwrap_or(rest(typed));
+            let written = if writer.prefix_items.is_empty() && writer.items.is_some() {
+                ANY
+            } else {
+                item(writer)
+            };
+            self.reads(item(reader), written).at(index).at("items")?;
+        }
+        self.reads(rest(reader), rest(writer)).at("items")
+    }
+
+    fn requirements(&self, reader: &Typed, writer: &Typed) -> Outcome {
+        for name in &reader.required {
+            self.budget.spend(STEP + name.len())?;
+            let is_present = writer.required.contains(name)
+                || reader.defaults.contains(name)
+                || !reader.properties.contains_key(name);
+            ensure(
+                is_present,
+                "REQUIRED_ATTRIBUTE_ADDED: the writer may omit a property that has no default",
+            )
+            .at(name)?;
+        }
+        for pair in &reader.dependent_required {
+            self.budget.spend(STEP + pair.0.len() + pair.1.len())?;
+            not_stricter(writer.dependent_required.contains(pair), "dependencies")?;
+        }
+        reader.dependent_schemas.iter().try_for_each(|(name, id)| {
+            self.reads(*id, writer.dependent_schemas.get(name).copied().unwrap_or(ANY))
+                .at(name)
+                .at("dependencies")
+        })
+    }
+
+    fn properties(&self, reader: &Typed, writer: &Typed) -> Outcome {
+        let is_strict = self.policy == Policy::Strict;
+        let rest = |typed: &Typed| {
+            typed
+                .additional_properties
+                .or(typed.unevaluated_properties)
+                .unwrap_or(ANY)
+        };
+        for name in reader.properties.keys().chain(writer.properties.keys()) {
+            let find = |typed: &Typed| {
+                typed
+                    .matching(name, self.budget)
+                    .map(|schemas| schemas.first().copied())
+            };
+            let outcome = match (find(reader)?, find(writer)?) {
+                (Some(read), Some(written)) => self.reads(read, written),
+                (Some(read), None) if is_strict => ensure(
+                    self.reads(read, rest(writer)).is_ok(),
+                    "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL: the writer's additionalProperties allows other values",
+                ),
+                (None, Some(written)) if is_strict => ensure(
+                    self.reads(rest(reader), written).is_ok(),
+                    "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL: the reader's additionalProperties rejects the value",
+                ),
+                _ => Ok(()),
+            };
+            outcome.at(name)?;
+        }
+        let is_map = |schema: &Schema, typed| !matches!(schema.nodes[rest(typed)], Node::Any | Node::Never);
+        if is_strict || (is_map(self.reader, reader) && is_map(self.writer, writer)) {
+            self.reads(rest(reader), rest(writer))
+                .at("additionalProperties")?;
+        }
+        Ok(())
+    }
+}
+
+fn not_stricter(holds: bool, keyword: &str) -> Outcome {
+    ensure(holds, "TYPE_NARROWED: the reader's constraint is new or stricter").at(keyword)
+}
+
+fn implies(written: &Bound, read: &Bound) -> bool {
+    (written.types, written.is_upper) == (read.types, read.is_upper)
+        && (read.admits(written.limit) || (written.is_exclusive && written.limit == read.limit))
+}

@@ -1,0 +1,294 @@
+//! Compiling JSON Schema documents. A work list replaces recursion, because `$ref` chains can have any length.
+
+use std::collections::HashMap;
+use std::ptr;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::resolve::Resolver;
+use super::{
+    ALL_TYPES, ANY, ARRAY, Bound, MAP, NUMBER, Node, NodeId, Pattern, STRING, Schema, TYPE_NAMES, Typed,
+    Types, canonical,
+};
+use crate::budget::{OBJECT, STEP};
+use crate::{Dependency, Error, invalid, parse_json};
+
+const MAX_MEMORY_BYTES: usize = 64 << 20;
+/// Each type's lower and upper bound.
+const BOUNDS: [(Types, [&str; 2]); 4] = [
+    (NUMBER, ["minimum", "maximum"]),
+    (STRING, ["minLength", "maxLength"]),
+    (ARRAY, ["minItems", "maxItems"]),
+    (MAP, ["minProperties", "maxProperties"]),
+];
+
+#[derive(Default)]
+struct Parser<'a> {
+    resolver: Resolver<'a>,
+    nodes: Vec<Node>,
+    ids: HashMap<*const Value, NodeId>,
+    pending: Vec<(NodeId, &'a Value)>,
+    patterns: HashMap<&'a str, Arc<Pattern>>,
+    has_unevaluated: bool,
+    memory_bytes: usize,
+}
+
+pub fn parse(text: &str, dependencies: &[Dependency]) -> Result<Schema, Error> {
+    let document = parse_json(text)?;
+    let documents = dependencies.iter().map(|dependency| parse_json(&dependency.text));
+    let documents: Vec<_> = documents.collect::<Result<_, _>>()?;
+    let mut parser = Parser {
+        nodes: vec![Node::Any],
+        ..Parser::default()
+    };
+    for (dependency, document) in dependencies.iter().zip(&documents) {
+        parser.resolver.add(&dependency.name, document)?;
+    }
+    parser.resolver.add("", &document)?;
+    let root = parser.id(&document);
+    while let Some((id, value)) = parser.pending.pop() {
+        parser.allocate(OBJECT)?;
+        parser.nodes[id] = parser.node(value)?;
+    }
+    let unsupported = parser.patterns.values().find(|pattern| !pattern.is_supported());
+    Ok(Schema {
+        unsupported_pattern: unsupported.map(|pattern| pattern.text.clone()),
+        nodes: parser.nodes,
+        root,
+        has_unevaluated: parser.has_unevaluated,
+        title: document["title"].as_str().map(str::to_owned),
+        memory_bytes: parser.memory_bytes,
+    })
+}
+
+impl<'a> Parser<'a> {
+    fn allocate(&mut self, bytes: usize) -> Result<(), Error> {
+        self.memory_bytes += bytes;
+        if self.memory_bytes > MAX_MEMORY_BYTES {
+            Err(Error::TooComplex)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn add(&mut self, node: Node) -> NodeId {
+        self.nodes.push(node);
+        self.nodes.len() - 1
+    }
+
+    /// Reserves the node of a subschema, which is compiled later.
+    fn id(&mut self, schema: &'a Value) -> NodeId {
+        *self.ids.entry(ptr::from_ref(schema)).or_insert_with(|| {
+            self.pending.push((self.nodes.len(), schema));
+            self.nodes.push(Node::Any);
+            self.nodes.len() - 1
+        })
+    }
+
+    fn child(&mut self, schema: &'a Value, keyword: &str) -> Option<NodeId> {
+        schema.get(keyword).map(|child| self.id(child))
+    }
+
+    fn children(&mut self, schema: &'a Value, keyword: &str) -> Result<Option<Vec<NodeId>>, Error> {
+        Ok(get(schema, keyword, Value::as_array)?
+            .map(|children| children.iter().map(|child| self.id(child)).collect()))
+    }
+
+    fn node(&mut self, schema: &'a Value) -> Result<Node, Error> {
+        match schema {
+            Value::Bool(true) => return Ok(Node::Any),
+            Value::Bool(false) => return Ok(Node::Never),
+            Value::Object(_) => {}
+            _ => return Err(invalid("a schema must be an object or a boolean")),
+        }
+        let mut parts = Vec::new();
+        for keyword in ["$ref", "$dynamicRef", "$recursiveRef"] {
+            if let Some(reference) = get(schema, keyword, Value::as_str)? {
+                let target = Node::All(vec![self.id(self.resolver.resolve(schema, reference)?)]);
+                if !self.resolver.is_modern(schema) {
+                    return Ok(target);
+                }
+                parts.push(target);
+            }
+        }
+        parts.extend(self.children(schema, "allOf")?.map(Node::All));
+        parts.extend(self.children(schema, "anyOf")?.map(Node::AnyOf));
+        parts.extend(self.children(schema, "oneOf")?.map(Node::OneOf));
+        parts.extend(self.child(schema, "not").map(Node::Not));
+        if schema.get("if").is_some() {
+            parts.push(Node::Conditional(
+                ["if", "then", "else"].map(|keyword| self.child(schema, keyword).unwrap_or(ANY)),
+            ));
+        }
+        let listed = get(schema, "enum", Value::as_array)?.map(Vec::as_slice);
+        for values in listed
+            .into_iter()
+            .chain(schema.get("const").map(std::slice::from_ref))
+        {
+            let texts = values
+                .iter()
+                .map(canonical)
+                .map(|text| self.allocate(2 * STEP + text.len()).map(|()| text));
+            parts.push(Node::Values(texts.collect::<Result<_, _>>()?));
+        }
+        parts.extend(self.typed(schema)?.map(|typed| Node::Typed(Box::new(typed))));
+        Ok(match parts.len() {
+            0 | 1 => parts.pop().unwrap_or(Node::Any),
+            _ => Node::Siblings(parts.into_iter().map(|part| self.add(part)).collect()),
+        })
+    }
+
+    fn typed(&mut self, schema: &'a Value) -> Result<Option<Typed>, Error> {
+        let (declared, bounds) = (get(schema, "type", types)?, bounds(schema)?);
+        let keywords = schema
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(keyword, _)| applies_to(keyword));
+        let implied = keywords
+            .chain(bounds.iter().map(|bound| bound.types))
+            .fold(0, |all, types| all | types);
+        if declared.is_none() && implied == 0 {
+            return Ok(None);
+        }
+        let (prefix, rest) = if schema["items"].is_array() {
+            ("items", "additionalItems")
+        } else {
+            ("prefixItems", "items")
+        };
+        let mut typed = Typed {
+            types: declared.unwrap_or(ALL_TYPES),
+            intended_types: declared.unwrap_or(implied),
+            bounds,
+            multiple_of: get(schema, "multipleOf", |value| {
+                value.as_f64().filter(|factor| *factor > 0.0)
+            })?,
+            pattern: get(schema, "pattern", Value::as_str)?
+                .map(|text| self.pattern(text))
+                .transpose()?,
+            prefix_items: self.children(schema, prefix)?.unwrap_or_default(),
+            items: self.child(schema, rest),
+            unevaluated_items: self.child(schema, "unevaluatedItems"),
+            unique_items: get(schema, "uniqueItems", Value::as_bool)?.unwrap_or_default(),
+            contains: self.child(schema, "contains"),
+            min_contains: get(schema, "minContains", Value::as_f64)?,
+            max_contains: get(schema, "maxContains", Value::as_f64)?,
+            additional_properties: self.child(schema, "additionalProperties"),
+            unevaluated_properties: self.child(schema, "unevaluatedProperties"),
+            property_names: self.child(schema, "propertyNames"),
+            ..Typed::default()
+        };
+        self.has_unevaluated |= typed.unevaluated_items.or(typed.unevaluated_properties).is_some();
+        if typed.types & MAP != 0 {
+            self.properties(schema, &mut typed)?;
+        }
+        Ok(Some(typed))
+    }
+
+    fn properties(&mut self, schema: &'a Value, typed: &mut Typed) -> Result<(), Error> {
+        let members =
+            |keyword| get(schema, keyword, Value::as_object).map(|object| object.into_iter().flatten());
+        typed
+            .required
+            .extend(get(schema, "required", strings)?.into_iter().flatten());
+        for (name, property) in members("properties")? {
+            typed.properties.insert(name.clone(), self.id(property));
+            typed
+                .defaults
+                .extend(property.get("default").map(|_| name.clone()));
+        }
+        for (pattern, property) in members("patternProperties")? {
+            typed
+                .pattern_properties
+                .push((self.pattern(pattern)?, self.id(property)));
+        }
+        for (name, dependent) in members("dependencies")?
+            .chain(members("dependentRequired")?)
+            .chain(members("dependentSchemas")?)
+        {
+            if let Some(required) = strings(dependent) {
+                self.allocate(required.len() * (2 * STEP + name.len()))?;
+                typed
+                    .dependent_required
+                    .extend(required.into_iter().map(|other| (name.clone(), other)));
+            } else {
+                typed.dependent_schemas.insert(name.clone(), self.id(dependent));
+            }
+        }
+        Ok(())
+    }
+
+    fn pattern(&mut self, text: &'a str) -> Result<Arc<Pattern>, Error> {
+        if let Some(pattern) = self.patterns.get(text) {
+            return Ok(Arc::clone(pattern));
+        }
+        let pattern = Arc::new(Pattern::new(text));
+        self.allocate(2 * pattern.size + 256 * text.len())?;
+        self.patterns.insert(text, Arc::clone(&pattern));
+        Ok(pattern)
+    }
+}
+
+fn get<'a, T>(
+    schema: &'a Value,
+    keyword: &str,
+    read: impl FnOnce(&'a Value) -> Option<T>,
+) -> Result<Option<T>, Error> {
+    let read = |value| read(value).ok_or_else(|| invalid(format!("invalid value for {keyword:?}: {value}")));
+    schema.get(keyword).map(read).transpose()
+}
+
+fn strings(value: &Value) -> Option<Vec<String>> {
+    serde::Deserialize::deserialize(value).ok()
+}
+
+fn types(value: &Value) -> Option<Types> {
+    let names = value
+        .as_array()
+        .map_or(std::slice::from_ref(value), Vec::as_slice);
+    names.iter().try_fold(0, |all, name| {
+        Some(all | TYPE_NAMES.iter().find(|(known, _)| name == known)?.1)
+    })
+}
+
+fn applies_to(keyword: &str) -> Types {
+    match keyword {
+        "multipleOf" => NUMBER,
+        "pattern" => STRING,
+        "items" | "prefixItems" | "unevaluatedItems" | "uniqueItems" | "contains" => ARRAY,
+        "properties" | "patternProperties" | "additionalProperties" | "unevaluatedProperties" => MAP,
+        "propertyNames" | "required" | "dependencies" | "dependentRequired" | "dependentSchemas" => MAP,
+        _ => 0,
+    }
+}
+
+fn bounds(schema: &Value) -> Result<Vec<Bound>, Error> {
+    let mut bounds = Vec::new();
+    for (exclusive, is_upper) in [("exclusiveMinimum", false), ("exclusiveMaximum", true)] {
+        let mut add = |keyword, types, is_exclusive| {
+            get(schema, keyword, Value::as_f64).map(|limit| {
+                bounds.extend(limit.map(|limit| Bound {
+                    keyword,
+                    types,
+                    limit,
+                    is_upper,
+                    is_exclusive,
+                }))
+            })
+        };
+        // In draft 4, it is a flag on `minimum` or `maximum`.
+        let flag = schema[exclusive].as_bool();
+        if flag.is_none() {
+            add(exclusive, NUMBER, true)?;
+        }
+        for (types, keywords) in BOUNDS {
+            add(
+                keywords[usize::from(is_upper)],
+                types,
+                types == NUMBER && flag == Some(true),
+            )?;
+        }
+    }
+    Ok(bounds)
+}

@@ -1,0 +1,156 @@
+//! Finding the target of a `$ref` among the given documents. A URL is only a name: nothing is ever fetched.
+
+use std::collections::HashMap;
+use std::ptr;
+use std::rc::Rc;
+
+use serde_json::Value;
+
+use crate::{Error, MAX_NAME_BYTES, invalid};
+
+/// What a subschema inherits from the schemas around it.
+#[derive(Clone, Default)]
+struct Scope {
+    base: Rc<str>,
+    /// From draft 2019-09 on, the siblings of `$ref` apply.
+    is_modern: bool,
+}
+
+#[derive(Default)]
+pub struct Resolver<'a> {
+    /// Documents and `$id`s by URL, and anchors by URL with fragment.
+    targets: HashMap<String, &'a Value>,
+    scopes: HashMap<*const Value, Scope>,
+}
+
+impl<'a> Resolver<'a> {
+    pub fn add(&mut self, name: &str, document: &'a Value) -> Result<(), Error> {
+        let base = join("", name.trim_end_matches('#'));
+        self.targets.insert(base.clone(), document);
+        self.index(
+            document,
+            Scope {
+                base: base.into(),
+                is_modern: false,
+            },
+        )
+    }
+
+    fn index(&mut self, value: &'a Value, mut scope: Scope) -> Result<(), Error> {
+        let object = match value {
+            Value::Object(object) => object,
+            Value::Array(items) => return items.iter().try_for_each(|item| self.index(item, scope.clone())),
+            _ => return Ok(()),
+        };
+        let text = |key: &str| object.get(key).and_then(Value::as_str);
+        if let Some(dialect) = text("$schema") {
+            scope.is_modern = dialect.contains("/draft/");
+        }
+        let id = text("$id").or(text("id")).unwrap_or_default();
+        let (url, fragment) = id.split_once('#').unwrap_or((id, ""));
+        if !url.is_empty() {
+            scope.base = join(&scope.base, url).into();
+            self.targets.insert(scope.base.to_string(), value);
+        }
+        if scope.base.len() > MAX_NAME_BYTES {
+            return Err(invalid(format!(
+                "an $id or reference name exceeds {MAX_NAME_BYTES} bytes"
+            )));
+        }
+        for anchor in [Some(fragment), text("$anchor"), text("$dynamicAnchor")]
+            .into_iter()
+            .flatten()
+        {
+            if !anchor.is_empty() {
+                self.targets.insert(format!("{}#{anchor}", scope.base), value);
+            }
+        }
+        for (key, member) in object {
+            match (&**key, member) {
+                ("const" | "default" | "enum" | "examples", _) => {}
+                (
+                    "properties" | "patternProperties" | "definitions" | "$defs" | "dependencies"
+                    | "dependentSchemas",
+                    Value::Object(named),
+                ) => {
+                    named
+                        .values()
+                        .try_for_each(|schema| self.index(schema, scope.clone()))?;
+                }
+                _ => self.index(member, scope.clone())?,
+            }
+        }
+        self.scopes.insert(value, scope);
+        Ok(())
+    }
+
+    pub fn is_modern(&self, schema: &Value) -> bool {
+        self.scopes
+            .get(&ptr::from_ref(schema))
+            .is_some_and(|scope| scope.is_modern)
+    }
+
+    pub fn resolve(&self, from: &Value, reference: &str) -> Result<&'a Value, Error> {
+        let base = self
+            .scopes
+            .get(&ptr::from_ref(from))
+            .map_or("", |scope| &scope.base);
+        let (url, fragment) = reference.split_once('#').unwrap_or((reference, ""));
+        // A dependency may be named by the relative URL.
+        let target = [base, ""].into_iter().find_map(|base| {
+            let document = *self.targets.get(&join(base, url))?;
+            if fragment.is_empty() || fragment.starts_with('/') {
+                return document.pointer(&percent_decode(fragment));
+            }
+            let base = &self.scopes.get(&ptr::from_ref(document))?.base;
+            self.targets.get(&format!("{base}#{fragment}")).copied()
+        });
+        let meta_schema = url
+            .contains("://json-schema.org/draft")
+            .then_some(&Value::Bool(true));
+        target.or(meta_schema).ok_or_else(|| {
+            invalid(format!(
+                "$ref {reference:?} is neither in the schema nor in its references"
+            ))
+        })
+    }
+}
+
+/// Resolves a relative reference as in RFC 3986. The base may itself be relative.
+fn join(base: &str, url: &str) -> String {
+    if url.is_empty() {
+        return base.to_owned();
+    }
+    if url.split('/').next().is_some_and(|first| first.contains(':')) {
+        return url.to_owned();
+    }
+    let mut segments: Vec<_> = base.split('/').collect();
+    let root = if base.contains("://") { 3 } else { 0 };
+    segments.truncate(if url.starts_with('/') {
+        root
+    } else {
+        root.max(segments.len() - 1)
+    });
+    for segment in url.trim_start_matches('/').split('/') {
+        match segment {
+            "." => {}
+            ".." => segments.truncate(root.max(segments.len().saturating_sub(1))),
+            _ => segments.push(segment),
+        }
+    }
+    segments.join("/")
+}
+
+fn percent_decode(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let decoded = part
+            .split_at_checked(2)
+            .and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
+        let (byte, rest) = decoded.unwrap_or((b'%', part));
+        bytes.push(byte);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,233 @@
+//! Validating a value. `format` and the content keywords are annotations.
+
+use std::collections::{BTreeSet, HashSet};
+
+use serde_json::{Map, Value};
+
+use super::{
+    ARRAY, BOOLEAN, FRACTION, INTEGER, MAP, NULL, Node, NodeId, STRING, Schema, TYPE_NAMES, Typed, canonical,
+    is_multiple,
+};
+use crate::budget::{At, Budget, Outcome, STEP, ensure, mismatch};
+
+/// The positions of the items or properties that a subschema applied to.
+type Evaluated = BTreeSet<usize>;
+
+struct Validator<'a> {
+    schema: &'a Schema,
+    budget: &'a Budget,
+}
+
+pub fn validate(schema: &Schema, value: &Value, budget: &Budget) -> Outcome {
+    match &schema.unsupported_pattern {
+        Some(pattern) => Err(mismatch(format_args!(
+            "unsupported regular expression {pattern:.200}"
+        ))),
+        None => Validator { schema, budget }.check(schema.root, value).map(drop),
+    }
+}
+
+impl Validator<'_> {
+    fn check(&self, id: NodeId, value: &Value) -> Outcome<Evaluated> {
+        let mut seen = Evaluated::new();
+        self.budget.descend(|| self.node(id, value, &mut seen))?;
+        self.budget.spend(STEP * seen.len())?;
+        Ok(seen)
+    }
+
+    /// Like [`check`](Self::check), where a mismatch is not a failure.
+    fn test(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome<bool> {
+        let is_match = self
+            .check(id, value)
+            .map(|evaluated| seen.extend(evaluated))
+            .is_ok();
+        self.budget.spend(0).map(|()| is_match)
+    }
+
+    fn count(&self, branches: &[NodeId], value: &Value, seen: &mut Evaluated) -> Outcome<usize> {
+        branches
+            .iter()
+            .map(|id| self.test(*id, value, seen).map(usize::from))
+            .sum()
+    }
+
+    fn node(&self, id: NodeId, value: &Value, seen: &mut Evaluated) -> Outcome {
+        const NO_BRANCH: &str = "value matches no schema of anyOf";
+        match &self.schema.nodes[id] {
+            Node::Any => Ok(()),
+            Node::Never => Err(mismatch("no value is allowed")),
+            Node::All(parts) => parts
+                .iter()
+                .try_for_each(|id| self.check(*id, value).map(|more| seen.extend(more))),
+            Node::Siblings(parts) => parts.iter().try_for_each(|id| self.node(*id, value, seen)),
+            Node::AnyOf(branches) if self.schema.has_unevaluated => {
+                ensure(self.count(branches, value, seen)? > 0, NO_BRANCH)
+            }
+            Node::AnyOf(branches) => self.budget.any(
+                branches.iter().map(|id| self.check(*id, value).map(drop)),
+                NO_BRANCH,
+            ),
+            Node::OneOf(branches) => {
+                let count = self.count(branches, value, seen)?;
+                ensure(count == 1, format_args!("value matches {count} schemas of oneOf"))
+            }
+            Node::Not(inner) => ensure(
+                !self.test(*inner, value, seen)?,
+                "value matches the schema of not",
+            ),
+            Node::Conditional([condition, then, otherwise]) => {
+                let branch = if self.test(*condition, value, seen)? {
+                    then
+                } else {
+                    otherwise
+                };
+                self.check(*branch, value).map(|more| seen.extend(more))
+            }
+            Node::Values(allowed) => ensure(
+                allowed.contains(&self.canonical(value)?),
+                "value is not allowed by enum or const",
+            ),
+            Node::Typed(typed) => self.typed(typed, value, seen),
+        }
+    }
+
+    fn canonical(&self, value: &Value) -> Outcome<String> {
+        let text = canonical(value);
+        self.budget.spend(STEP + 8 * text.len()).map(|()| text)
+    }
+
+    fn typed(&self, typed: &Typed, value: &Value, seen: &mut Evaluated) -> Outcome {
+        self.budget.spend(value.as_str().map_or(0, str::len))?;
+        let (actual, measure) = match value {
+            Value::Null => (NULL, 0.0),
+            Value::Bool(_) => (BOOLEAN, 0.0),
+            Value::Number(number) => {
+                let number = number.as_f64().unwrap_or_default();
+                (if number.fract() == 0.0 { INTEGER } else { FRACTION }, number)
+            }
+            Value::String(text) => (STRING, text.chars().count() as f64),
+            Value::Array(items) => (ARRAY, items.len() as f64),
+            Value::Object(object) => (MAP, object.len() as f64),
+        };
+        if typed.types & actual == 0 {
+            let expected = TYPE_NAMES
+                .iter()
+                .filter(|(_, types)| typed.types & types == *types);
+            let expected: Vec<_> = expected.map(|(name, _)| *name).collect();
+            return Err(mismatch(format_args!("expected {}", expected.join(" or "))));
+        }
+        for bound in typed.bounds.iter().filter(|bound| bound.types & actual != 0) {
+            ensure(
+                bound.admits(measure),
+                format_args!("{} is {}", bound.keyword, bound.limit),
+            )?;
+        }
+        match (value, typed.multiple_of, &typed.pattern) {
+            (Value::Number(_), Some(factor), _) => ensure(
+                is_multiple(measure, factor),
+                format_args!("expected a multiple of {factor}"),
+            ),
+            (Value::String(text), _, Some(pattern)) => ensure(
+                pattern.matches(text, self.budget)?,
+                format_args!("expected a match of {:.200}", pattern.text),
+            ),
+            (Value::Array(items), ..) => self.array(typed, items, seen),
+            (Value::Object(object), ..) => {
+                self.budget.spend(
+                    STEP * (typed.required.len()
+                        + typed.dependent_required.len()
+                        + typed.dependent_schemas.len()),
+                )?;
+                for (_, id) in typed
+                    .dependent_schemas
+                    .iter()
+                    .filter(|(name, _)| object.contains_key(*name))
+                {
+                    seen.extend(self.check(*id, value)?);
+                }
+                self.object(typed, object, seen)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn member(&self, id: NodeId, index: usize, value: &Value, seen: &mut Evaluated) -> Outcome {
+        self.check(id, value)?;
+        seen.extend(self.schema.has_unevaluated.then_some(index));
+        Ok(())
+    }
+
+    fn array(&self, typed: &Typed, items: &[Value], seen: &mut Evaluated) -> Outcome {
+        let (mut distinct, mut contained) = (HashSet::new(), 0.0);
+        for (index, item) in items.iter().enumerate() {
+            self.budget.spend(STEP)?;
+            ensure(
+                !typed.unique_items || distinct.insert(self.canonical(item)?),
+                "duplicate item",
+            )
+            .at(index)?;
+            if typed
+                .contains
+                .is_some_and(|id| self.member(id, index, item, seen).is_ok())
+            {
+                contained += 1.0;
+            }
+            let unevaluated = typed.unevaluated_items.filter(|_| !seen.contains(&index));
+            if let Some(id) = typed
+                .prefix_items
+                .get(index)
+                .copied()
+                .or(typed.items)
+                .or(unevaluated)
+            {
+                self.member(id, index, item, seen).at(index)?;
+            }
+        }
+        let allowed = typed.min_contains.unwrap_or(1.0)..=typed.max_contains.unwrap_or(f64::INFINITY);
+        ensure(
+            typed.contains.is_none() || allowed.contains(&contained),
+            format_args!("{contained} items match the schema of contains"),
+        )
+    }
+
+    fn object(&self, typed: &Typed, object: &Map<String, Value>, seen: &mut Evaluated) -> Outcome {
+        let dependent = typed
+            .dependent_required
+            .iter()
+            .filter(|(name, _)| object.contains_key(name));
+        for name in typed.required.iter().chain(dependent.map(|(_, name)| name)) {
+            self.budget.spend(name.len())?;
+            ensure(object.contains_key(name), "missing required property").at(name)?;
+        }
+        for (index, (name, value)) in object.iter().enumerate() {
+            if let Some(id) = typed.property_names {
+                self.check(id, &name.as_str().into()).at(name)?;
+            }
+            let mut schemas = typed.matching(name, self.budget)?;
+            if schemas.is_empty() {
+                schemas.extend(
+                    typed
+                        .additional_properties
+                        .or(typed.unevaluated_properties.filter(|_| !seen.contains(&index))),
+                );
+            }
+            schemas
+                .into_iter()
+                .try_for_each(|id| self.member(id, index, value, seen))
+                .at(name)?;
+        }
+        Ok(())
+    }
+}
+
+impl Typed {
+    /// The schemas that `properties` and `patternProperties` give a property, in that order.
+    pub(super) fn matching(&self, name: &str, budget: &Budget) -> Outcome<Vec<NodeId>> {
+        budget.spend(STEP + name.len())?;
+        let mut schemas = Vec::from_iter(self.properties.get(name).copied());
+        for (pattern, id) in &self.pattern_properties {
+            schemas.extend(pattern.matches(name, budget)?.then_some(*id));
+        }
+        Ok(schemas)
+    }
+}

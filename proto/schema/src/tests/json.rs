@@ -1,0 +1,138 @@
+use proptest::prelude::*;
+use serde_json::{Map, Value, json};
+
+use super::{SAMPLES, check, dependency, on_large_stack, seeded};
+use crate::{Error, Format, Policy, Schema};
+
+fn parse(schema: &Value) -> Schema {
+    Schema::parse(Format::Json, &schema.to_string(), &[]).unwrap()
+}
+
+#[test]
+fn validation_names_the_fault() {
+    let schema = Schema::parse(Format::Json, SAMPLES[1].1, &[]).unwrap();
+    let valid = json!({"id": "1", "price": 0.3, "currency": "EUR", "tags": [1.0, 2], "next": {"id": "2"}});
+    assert_eq!(schema.decode(&schema.encode(7, &valid).unwrap()), Ok(valid));
+    for (value, reason) in [
+        (
+            json!({"id": "1", "next": {}}),
+            "missing required property at /next/id",
+        ),
+        (json!({"id": "\u{663}"}), "expected a match of ^\\d+$ at /id"),
+        (
+            json!({"id": "1", "currency": "EUR"}),
+            "no value is allowed at /currency",
+        ),
+        (json!({"id": "1", "tags": [1, 1.0]}), "duplicate item at /tags/1"),
+        (
+            json!({"id": "1", "price": -1}),
+            "value matches 0 schemas of oneOf at /price",
+        ),
+    ] {
+        assert_eq!(schema.encode(7, &value), Err(Error::InvalidData(reason.into())));
+    }
+}
+
+#[test]
+fn references_resolve_only_to_dependencies() {
+    let file = concat!("file://", env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/schema/json");
+    for name in [file, "id.json", "../types/id.json"] {
+        let text = json!({"$id": "urn:shop/orders/v1", "items": {"$ref": format!("{name}#/$defs/price")}})
+            .to_string();
+        Schema::parse(Format::Json, &text, &[]).unwrap_err();
+        let schema = Schema::parse(Format::Json, &text, &[dependency(name, SAMPLES[1].1)]).unwrap();
+        assert!(schema.encode(7, &json!([1])).is_ok() && schema.encode(7, &json!(["1"])).is_err());
+    }
+}
+
+#[test]
+fn content_models_decide_about_properties() {
+    let object = |properties, is_open: bool| {
+        parse(&json!({"properties": properties, "additionalProperties": is_open}))
+    };
+    let [open, closed] = [true, false]
+        .map(|is_open| [json!({}), json!({"a": {"type": "string"}})].map(|known| object(known, is_open)));
+    check(&open[1], &open[0], "PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL");
+    check(&open[0], &open[1], "");
+    check(&closed[1], &closed[0], "");
+    check(
+        &closed[0],
+        &closed[1],
+        "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
+    );
+    assert_eq!(open[1].incompatibility(&open[0], Policy::Lenient), Ok(None));
+}
+
+#[test]
+fn reference_chains_are_bounded() {
+    on_large_stack(|| {
+        let chain = |length: usize, width| {
+            let link = |to: usize| json!({"allOf": vec![json!({"$ref": format!("#/$defs/{to}")}); width]});
+            let mut links: Map<_, _> = (0..length).map(|at| (at.to_string(), link(at + 1))).collect();
+            links.insert(length.to_string(), json!({"type": "null"}));
+            parse(&json!({"$ref": "#/$defs/0", "$defs": links}))
+        };
+        let (doubling, long) = (chain(60, 2), chain(2000, 1));
+        check(&doubling, &doubling, "");
+        assert_eq!(
+            long.incompatibility(&long, Policy::Strict),
+            Err(Error::TooComplex)
+        );
+        for schema in [doubling, long, parse(&json!({"not": {"$ref": "#"}}))] {
+            assert_eq!(schema.encode(7, &Value::Null), Err(Error::TooComplex));
+        }
+    });
+}
+
+#[test]
+fn unsupported_patterns_parse_but_accept_no_data() {
+    for pattern in ["(?=a)a", "(?i)a", "((a{99}){99}){99}"] {
+        let error = parse(&json!({"pattern": pattern}))
+            .encode(7, &json!("a"))
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("unsupported regular expression"),
+            "{error}"
+        );
+    }
+}
+
+fn schema() -> impl Strategy<Value = Value> {
+    let leaf = prop::sample::select(vec![
+        json!(true),
+        json!(false),
+        json!({"enum": [0, "a"]}),
+        json!({"const": 0}),
+        json!({"type": "integer"}),
+        json!({"type": ["number", "string"]}),
+        json!({"type": "number", "maximum": 1}),
+        json!({"type": "number", "exclusiveMaximum": 1}),
+    ]);
+    leaf.prop_recursive(2, 8, 2, |inner| {
+        (inner.clone(), inner, 0..6).prop_map(|(a, b, kind)| match kind {
+            0 => json!({"anyOf": [a, b]}),
+            1 => json!({"allOf": [a, b]}),
+            2 => json!({"not": a}),
+            3 => json!({"type": "array", "items": [a], "additionalItems": b}),
+            4 => json!({"type": "object", "properties": {"a": a}, "additionalProperties": b}),
+            _ => json!({"type": "object", "properties": {"b": a}, "required": ["b"]}),
+        })
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 2000, ..seeded() })]
+
+    #[test]
+    fn a_compatible_reader_accepts_what_the_writer_does(reader in schema(), writer in schema()) {
+        let (reader, writer) = (parse(&reader), parse(&writer));
+        check(&reader, &reader, "");
+        if reader.incompatibility(&writer, Policy::Strict) == Ok(None) {
+            for leaf in [json!(null), json!(0), json!(0.5), json!(1), json!(2), json!("a")] {
+                for value in [json!([leaf]), json!([0, leaf]), json!({"a": leaf}), json!({"b": leaf}), leaf] {
+                    prop_assert!(writer.encode(7, &value).is_err() || reader.encode(7, &value).is_ok(), "{}", value);
+                }
+            }
+        }
+    }
+}
