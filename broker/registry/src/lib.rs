@@ -1,1 +1,76 @@
-//! The schema registry, stored in one replicated stream per account.
+//! The schema registry, stored in one replicated stream per account. It knows nothing of HTTP.
+//!
+//! Each node keeps a copy of the stream's rows in memory, and updates it on demand. A change is planned against that copy and
+//! written on the condition that the stream has not grown since, so any node can write and no ID is assigned twice.
+
+mod access;
+mod compute;
+mod delete;
+mod error;
+mod model;
+mod parse;
+mod register;
+mod row;
+mod scope;
+mod settings;
+mod state;
+mod store;
+mod validator;
+mod view;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use mainstem_core::auth::Principal;
+pub use mainstem_schema::{Format, Guid, Policy, Schema, SchemaId, schema_id};
+use mainstem_streams::Streams;
+
+pub use self::compute::compute;
+pub use self::error::{Code, Error};
+pub use self::model::{Compatibility, Config, Definition, Mode, Reference, Version, VersionId};
+pub use self::register::Submission;
+pub use self::scope::Scope;
+pub use self::store::STREAM;
+use self::store::Store;
+pub use self::validator::{Expectation, Follower, Strategy, Validator};
+pub use self::view::{Deleted, View};
+
+/// The registries of all accounts on a node. It runs no background task.
+#[derive(Clone, Default)]
+pub struct Registry {
+    streams: Arc<OnceLock<Weak<Streams>>>,
+    stores: Arc<Mutex<HashMap<Box<str>, Arc<Store>>>>,
+}
+
+impl Registry {
+    /// Until this call, every operation fails as unavailable.
+    pub fn open(&self, streams: &Arc<Streams>) {
+        self.streams.get_or_init(|| Arc::downgrade(streams));
+        streams.serve_call(streams, store::serve);
+    }
+
+    /// The operations available to a principal, in its account.
+    pub fn scope(&self, principal: &Principal) -> Scope {
+        Scope {
+            store: self.store(&principal.account().name),
+            principal: principal.clone(),
+        }
+    }
+
+    pub fn validator(&self, account: &str) -> Validator {
+        Validator(self.store(account))
+    }
+
+    fn store(&self, account: &str) -> Arc<Store> {
+        let mut stores = lock(&self.stores);
+        Arc::clone(
+            stores
+                .entry(account.into())
+                .or_insert_with(|| Arc::new(Store::new(&self.streams, account))),
+        )
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

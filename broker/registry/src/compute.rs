@@ -1,0 +1,43 @@
+//! Threads for parsing, comparing and converting, which can take long and need large stacks. They start on first use.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, LazyLock, Mutex};
+use std::thread;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{Code, Error, lock};
+
+type Job = Box<dyn FnOnce() + Send>;
+
+static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
+    let threads = thread::available_parallelism()
+        .map_or(0, |cores| cores.get() / 2)
+        .clamp(2, 4);
+    let (sender, receiver) = mpsc::channel::<Job>(threads);
+    let receiver = Arc::new(Mutex::new(receiver));
+    for number in 0..threads {
+        let receiver = Arc::clone(&receiver);
+        let jobs = std::iter::from_fn(move || lock(&receiver).blocking_recv());
+        let builder = thread::Builder::new()
+            .name(format!("schema-{number}"))
+            .stack_size(mainstem_schema::STACK_SIZE);
+        // If no thread starts, the channel closes and every call fails.
+        let _ = builder.spawn(|| jobs.for_each(|job| drop(catch_unwind(AssertUnwindSafe(job)))));
+    }
+    sender
+});
+
+/// Runs a job off the async runtime. Callers wait their turn, and a job whose caller has gone is skipped.
+pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+    let (sender, result) = oneshot::channel();
+    let job: Job = Box::new(move || {
+        if !sender.is_closed() {
+            let _ = sender.send(job());
+        }
+    });
+    drop(JOBS.send(job).await);
+    result
+        .await
+        .map_err(|_| Code::Store.because("Internal error while processing a schema"))
+}

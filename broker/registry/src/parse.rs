@@ -1,0 +1,130 @@
+//! Parsing a definition with its references, through a cache. Runs on the compute threads.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, LazyLock, Mutex};
+
+use aws_lc_rs::digest;
+use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES};
+
+use crate::model::split_context;
+use crate::state::State;
+use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId, lock};
+
+/// Direct and indirect references of one schema.
+pub const MAX_REFERENCES: usize = 500;
+const CACHE_BYTES: usize = 128 << 20;
+
+/// Keyed by content, so it serves all accounts and is never out of date.
+static CACHE: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
+
+#[derive(Default)]
+struct Cache {
+    schemas: HashMap<Guid, Arc<Schema>>,
+    bytes: usize,
+}
+
+impl Cache {
+    /// Evicts arbitrary entries to make room.
+    fn insert(&mut self, key: Guid, schema: Arc<Schema>) {
+        self.bytes += schema.memory_bytes();
+        let mut victims = self.schemas.extract_if(|_, _| true);
+        while self.bytes > CACHE_BYTES
+            && let Some((_, victim)) = victims.next()
+        {
+            self.bytes -= victim.memory_bytes();
+        }
+        self.bytes -= self
+            .schemas
+            .insert(key, schema)
+            .map_or(0, |old| old.memory_bytes());
+    }
+}
+
+/// The first half of a SHA-256 digest.
+pub fn fingerprint<'a>(parts: impl Iterator<Item = &'a str>) -> Guid {
+    let mut context = digest::Context::new(&digest::SHA256);
+    for part in parts {
+        context.update(&(part.len() as u64).to_be_bytes());
+        context.update(part.as_bytes());
+    }
+    context.finish().as_ref()[..16]
+        .iter()
+        .fold(0, |guid, byte| guid << 8 | Guid::from(*byte))
+}
+
+pub fn too_many_references() -> Error {
+    Code::TooLarge.because(format!(
+        "A schema may depend on at most {MAX_REFERENCES} others, with {MAX_DEPENDENCY_BYTES} bytes in total"
+    ))
+}
+
+#[derive(Default)]
+struct Dependencies {
+    ordered: Vec<Dependency>,
+    seen: HashSet<(String, String, u32)>,
+    bytes: usize,
+}
+
+impl State {
+    /// `subject` supplies the context of the references.
+    pub fn parse(&self, subject: &str, definition: &Definition) -> Result<Arc<Schema>, Error> {
+        let mut dependencies = Dependencies::default();
+        self.collect(subject, definition, &mut dependencies)?;
+        let texts = dependencies
+            .ordered
+            .iter()
+            .flat_map(|dependency| [&*dependency.name, &*dependency.text]);
+        let key = fingerprint(texts.chain([definition.format.as_str(), &definition.schema]));
+        if let Some(schema) = lock(&CACHE).schemas.get(&key) {
+            return Ok(Arc::clone(schema));
+        }
+        let schema = Arc::new(Schema::parse(
+            definition.format,
+            &definition.schema,
+            &dependencies.ordered,
+        )?);
+        lock(&CACHE).insert(key, Arc::clone(&schema));
+        Ok(schema)
+    }
+
+    pub fn resolve(&self, from: &str, reference: &Reference) -> Result<Version, Error> {
+        let subject = reference.subject_in(split_context(from).0);
+        let found = match reference.version {
+            -1 => self.version(&subject, VersionId::Latest, false),
+            number => self.version(&subject, VersionId::Number(number as u32), true),
+        };
+        found.map_err(|_| {
+            Code::InvalidSchema.because(format!(
+                "Invalid reference: subject '{subject}' has no version {}",
+                reference.version
+            ))
+        })
+    }
+
+    fn collect(&self, subject: &str, definition: &Definition, found: &mut Dependencies) -> Result<(), Error> {
+        for reference in &definition.references {
+            let target = self.resolve(subject, reference)?;
+            if target.definition.format != definition.format {
+                return Err(Code::InvalidSchema.because(format!(
+                    "Invalid reference: '{}' has another schema type",
+                    target.subject
+                )));
+            }
+            if found
+                .seen
+                .insert((reference.name.clone(), target.subject.clone(), target.version))
+            {
+                found.bytes += target.definition.bytes();
+                if found.seen.len() > MAX_REFERENCES || found.bytes > MAX_DEPENDENCY_BYTES {
+                    return Err(too_many_references());
+                }
+                self.collect(&target.subject, &target.definition, found)?;
+                found.ordered.push(Dependency {
+                    name: reference.name.clone(),
+                    text: target.definition.schema.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,334 @@
+//! Looking up, checking and registering a submitted schema. Runs on the compute threads.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mainstem_core::auth::Principal;
+use mainstem_schema::MAX_SCHEMA_BYTES;
+use serde_json::Value;
+
+use crate::access::Right;
+use crate::model::{MAX_NUMBER, split_context};
+use crate::parse::{MAX_REFERENCES, fingerprint, too_many_references};
+use crate::row::{Entry, Row};
+use crate::state::State;
+use crate::store::Plan;
+use crate::{Code, Definition, Error, Format, Guid, Mode, Schema, SchemaId, Version, VersionId};
+
+const MAX_VERSIONS: usize = 10_000;
+/// The references, metadata and rules of one schema.
+const MAX_EXTRA_BYTES: usize = MAX_SCHEMA_BYTES / 4;
+/// Each comparison is bounded, but a transitive check makes many.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A schema as a client sends it.
+#[derive(Clone, Debug, Default)]
+pub struct Submission {
+    pub definition: Definition,
+    pub normalize: bool,
+    /// Only in [`Mode::Import`].
+    pub id: Option<u32>,
+    /// Outside [`Mode::Import`], it must be the next version.
+    pub version: Option<u32>,
+}
+
+impl From<Definition> for Submission {
+    fn from(definition: Definition) -> Self {
+        Self {
+            definition,
+            ..Self::default()
+        }
+    }
+}
+
+/// A submission in the form in which it would be stored.
+pub struct Candidate<'a> {
+    state: &'a State,
+    subject: &'a str,
+    definition: Definition,
+    pub schema: Arc<Schema>,
+    guid: Guid,
+    /// Before normalization and inheritance.
+    submitted_guid: Guid,
+}
+
+impl<'a> Candidate<'a> {
+    pub fn new(
+        state: &'a State,
+        principal: &Principal,
+        subject: &'a str,
+        submission: &Submission,
+    ) -> Result<Self, Error> {
+        let mut definition = submission.definition.clone();
+        let latest = state
+            .version(subject, VersionId::Latest, false)
+            .ok()
+            .filter(|_| submission.id.is_none());
+        if definition.schema.trim().is_empty() {
+            // A request with only metadata or rules applies them to the latest schema.
+            let latest = latest
+                .as_ref()
+                .filter(|_| definition.metadata.is_some() || definition.rule_set.is_some());
+            let latest = Definition::clone(
+                &latest
+                    .ok_or_else(|| Code::InvalidSchema.because("Empty schema"))?
+                    .definition,
+            );
+            definition = Definition {
+                metadata: definition.metadata,
+                rule_set: definition.rule_set,
+                ..latest
+            };
+        }
+        if definition.references.len() > MAX_REFERENCES {
+            return Err(too_many_references());
+        }
+        if definition.bytes() - definition.schema.len() > MAX_EXTRA_BYTES {
+            return Err(Code::TooLarge.because(format!(
+                "References, metadata and rules exceed {MAX_EXTRA_BYTES} bytes"
+            )));
+        }
+        for reference in &mut definition.references {
+            Right::Read.check(principal, &reference.subject)?;
+            reference.version = state.resolve(subject, reference)?.version as i32;
+        }
+        let mut schema = state.parse(subject, &definition)?;
+        let submitted_guid = guid(state, subject, &definition, &schema)?;
+        if submission.normalize || state.config(subject).normalize == Some(true) {
+            definition.schema = schema.normalized()?;
+            definition.references.sort();
+            definition.references.dedup();
+            schema = state.parse(subject, &definition)?;
+        }
+        definition.schema = schema.text().to_owned();
+        if let Some(latest) = latest {
+            definition.metadata = definition.metadata.or_else(|| latest.definition.metadata.clone());
+            definition.rule_set = definition.rule_set.or_else(|| latest.definition.rule_set.clone());
+        }
+        Ok(Self {
+            state,
+            subject,
+            guid: guid(state, subject, &definition, &schema)?,
+            submitted_guid,
+            definition,
+            schema,
+        })
+    }
+
+    /// The subject's versions with this schema, best match first.
+    pub fn matches(&self, with_deleted: bool) -> impl Iterator<Item = Version> {
+        [self.guid, self.submitted_guid]
+            .into_iter()
+            .flat_map(move |guid| {
+                self.state
+                    .versions(self.subject)
+                    .rev()
+                    .filter(move |version| version.guid == guid && (with_deleted || !version.deleted))
+            })
+    }
+
+    /// Why the subject's level rejects the schema, against the given version or against those that the level names.
+    pub fn conflicts(&self, only: Option<u32>) -> Result<Vec<String>, Error> {
+        self.schema.check_names()?;
+        let (config, started) = (self.state.config(self.subject), Instant::now());
+        let (level, policy) = (
+            config.compatibility.unwrap_or_default(),
+            config.policy.unwrap_or_default(),
+        );
+        let group = |definition: &Definition| {
+            let (key, metadata) = config.group.as_ref().zip(definition.metadata.as_ref())?;
+            serde_json::from_str::<Value>(metadata).ok()?["properties"]
+                .get(key)
+                .cloned()
+        };
+        let own_group = group(&self.definition);
+        let previous = self.state.versions(self.subject).rev().filter(|old| {
+            !old.deleted && only.is_none_or(|only| only == old.version) && group(&old.definition) == own_group
+        });
+        let mut conflicts = Vec::new();
+        for Version {
+            version, definition, ..
+        } in previous.take(level.versions())
+        {
+            if started.elapsed() > CHECK_TIMEOUT {
+                return Err(Code::Timeout
+                    .because("The compatibility check timed out: the subject has too many large versions"));
+            }
+            let old = self.state.parse(self.subject, &definition)?;
+            if level.is_backward()
+                && let Some(reason) = self.schema.incompatibility(&old, policy)?
+            {
+                conflicts.push(format!(
+                    "The new schema cannot read data of version {version}: {reason}"
+                ));
+            }
+            if level.is_forward()
+                && let Some(reason) = old.incompatibility(&self.schema, policy)?
+            {
+                conflicts.push(format!(
+                    "Version {version} cannot read data of the new schema: {reason}"
+                ));
+            }
+            if !conflicts.is_empty() {
+                break;
+            }
+        }
+        Ok(conflicts)
+    }
+
+    pub fn register(self, id: Option<u32>, version: Option<u32>) -> Plan<Version> {
+        let Self {
+            state, subject, guid, ..
+        } = self;
+        let is_same = |old: &Version| {
+            id.is_none_or(|id| id == old.id) && version.is_none_or(|version| version == old.version)
+        };
+        if let Some(existing) = self.matches(false).find(is_same) {
+            return Ok((Vec::new(), existing));
+        }
+        let (context, name) = split_context(subject);
+        if name.is_empty() {
+            return Err(Code::InvalidSubject.because("The subject is empty"));
+        }
+        self.admit(id.is_some())?;
+        let (version, id) = (self.assign_version(version, id)?, self.assign_id(id)?);
+        let prefixes = self
+            .schema
+            .names()
+            .iter()
+            .filter_map(|record| name.strip_suffix(record));
+        let record_at = prefixes.map(|prefix| prefix.len() as u16).min();
+        let stored = state
+            .schema(context, SchemaId::Id(id))
+            .and_then(|(_, stored)| stored.definition.clone());
+        let mut rows = Vec::new();
+        let definition = stored.unwrap_or_else(|| {
+            rows.push(Row::Schema {
+                context: context.to_owned(),
+                id,
+                guid,
+                definition: Some(self.definition.clone()),
+            });
+            Arc::new(self.definition)
+        });
+        rows.push(state.changed(subject, |changed| {
+            // The new version supersedes soft-deleted ones of the same schema.
+            changed.versions.retain(|old| {
+                old.version != version
+                    && !(old.deleted
+                        && old.id == id
+                        && state.referrers(subject, Some(old.version)).is_empty())
+            });
+            changed.versions.push(Entry {
+                version,
+                id,
+                deleted: false,
+                record_at,
+            });
+            changed.versions.sort_by_key(|entry| entry.version);
+        }));
+        Ok((
+            rows,
+            Version {
+                subject: subject.to_owned(),
+                version,
+                id,
+                guid,
+                deleted: false,
+                definition,
+            },
+        ))
+    }
+
+    fn admit(&self, is_import: bool) -> Result<(), Error> {
+        let Self { state, subject, .. } = *self;
+        state.check_writable(subject)?;
+        state.check_space()?;
+        if is_import != (state.mode(subject) == Mode::Import) {
+            let needed = if is_import { "import" } else { "read-write" };
+            return Err(Code::NotPermitted.because(format!("Subject '{subject}' is not in {needed} mode")));
+        }
+        if is_import {
+            return Ok(());
+        }
+        for reference in &self.definition.references {
+            if state.resolve(subject, reference)?.deleted {
+                return Err(Code::InvalidSchema.because(format!(
+                    "Invalid reference: that version of '{}' is deleted",
+                    reference.subject
+                )));
+            }
+        }
+        match &*self.conflicts(None)?.join("; ") {
+            "" => Ok(()),
+            details => Err(Code::Incompatible.because(format!(
+                "Schema being registered is incompatible with an earlier schema for subject \"{subject}\": {details}"
+            ))),
+        }
+    }
+
+    fn assign_version(&self, wanted: Option<u32>, imported_id: Option<u32>) -> Result<u32, Error> {
+        let subject = self.state.subject(self.subject);
+        let next = subject.versions.last().map_or(1, |last| last.version + 1);
+        let version = wanted.unwrap_or(next);
+        if subject.versions.len() >= MAX_VERSIONS || version > MAX_NUMBER {
+            Err(Code::NotPermitted.because(format!(
+                "A subject may have {MAX_VERSIONS} versions, numbered up to {MAX_NUMBER}"
+            )))
+        } else if imported_id.is_none() && version != next {
+            Err(Code::InvalidSchema.because(format!("The next version is {next}, not {version}")))
+        } else if subject
+            .get(version)
+            .is_some_and(|old| Some(old.id) != imported_id)
+        {
+            Err(Code::IdMismatch.because(format!("Version {version} already exists with another ID")))
+        } else {
+            Ok(version)
+        }
+    }
+
+    fn assign_id(&self, imported: Option<u32>) -> Result<u32, Error> {
+        let Some(context) = self.state.contexts.get(split_context(self.subject).0) else {
+            return Ok(imported.unwrap_or(1));
+        };
+        let next = context.schemas.last_key_value().map_or(1, |(last, _)| last + 1);
+        let id = imported.or(context.ids.get(&self.guid).copied()).unwrap_or(next);
+        if id > MAX_NUMBER {
+            Err(Code::NotPermitted.because("No schema IDs are left in this context"))
+        } else if context
+            .schemas
+            .get(&id)
+            .is_some_and(|stored| stored.guid != self.guid)
+        {
+            Err(Code::NotPermitted.because(format!("ID {id} was already assigned to another schema")))
+        } else {
+            Ok(id)
+        }
+    }
+}
+
+/// Identifies a definition. It is stored, so its derivation must not change.
+fn guid(state: &State, subject: &str, definition: &Definition, schema: &Schema) -> Result<Guid, Error> {
+    let text = if definition.format == Format::Json {
+        schema.normalized()?
+    } else {
+        schema.text().to_owned()
+    };
+    // After a permanent delete, the same subject and version can hold another schema.
+    let targets = definition.references.iter().map(|reference| {
+        state
+            .resolve(subject, reference)
+            .map(|target| target.guid.to_string())
+    });
+    let targets: Vec<_> = targets.collect::<Result<_, _>>()?;
+    let rest = serde_json::json!([
+        definition.references,
+        targets,
+        definition.metadata,
+        definition.rule_set
+    ])
+    .to_string();
+    Ok(fingerprint(
+        [definition.format.as_str(), &text, &rest].into_iter(),
+    ))
+}

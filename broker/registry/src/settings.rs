@@ -1,0 +1,90 @@
+//! Changing the configuration and the mode of a subject, a context, or (with an empty name) the registry.
+
+use crate::access::Right;
+use crate::model::split_context;
+use crate::row::{Row, Subject};
+use crate::state::State;
+use crate::{Code, Config, Error, Mode, Scope};
+
+const MAX_GROUP_BYTES: usize = 255;
+
+impl Scope {
+    /// Changes the fields that are set.
+    pub async fn set_config(&self, subject: &str, config: Config) -> Result<(), Error> {
+        if config
+            .group
+            .as_ref()
+            .is_some_and(|group| group.len() > MAX_GROUP_BYTES)
+        {
+            return Err(Code::InvalidCompatibility
+                .because(format!("compatibilityGroup exceeds {MAX_GROUP_BYTES} bytes")));
+        }
+        self.configure(subject, move |state, name, subject| {
+            subject.config = config.clone().or(&subject.config);
+            state.check_writable(name)
+        })
+        .await
+    }
+
+    /// Returns the configuration that applied before.
+    pub async fn delete_config(&self, subject: &str) -> Result<Config, Error> {
+        self.configure(subject, |state, name, subject| {
+            state.check_writable(name)?;
+            let existed = std::mem::take(&mut subject.config) != Config::default() || name.is_empty();
+            existed
+                .then(|| state.config(name))
+                .ok_or_else(|| Error::no_subject(name))
+        })
+        .await
+    }
+
+    /// Without `force`, import mode requires that no live version is affected.
+    pub async fn set_mode(&self, subject: &str, mode: Mode, force: bool) -> Result<(), Error> {
+        self.configure(subject, move |state, name, subject| {
+            if mode == Mode::Import && state.mode(name) != Mode::Import && !force {
+                let mut affected = state
+                    .subjects
+                    .iter()
+                    .filter(|(other, _)| [&***other, split_context(other).0].contains(&name));
+                if affected.any(|(_, subject)| subject.live().next().is_some()) {
+                    return Err(
+                        Code::NotPermitted.because("Cannot import while subjects exist, unless force=true")
+                    );
+                }
+            }
+            subject.mode = Some(mode);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the mode that was set.
+    pub async fn delete_mode(&self, subject: &str) -> Result<Mode, Error> {
+        self.configure(subject, |_, name, subject| {
+            subject
+                .mode
+                .take()
+                .or(name.is_empty().then(Mode::default))
+                .ok_or_else(|| Error::no_subject(name))
+        })
+        .await
+    }
+
+    async fn configure<T: Send + 'static>(
+        &self,
+        name: &str,
+        change: impl Fn(&State, &str, &mut Subject) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let name = Right::Configure.check(&self.principal, name)?.to_owned();
+        let plan = move |state: &State| {
+            let mut subject = state.subject(&name).clone();
+            if subject == Subject::default() {
+                state.check_space()?;
+            }
+            let result = change(state, &name, &mut subject)?;
+            let row = (subject != *state.subject(&name)).then(|| Row::Subject(name.clone(), subject));
+            Ok((Vec::from_iter(row), result))
+        };
+        self.store.update(plan).await
+    }
+}

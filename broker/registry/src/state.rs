@@ -1,0 +1,240 @@
+//! One account's registry at one position of its stream.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use mainstem_streams::command::StreamId;
+
+use crate::model::split_context;
+use crate::row::{Entry, Row, Subject};
+use crate::{Code, Config, Definition, Error, Guid, Mode, SchemaId, Version, VersionId};
+
+const MAX_BYTES: usize = 128 << 20;
+/// What each ID and subject counts for besides its content. It bounds their number, and so the cost of copying the state.
+const ROW_BYTES: usize = 1024;
+const VERSION_BYTES: usize = 256;
+
+#[derive(Clone, Default)]
+pub struct State {
+    pub stream: Option<StreamId>,
+    pub last_seq: u64,
+    pub subjects: BTreeMap<Arc<str>, Arc<Subject>>,
+    pub contexts: BTreeMap<String, Context>,
+    bytes: usize,
+}
+
+/// Each context has its own IDs.
+#[derive(Clone, Default)]
+pub struct Context {
+    pub schemas: BTreeMap<u32, Stored>,
+    pub ids: BTreeMap<Guid, u32>,
+}
+
+#[derive(Clone, Default)]
+pub struct Stored {
+    pub guid: Guid,
+    pub definition: Option<Arc<Definition>>,
+    /// The subjects with a version of this schema, even a soft-deleted one, in order.
+    pub subjects: Arc<Vec<Arc<str>>>,
+}
+
+impl State {
+    /// Rows may come in any order.
+    pub fn apply(&mut self, row: Row) {
+        match row {
+            Row::Schema {
+                context,
+                id,
+                guid,
+                definition,
+            } => {
+                self.bytes += definition.as_ref().map_or(0, Definition::bytes);
+                let stored = self.stored_mut(&context, id);
+                stored.guid = guid;
+                let old = std::mem::replace(&mut stored.definition, definition.map(Arc::new));
+                self.bytes -= old.map_or(0, |old| old.bytes());
+                self.contexts.entry(context).or_default().ids.insert(guid, id);
+            }
+            Row::Subject(name, subject) => {
+                let name = Arc::from(name);
+                if let Some(old) = self.subjects.remove(&name) {
+                    self.index(&name, &old, false);
+                }
+                if subject != Subject::default() {
+                    self.index(&name, &subject, true);
+                    self.subjects.insert(name, Arc::new(subject));
+                }
+            }
+        }
+    }
+
+    fn index(&mut self, name: &Arc<str>, subject: &Subject, is_added: bool) {
+        let bytes = ROW_BYTES + VERSION_BYTES * subject.versions.len();
+        self.bytes = if is_added {
+            self.bytes + bytes
+        } else {
+            self.bytes - bytes
+        };
+        for entry in &subject.versions {
+            let subjects = Arc::make_mut(&mut self.stored_mut(split_context(name).0, entry.id).subjects);
+            match subjects.binary_search(name) {
+                Err(at) if is_added => subjects.insert(at, Arc::clone(name)),
+                Ok(at) if !is_added => drop(subjects.remove(at)),
+                _ => {}
+            }
+        }
+    }
+
+    fn stored_mut(&mut self, context: &str, id: u32) -> &mut Stored {
+        self.contexts
+            .entry(context.to_owned())
+            .or_default()
+            .schemas
+            .entry(id)
+            .or_insert_with(|| {
+                self.bytes += ROW_BYTES;
+                Stored::default()
+            })
+    }
+
+    pub fn check_space(&self) -> Result<(), Error> {
+        if self.bytes < MAX_BYTES {
+            return Ok(());
+        }
+        Err(Code::NotPermitted.because(format!(
+            "The registry is full ({MAX_BYTES} bytes): delete subjects permanently"
+        )))
+    }
+
+    /// An unknown subject is empty.
+    pub fn subject(&self, name: &str) -> &Subject {
+        static EMPTY: LazyLock<Subject> = LazyLock::new(Subject::default);
+        self.subjects.get(name).map_or(&*EMPTY, |subject| subject)
+    }
+
+    /// A subject that has versions.
+    pub fn existing(&self, name: &str, with_deleted: bool) -> Result<&Subject, Error> {
+        let subject = Some(self.subject(name)).filter(|subject| {
+            subject
+                .versions
+                .iter()
+                .any(|entry| with_deleted || !entry.deleted)
+        });
+        subject.ok_or_else(|| Error::no_subject(name))
+    }
+
+    pub fn schema(&self, context: &str, id: SchemaId) -> Option<(u32, &Stored)> {
+        let context = self.contexts.get(context)?;
+        let id = match id {
+            SchemaId::Id(id) => id,
+            SchemaId::Guid(guid) => *context.ids.get(&guid)?,
+        };
+        Some((id, context.schemas.get(&id)?))
+    }
+
+    pub fn expand(&self, subject: &str, entry: &Entry) -> Option<Version> {
+        let (id, stored) = self.schema(split_context(subject).0, SchemaId::Id(entry.id))?;
+        Some(Version {
+            subject: subject.to_owned(),
+            version: entry.version,
+            id,
+            guid: stored.guid,
+            deleted: entry.deleted,
+            definition: stored.definition.clone()?,
+        })
+    }
+
+    /// Oldest first, including soft-deleted ones.
+    pub fn versions<'a>(&'a self, subject: &'a str) -> impl DoubleEndedIterator<Item = Version> + 'a {
+        self.subject(subject)
+            .versions
+            .iter()
+            .filter_map(move |entry| self.expand(subject, entry))
+    }
+
+    pub fn version(&self, name: &str, version: VersionId, with_deleted: bool) -> Result<Version, Error> {
+        let subject = self.existing(name, with_deleted)?;
+        let entry = match version {
+            VersionId::Latest => subject
+                .live()
+                .next_back()
+                .or(subject.versions.last())
+                .ok_or_else(|| Error::no_subject(name)),
+            VersionId::Number(number) => subject
+                .get(number)
+                .filter(|entry| with_deleted || !entry.deleted)
+                .ok_or_else(|| Error::no_version(number)),
+        };
+        self.expand(name, entry?).ok_or_else(Error::no_schema)
+    }
+
+    /// The versions that have a schema.
+    pub fn uses<'a>(&'a self, id: u32, stored: &'a Stored) -> impl Iterator<Item = (&'a str, &'a Entry)> {
+        stored.subjects.iter().flat_map(move |name| {
+            self.subject(name)
+                .versions
+                .iter()
+                .filter(move |entry| entry.id == id)
+                .map(move |entry| (&**name, entry))
+        })
+    }
+
+    /// The versions that refer to one version of a subject, or to any.
+    pub fn referrers(&self, subject: &str, version: Option<u32>) -> Vec<(&str, &Entry)> {
+        let (mut found, simple) = (Vec::new(), split_context(subject).1);
+        for (name, context) in &self.contexts {
+            for (id, stored) in &context.schemas {
+                let refers = stored
+                    .definition
+                    .iter()
+                    .flat_map(|definition| &definition.references)
+                    .any(|reference| {
+                        version.is_none_or(|version| version as i32 == reference.version)
+                            && reference.subject.ends_with(simple)
+                            && reference.subject_in(name) == subject
+                    });
+                if refers {
+                    found.extend(self.uses(*id, stored));
+                }
+            }
+        }
+        found
+    }
+
+    /// A subject, its context and the global settings.
+    fn lineage(&self, subject: &str) -> [&Subject; 3] {
+        [subject, split_context(subject).0, ""].map(|name| self.subject(name))
+    }
+
+    pub fn config(&self, subject: &str) -> Config {
+        let mut config = self
+            .lineage(subject)
+            .iter()
+            .fold(Config::default(), |config, level| config.or(&level.config));
+        config.compatibility.get_or_insert_default();
+        config
+    }
+
+    pub fn mode(&self, subject: &str) -> Mode {
+        let modes = self.lineage(subject).into_iter().filter_map(|level| level.mode);
+        modes
+            .min_by_key(|mode| *mode != Mode::ReadOnlyOverride)
+            .unwrap_or_default()
+    }
+
+    pub fn check_writable(&self, subject: &str) -> Result<(), Error> {
+        match self.mode(subject) {
+            Mode::ReadOnly | Mode::ReadOnlyOverride => {
+                Err(Code::NotPermitted.because(format!("Subject '{subject}' is in read-only mode")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The row of a subject after a change.
+    pub fn changed(&self, name: &str, change: impl FnOnce(&mut Subject)) -> Row {
+        let mut subject = self.subject(name).clone();
+        change(&mut subject);
+        Row::Subject(name.to_owned(), subject)
+    }
+}

@@ -1,0 +1,283 @@
+//! Reading an account's stream into its [`State`], and writing to it conditionally.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use mainstem_record::{Origin, Truncated};
+use mainstem_rpc::registry::{ReadRequest, ReadResponse};
+use mainstem_rpc::{Call, Message};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::table::{Expected, Page, Query, Remote, Schema};
+use mainstem_streams::{CAPTURES_KEY, Error as StreamError, StoredMessage, Streams};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::row::Row;
+use crate::state::State;
+use crate::{Code, Error, compute, lock};
+
+pub const STREAM: &str = "$MAINSTEM_schemas";
+/// Longer than an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(25);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long another node's deletion may go unnoticed by [`Store::recent`].
+const MAX_STALENESS: Duration = Duration::from_secs(1);
+
+const TABLE: Schema = Schema {
+    stream: STREAM,
+    origin: Origin::KAFKA,
+    remote: Some(Remote {
+        request: |account, _, query| {
+            let request = ReadRequest {
+                account: account.to_owned(),
+                first_sequence: query.from,
+            };
+            [ReadRequest::NUMBER]
+                .into_iter()
+                .chain(request.encode_to_vec())
+                .collect()
+        },
+        response: |bytes| {
+            let response = ReadResponse::decode(bytes.clone()).map_err(|_| Truncated)?;
+            let rows = response.rows.into_iter().map(|payload| StoredMessage {
+                payload,
+                ..StoredMessage::default()
+            });
+            Ok(Page {
+                messages: rows.collect(),
+                next: response.next_sequence,
+                is_cut: response.has_more,
+                ..Page::default()
+            })
+        },
+    }),
+};
+
+fn query(from: u64) -> Query {
+    Query {
+        from,
+        is_fresh: true,
+        ..Query::default()
+    }
+}
+
+pub async fn serve(streams: Arc<Streams>, request: ReadRequest) -> Option<ReadResponse> {
+    let page = TABLE
+        .of(&streams, &request.account)
+        .read_local(&query(request.first_sequence))
+        .await
+        .ok()?;
+    Some(ReadResponse {
+        rows: page.messages.into_iter().map(|row| row.payload).collect(),
+        next_sequence: page.next,
+        has_more: page.is_cut,
+    })
+}
+
+/// The rows to write, and the result once they are written. Only the last row may have a visible effect.
+pub type Plan<T> = Result<(Vec<Row>, T), Error>;
+
+pub struct Store {
+    streams: Arc<OnceLock<Weak<Streams>>>,
+    pub account: Box<str>,
+    pub state: ArcSwap<State>,
+    /// The number of [`Follower`](crate::Follower)s, and whether the state was read since the first of them appeared.
+    pub followers: AtomicUsize,
+    pub is_loaded: AtomicBool,
+    reader: tokio::sync::Mutex<Reader>,
+    /// Keeps this node's writers from conflicting with each other.
+    writer: tokio::sync::Mutex<()>,
+    recent_until: Mutex<Instant>,
+    /// The position that the followers on all nodes are known to have.
+    enforced: Mutex<Option<(StreamId, u64)>>,
+}
+
+#[derive(Default)]
+struct Reader {
+    /// When the last complete read began.
+    started: Option<Instant>,
+    /// What a cancelled read got, so that a large registry loads even if every caller times out.
+    partial: Arc<State>,
+}
+
+impl Store {
+    pub fn new(streams: &Arc<OnceLock<Weak<Streams>>>, account: &str) -> Self {
+        Self {
+            streams: Arc::clone(streams),
+            account: account.into(),
+            state: ArcSwap::default(),
+            followers: AtomicUsize::new(0),
+            is_loaded: AtomicBool::new(false),
+            reader: Default::default(),
+            writer: Default::default(),
+            recent_until: Mutex::new(Instant::now()),
+            enforced: Mutex::default(),
+        }
+    }
+
+    pub fn streams(&self) -> Result<Arc<Streams>, StreamError> {
+        let streams = self
+            .streams
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or(StreamError::NotAvailable)?;
+        if streams.is_enabled(&self.account) {
+            Ok(streams)
+        } else {
+            Err(StreamError::AccountDisabled)
+        }
+    }
+
+    /// The state with every write that was acknowledged before this call.
+    pub async fn current(&self) -> Result<Arc<State>, Error> {
+        let called = Instant::now();
+        let read = Box::pin(async {
+            let mut reader = self.reader.lock().await;
+            while reader.started.is_none_or(|started| started <= called) {
+                let started = Instant::now();
+                match self.read(&mut reader.partial).await {
+                    Ok(()) => reader.started = Some(started),
+                    Err(error) if matches!(error.code, Code::NoLeader | Code::Timeout) => {
+                        sleep(RETRY_DELAY).await
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(self.state.load_full())
+        });
+        timeout(READ_TIMEOUT, read)
+            .await
+            .map_err(|_| StreamError::NotAvailable)?
+    }
+
+    /// Usually without a round trip, and even without a quorum. Confirm a miss with [`current`](Self::current).
+    pub async fn recent(&self) -> Result<Arc<State>, Error> {
+        self.streams()?;
+        if *lock(&self.recent_until) <= Instant::now() {
+            let is_available = timeout(MAX_STALENESS, self.current()).await.is_ok();
+            *lock(&self.recent_until) =
+                Instant::now() + if is_available { MAX_STALENESS } else { READ_TIMEOUT };
+        }
+        Ok(self.state.load_full())
+    }
+
+    async fn read(&self, state: &mut Arc<State>) -> Result<(), Error> {
+        let streams = self.streams()?;
+        let stream = match streams.look_up(&self.account, STREAM).await {
+            Err(StreamError::StreamNotFound) => None,
+            found => Some(found?.id()),
+        };
+        if state.stream != stream {
+            *state = Arc::default();
+            Arc::make_mut(state).stream = stream;
+        }
+        let mut has_more = stream.is_some();
+        while has_more {
+            let page = TABLE
+                .of(&streams, &self.account)
+                .read(&query(state.last_seq + 1))
+                .await?;
+            for row in page.messages {
+                Arc::make_mut(state).apply(Row::decode(&row.payload)?);
+                tokio::task::coop::consume_budget().await;
+            }
+            if page.next > state.last_seq + 1 {
+                Arc::make_mut(state).last_seq = page.next - 1;
+            }
+            has_more = page.is_cut;
+        }
+        self.state.store(Arc::clone(state));
+        Ok(())
+    }
+
+    /// Plans a change on the compute threads and commits it, planning again after a conflict.
+    pub async fn update<T: Send + 'static>(
+        self: &Arc<Self>,
+        plan: impl Fn(&State) -> Plan<T> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let (plan, mut turn) = (Arc::new(plan), None);
+        let attempts = async move {
+            loop {
+                let state = self.current().await?;
+                let (plan, planned) = (Arc::clone(&plan), Arc::clone(&state));
+                let (rows, result) = compute(move || plan(&planned)).await??;
+                if rows.is_empty() {
+                    return Ok(result);
+                }
+                if turn.is_none() {
+                    turn = Some(self.writer.lock().await);
+                }
+                // A task, so that a client that disconnects does not leave this node's state behind its own write.
+                match tokio::spawn(Arc::clone(self).commit(state, rows))
+                    .await
+                    .map_err(|_| StreamError::OutcomeUnknown)?
+                {
+                    Ok(true) => return Ok(result),
+                    Ok(false) => {}
+                    Err(error) if error.code == Code::NoLeader => sleep(RETRY_DELAY).await,
+                    Err(error) => return Err(error),
+                }
+            }
+        };
+        let result = timeout(WRITE_TIMEOUT, attempts)
+            .await
+            .map_err(|_| StreamError::OutcomeUnknown)??;
+        self.notify_followers().await?;
+        Ok(result)
+    }
+
+    /// `false`: the state is out of date, and nothing visible was written.
+    async fn commit(self: Arc<Self>, state: Arc<State>, rows: Vec<Row>) -> Result<bool, Error> {
+        let streams = self.streams()?;
+        if state.last_seq == 0 {
+            let level = streams.level_5().await?;
+            level.ok_or_else(|| {
+                Code::NotPermitted.because("The schema registry requires format 5: upgrade all nodes first")
+            })?;
+        }
+        let config = StreamConfig {
+            name: STREAM.into(),
+            max_msgs_per_subject: 1,
+            metadata: [(CAPTURES_KEY.into(), "nothing".into())].into(),
+            ..StreamConfig::default()
+        };
+        let (stream, mut last_seq) = (streams.provide(&self.account, &config).await?, state.last_seq);
+        if state.stream != Some(stream.id()) || self.state.load().last_seq != last_seq {
+            return Ok(false);
+        }
+        for row in rows {
+            match streams
+                .store(
+                    &stream,
+                    &TABLE.row(&row.key(), &row.encode()?, Expected::Table(last_seq)),
+                )
+                .await
+            {
+                Err(StreamError::WrongLastSequence { .. }) => return Ok(false),
+                stored => last_seq = stored?.seq,
+            }
+        }
+        // The write stands even if this read fails.
+        let _ = self.current().await;
+        Ok(true)
+    }
+
+    /// Followers cannot read on a miss, so all nodes must know a change before its client does.
+    async fn notify_followers(&self) -> Result<(), Error> {
+        let (stream, seq) = {
+            let state = self.state.load();
+            (state.stream, state.last_seq)
+        };
+        if let Some(stream) = stream
+            && self.followers.load(Ordering::SeqCst) > 0
+            && *lock(&self.enforced) != Some((stream, seq))
+        {
+            self.streams()?.enforce(stream, Instant::now()).await;
+            *lock(&self.enforced) = Some((stream, seq));
+        }
+        Ok(())
+    }
+}

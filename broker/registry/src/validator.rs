@@ -1,0 +1,110 @@
+//! Whether a record's schema ID is registered for its topic. No schema is parsed for this.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::store::Store;
+use crate::{Error, STREAM, SchemaId};
+
+/// How a serializer derives the subject.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Strategy {
+    /// `TOPIC-key` or `TOPIC-value`.
+    #[default]
+    Topic,
+    /// The record's full name.
+    Record,
+    /// `TOPIC-RECORD`.
+    TopicRecord,
+}
+
+/// The subjects that the keys or the values of a topic may use.
+#[derive(Clone, Debug)]
+pub enum Expectation {
+    Subject(String),
+    /// A prefix, followed by the record's name.
+    RecordAfter(String),
+}
+
+impl Expectation {
+    /// `part` is `key` or `value`.
+    pub fn new(strategy: Strategy, topic: &str, part: &str) -> Self {
+        match strategy {
+            Strategy::Topic => Self::Subject(format!("{topic}-{part}")),
+            Strategy::Record => Self::RecordAfter(String::new()),
+            Strategy::TopicRecord => Self::RecordAfter(format!("{topic}-")),
+        }
+    }
+}
+
+/// Answers from this node's copy of one account's registry.
+#[derive(Clone)]
+pub struct Validator(pub(crate) Arc<Store>);
+
+impl Validator {
+    /// Never blocks. A refusal is final only after [`catch_up`](Self::catch_up).
+    pub fn accepts(&self, expectation: &Expectation, id: SchemaId) -> bool {
+        let state = self.0.state.load();
+        state
+            .schema("", id)
+            .is_some_and(|(id, stored)| match expectation {
+                Expectation::Subject(name) => state.subject(name).live().rev().any(|entry| entry.id == id),
+                Expectation::RecordAfter(prefix) => state.uses(id, stored).any(|(name, entry)| {
+                    !entry.deleted && entry.record_at == Some(prefix.len() as u16) && name.starts_with(prefix)
+                }),
+            })
+    }
+
+    /// Notices deletions that are more than about a second old. Usually free.
+    pub async fn refresh(&self) -> Result<(), Error> {
+        self.0.recent().await.map(drop)
+    }
+
+    /// Learns of every write that was acknowledged before this call.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        self.0.current().await?;
+        self.0.is_loaded.store(true, SeqCst);
+        Ok(())
+    }
+
+    pub fn follow(self) -> Follower {
+        if self.0.followers.fetch_add(1, SeqCst) == 0 {
+            self.0.is_loaded.store(false, SeqCst);
+        }
+        Follower(self)
+    }
+
+    /// An account that has lost its streams has nothing to follow.
+    pub fn is_followed(&self) -> bool {
+        self.0.followers.load(SeqCst) > 0
+            && !matches!(self.0.streams(), Err(mainstem_streams::Error::AccountDisabled))
+    }
+
+    /// Whether there is nothing to load, or [`catch_up`](Self::catch_up) has succeeded since following began.
+    pub fn is_loaded(&self) -> bool {
+        self.0.is_loaded.load(SeqCst)
+            || self
+                .0
+                .streams()
+                .is_ok_and(|streams| streams.find(&self.0.account, STREAM).is_err())
+    }
+}
+
+/// A validator for callers that cannot wait. While one exists, writes are [enforced](mainstem_streams::Streams::enforce) like
+/// routes, and its owner must have the routing table call [`Validator::catch_up`].
+pub struct Follower(Validator);
+
+impl Deref for Follower {
+    type Target = Validator;
+
+    fn deref(&self) -> &Validator {
+        &self.0
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.0.0.followers.fetch_sub(1, SeqCst);
+    }
+}
