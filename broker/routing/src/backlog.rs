@@ -140,7 +140,9 @@ impl Routes {
             while !taken.is_empty() {
                 for (buffered, waiter) in taken.drain(..taken.len().min(TURN)) {
                     match &ready {
-                        Err(error) if waiter.is_some() => self.refuse(waiter, error.clone()),
+                        Err(error) if waiter.is_some() => {
+                            self.refuse(&buffered.message.get(), waiter, error.clone())
+                        }
                         _ => {
                             self.dispatch_or_complete(&buffered.message.get(), waiter, buffered.client, None)
                         }

@@ -12,10 +12,12 @@ use mainstem_streams::{Cause, DeadLetter, Error, FrontId, PublishBatch, Publishe
 use crate::forward::Chains;
 use crate::outcomes::{NEW, Waiter};
 use crate::pressure::Client;
-use crate::{Message, Routes, Target};
+use crate::{Message, Routes, Target, is_permanent};
 
 /// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
 const MAX_COPIED_BYTES: usize = 64 << 20;
+/// The most that a stream adds to the size of a message.
+const RECORD_OVERHEAD_BYTES: usize = 34;
 
 thread_local! {
     static BATCH: RefCell<PublishBatch> = RefCell::new(PublishBatch::of(FrontId::ROUTER));
@@ -54,18 +56,24 @@ impl Routes {
         chains: Option<&mut Chains>,
     ) -> Option<Waiter<'w>> {
         let (targets, resolved) = self.table.load().resolve(message);
-        if let Err(error) = resolved {
-            if waiter.is_some() {
-                self.refuse(waiter, error);
+        let refusal = resolved
+            .clone()
+            .err()
+            .filter(|error| message.may_be_set_aside && is_permanent(error) && !targets.is_empty());
+        if let (Err(error), None) = (resolved, &refusal) {
+            // A task, such as a forwarder, would retry an invalid message forever.
+            let is_skipped = matches!(waiter, Waiter::Task(_)) && error == Error::SchemaViolation;
+            if waiter.is_some() && !is_skipped {
+                self.refuse(message, waiter, error);
                 return None;
             }
             // Nobody will send it again, so the other destinations still get it.
-            self.refuse(Waiter::None, error);
+            self.refuse(message, Waiter::None, error);
         }
         if targets.is_empty() {
             return Some(waiter);
         }
-        self.append(message, &targets, waiter, chains);
+        self.append(message, &targets, refusal, waiter, chains);
         if let Some(client) = client
             && let Some(full) = targets.into_iter().find(|target| target.stream.is_full())
         {
@@ -87,7 +95,10 @@ impl Routes {
     }
 
     /// Fails a message that was sent to no destination.
-    pub(crate) fn refuse(&self, waiter: Waiter<'_>, error: Error) {
+    pub(crate) fn refuse(&self, message: &Message<'_>, waiter: Waiter<'_>, error: Error) {
+        if let Some(pipeline) = message.pipeline {
+            pipeline.fail(&error);
+        }
         self.shared.failures.record(&self.account.name, None, &error);
         self.shared.complete(&self.account.name, waiter, Err(error));
     }
@@ -96,6 +107,7 @@ impl Routes {
         &self,
         message: &Message<'_>,
         targets: &[Target],
+        refusal: Option<Error>,
         waiter: Waiter<'_>,
         mut chains: Option<&mut Chains>,
     ) {
@@ -116,10 +128,19 @@ impl Routes {
             targets.len() - groups().count()
         };
         if unshared * message.bytes() > MAX_COPIED_BYTES {
-            return self.refuse(waiter, Error::TooManyRequests);
+            return self.refuse(message, waiter, Error::TooManyRequests);
         }
-        let (is_retried, mut payload) = (matches!(waiter, Waiter::Task(_)), None);
-        let ticket = self.shared.ticket(waiter, targets.len());
+        let is_retried = matches!(
+            (&waiter, message.may_be_set_aside),
+            (Waiter::Task(_), _) | (Waiter::Client(_), true)
+        );
+        let mut payload = None;
+        let ticket = self
+            .shared
+            .ticket(waiter, targets.len() + usize::from(refusal.is_some()));
+        if let Some(error) = refusal {
+            self.fail(&ticket, "", error);
+        }
         with_batch(|batch| {
             for group in groups() {
                 let sharing = match level_4 {
@@ -128,6 +149,13 @@ impl Routes {
                 };
                 for target in group {
                     let native = self.record(message, target);
+                    if message.may_be_set_aside
+                        && target.stream.refuses_new()
+                        && self.exceeds_capacity(target, &native)
+                    {
+                        self.fail(&ticket, target.stream.name(), Error::MessageTooLarge);
+                        continue;
+                    }
                     let overflowing = (!is_retried && target.stream.refuses_new())
                         .then(|| self.overflow_ticket(&ticket, target, &native, &mut payload))
                         .flatten();
@@ -143,8 +171,9 @@ impl Routes {
                         },
                         record: Record::Native(native),
                     };
-                    match batch.to(
+                    match batch.to_pipelined(
                         &target.stream,
+                        message.pipeline,
                         1,
                         native.subject.len() + native.headers.len() + native.payload.len(),
                     ) {
@@ -154,6 +183,16 @@ impl Routes {
                 }
             }
         });
+    }
+
+    /// Whether the copy would not fit even if its stream were empty. The stream itself would only report that it is full.
+    fn exceeds_capacity(&self, target: &Target, copy: &Native<'_>) -> bool {
+        let bytes = copy.subject.len() + copy.headers.len() + copy.payload.len() + RECORD_OVERHEAD_BYTES;
+        let config = self
+            .shared
+            .streams()
+            .and_then(|streams| streams.config(&self.account.name, target.stream.name()));
+        config.is_some_and(|config| config.max_bytes > 0 && bytes as i64 > config.max_bytes)
     }
 
     /// Keeps a copy for a queue that dead-letters what it refuses. All such copies share `payload`.

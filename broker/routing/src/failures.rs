@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use mainstem_streams::Error;
+use mainstem_streams::error::StoreRefusal;
 
 use crate::lock;
 
@@ -26,6 +27,7 @@ impl Reason {
             Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests => {
                 Self::Unavailable
             }
+            Error::StoreFailed(StoreRefusal::TooLarge) => Self::TooLarge,
             Error::StoreFailed(_) | Error::InsufficientResources | Error::AccountResourcesExceeded => {
                 Self::Full
             }
@@ -33,6 +35,16 @@ impl Reason {
             _ => Self::Refused,
         }
     }
+}
+
+/// Whether the destination would refuse the same message again, however much room it has.
+pub fn is_permanent(error: &Error) -> bool {
+    Reason::of(error) == Reason::TooLarge || matches!(error, Error::SchemaViolation | Error::StreamSealed)
+}
+
+/// Whether the destination is unavailable or overloaded. It may have stored the message.
+pub fn is_transient(error: &Error) -> bool {
+    Reason::of(error) == Reason::Unavailable
 }
 
 /// For each reason, the count and the time of the last log line.

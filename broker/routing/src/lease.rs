@@ -97,7 +97,10 @@ impl Routes {
     }
 
     /// Like [`ready`](Self::ready), for messages whose capturing stream may not be known yet.
-    pub(crate) async fn ready_with_streams(self: &Arc<Self>) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub async fn ready_with_streams(self: &Arc<Self>) -> Result<(), Error> {
         if self.may_lack_streams() {
             let caught_up = async {
                 while self.catch_up().await.is_err() {

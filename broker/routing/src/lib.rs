@@ -17,16 +17,19 @@ mod publish;
 mod router;
 mod routes;
 mod table;
+mod undeliverable;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use capture::Admission;
 pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
+pub use failures::{is_permanent, is_transient};
 pub use forward::{ForwardError, Forwarded, Forwarder};
 pub use message::Message;
 pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};
 pub use router::Router;
 pub use routes::Routes;
+pub use undeliverable::{UNDELIVERABLE_STREAM, Undeliverable};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,6 +1,7 @@
 //! A message on its way to its destinations.
 
 use mainstem_record::Origin;
+use mainstem_streams::Pipeline;
 use mainstem_streams::command::{SourceSeq, StreamId};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,8 +19,15 @@ pub struct Message<'a> {
     pub forwarded: Option<(StreamId, SourceSeq)>,
     /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
     pub from_exchange: bool,
+    /// Its destinations are only being looked up, so they must not count it.
+    pub is_probe: bool,
     /// Streams that must not get a copy.
     pub exclude: &'a [StreamId],
+    /// For a publisher that resends all unacknowledged messages after a transient failure.
+    pub pipeline: Option<&'a Pipeline>,
+    /// The publisher [sets it aside](crate::Routes::set_aside) after a [permanent](crate::is_permanent) refusal. That outcome then
+    /// means that all other destinations have it.
+    pub may_be_set_aside: bool,
 }
 
 /// A message that outlives its publisher's read buffer.
@@ -30,6 +38,7 @@ pub(crate) struct OwnedMessage {
     payload: Box<[u8]>,
     pub(crate) id: Box<[u8]>,
     exclude: Box<[StreamId]>,
+    pipeline: Option<Pipeline>,
 }
 
 impl Message<'_> {
@@ -46,6 +55,7 @@ impl OwnedMessage {
                 at_least_once: message.at_least_once,
                 forwarded: message.forwarded,
                 from_exchange: message.from_exchange,
+                may_be_set_aside: message.may_be_set_aside,
                 ..Message::default()
             },
             subject: message.subject.into(),
@@ -53,6 +63,7 @@ impl OwnedMessage {
             payload: message.payload.into(),
             id: message.id.into(),
             exclude: message.exclude.into(),
+            pipeline: message.pipeline.cloned(),
         }
     }
 
@@ -63,6 +74,7 @@ impl OwnedMessage {
             payload: &self.payload,
             id: &self.id,
             exclude: &self.exclude,
+            pipeline: self.pipeline.as_ref(),
             ..self.scalars
         }
     }

@@ -7,7 +7,7 @@ use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef}
 use tokio::sync::oneshot;
 
 use crate::backlog::Buffered;
-use crate::failures::Reason;
+use crate::failures::{Reason, is_permanent};
 use crate::lock;
 use crate::router::Shared;
 
@@ -25,6 +25,8 @@ pub(crate) enum Waiter<'a> {
     Front(FrontId, Cow<'a, [u8]>),
     /// A task that retries until it succeeds, and so must skip destinations that the message can never fit.
     Task(oneshot::Sender<Outcome>),
+    /// A client in this process, which is told of every refusal.
+    Client(oneshot::Sender<Outcome>),
     /// A JetStream publisher whose own stream has the message.
     PubAck {
         reply: Vec<u8>,
@@ -43,6 +45,7 @@ impl Waiter<'_> {
             Self::None => Waiter::None,
             Self::Front(front, ticket) => Waiter::Front(front, ticket.into_owned().into()),
             Self::Task(task) => Waiter::Task(task),
+            Self::Client(client) => Waiter::Client(client),
             Self::PubAck {
                 reply,
                 stream,
@@ -150,6 +153,9 @@ impl InFlight {
                 duplicate: before.duplicate && stored.duplicate,
                 ..NEW
             });
+        } else if outcome.is_err() && join.outcome.as_ref().is_err_and(is_permanent) {
+            // An error that a retry may cure takes precedence.
+            join.outcome = outcome;
         }
         join.remaining -= 1;
         if join.remaining > 0 {
@@ -338,7 +344,7 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
             stream: None,
             outcome,
         }),
-        Waiter::Task(task) => {
+        Waiter::Task(task) | Waiter::Client(task) => {
             // The task may have been cancelled.
             let _ = task.send(outcome);
             None

@@ -102,12 +102,30 @@ impl Authorized {
 
     /// The second half of [`publish`], with the same result.
     pub fn store(&self, sender: Sender<'_>, message: &Message<'_>, ack: Option<Ack<'_>>) -> bool {
+        self.submit(
+            sender,
+            message,
+            ack.map_or(Waiter::None, |ack| Waiter::Front(ack.front, ack.ticket.into())),
+        )
+    }
+
+    /// As [`store`](Self::store), for a caller that awaits the outcome. `None` if no destination stores the message.
+    pub fn store_awaited(
+        &self,
+        sender: Sender<'_>,
+        message: &Message<'_>,
+    ) -> Option<oneshot::Receiver<Outcome>> {
+        let (client, outcome) = oneshot::channel();
+        self.submit(sender, message, Waiter::Client(client))
+            .then_some(outcome)
+    }
+
+    fn submit(&self, sender: Sender<'_>, message: &Message<'_>, waiter: Waiter<'_>) -> bool {
         let Some(routes) = sender.routes else { return false };
         let message = Message {
             at_least_once: message.at_least_once || self.is_for_sessions,
             ..*message
         };
-        let waiter = ack.map_or(Waiter::None, |ack| Waiter::Front(ack.front, ack.ticket.into()));
         let client = Client {
             worker: sender.worker.index(),
             conn: sender.conn.id(),
@@ -182,7 +200,8 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// Waits for all destinations. One that the message can never fit is skipped, counted and logged. Call it once.
+    /// Waits for all destinations. One that the message can never fit is skipped, counted and logged, unless the
+    /// message [may be set aside](Message::may_be_set_aside). Call it once.
     ///
     /// # Errors
     /// A destination may lack the message.
@@ -208,7 +227,12 @@ impl Routes {
         let mut live = Injection::new(&self.account);
         let message = self.push_live(&mut live, message);
         let (task, outcome) = oneshot::channel();
-        if let Some(waiter) = self.submit(&message, Waiter::Task(task), None) {
+        let waiter = if message.may_be_set_aside {
+            Waiter::Client(task)
+        } else {
+            Waiter::Task(task)
+        };
+        if let Some(waiter) = self.submit(&message, waiter, None) {
             self.shared.complete(&self.account.name, waiter, Ok(NEW));
         }
         flush();
@@ -245,14 +269,24 @@ impl Routes {
             return self.dispatch(message, waiter, client, None);
         }
         // Live-only traffic must not depend on a quorum.
-        if !waiter.is_some() && self.table.load().resolve(message).0.is_empty() {
+        if !waiter.is_some()
+            && self
+                .table
+                .load()
+                .resolve(&Message {
+                    is_probe: true,
+                    ..*message
+                })
+                .0
+                .is_empty()
+        {
             return Some(waiter);
         }
         // This thread's earlier messages go first.
         flush();
         match self.buffer(message, client, false) {
             Ok(buffered) => buffered.enqueue(|routes| &routes.held, waiter.into_owned()),
-            Err(error) => self.refuse(waiter, error),
+            Err(error) => self.refuse(message, waiter, error),
         }
         None
     }

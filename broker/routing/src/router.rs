@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use crate::failures::Failures;
 use crate::outcomes::InFlight;
+use crate::undeliverable::Tally;
 use crate::{Admission, BoxFuture, Overflow, Routes, lock};
 
 /// There is one for each start of the stream service. It is created first, to learn of the existing streams.
@@ -26,6 +27,7 @@ pub(crate) struct Shared {
     pub(crate) is_clustered: bool,
     pub(crate) in_flight: Mutex<InFlight>,
     pub(crate) failures: Failures,
+    pub(crate) undeliverable: Tally,
     overflow: OnceLock<Weak<dyn Overflow>>,
     service: OnceLock<(Weak<Streams>, Weak<dyn Outlet>)>,
 }
@@ -58,6 +60,7 @@ impl Router {
             is_clustered,
             in_flight: Mutex::default(),
             failures: Failures::default(),
+            undeliverable: Tally::default(),
             overflow: OnceLock::new(),
             service: OnceLock::new(),
         });
@@ -128,5 +131,10 @@ impl Router {
     /// Copies that were not stored since the start, by reason.
     pub fn failures(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.shared.failures.counts()
+    }
+
+    /// Messages that were [set aside](Routes::set_aside) since the start, by source and outcome.
+    pub fn undeliverable(&self) -> Vec<(&'static str, &'static str, u64)> {
+        self.shared.undeliverable.counts()
     }
 }

@@ -91,6 +91,15 @@ impl Routes {
         self.table.load().is_captured(subject)
     }
 
+    /// Whether a stream captures the subject and acknowledges JetStream publishes.
+    pub fn sends_pub_ack(&self, subject: &[u8]) -> bool {
+        let mut found = false;
+        self.table.load().streams.visit(subject, &mut |streams| {
+            found |= streams.0.iter().any(|stream| !stream.is_silent())
+        });
+        found
+    }
+
     /// Whether a queue or a topic may take the subject.
     pub fn has_route(&self, subject: &[u8]) -> bool {
         !self.table.load().destinations(subject).is_empty()
@@ -102,7 +111,16 @@ impl Routes {
             at_least_once: false,
             ..*message
         };
-        self.account.has_interest(message.subject) || !self.table.load().resolve(&message).0.is_empty()
+        self.account.has_interest(message.subject)
+            || !self
+                .table
+                .load()
+                .resolve(&Message {
+                    is_probe: true,
+                    ..message
+                })
+                .0
+                .is_empty()
     }
 
     /// Like [`has_receiver`](Self::has_receiver), but by the current table, and including stored sessions whose filters match.

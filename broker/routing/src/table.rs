@@ -136,7 +136,12 @@ impl Table {
             });
         }
         for destination in self.destinations(subject) {
-            result = result.and(destination.resolve(message, &mut targets));
+            // An error that a retry may cure takes precedence, because forwarders skip invalid messages.
+            if let Err(error) = destination.resolve(message, &mut targets)
+                && matches!(result, Ok(()) | Err(Error::SchemaViolation))
+            {
+                result = Err(error);
+            }
         }
         targets.retain(|target| !message.exclude.contains(&target.stream.id()));
         if targets.len() > 1 {

@@ -44,7 +44,7 @@ pub use outlet::{
     Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Selector, Status, Stored, Target,
 };
 pub use peers::{Captured, CapturesChanged, Guest};
-pub use proposer::{PublishBatch, Publishing, Sharing};
+pub use proposer::{Pipeline, PublishBatch, Publishing, Sharing};
 pub use service::calls::Service;
 pub use service::enforce::ROUTE_LEASE;
 pub use service::fetch::{Ends, Fetched, Growth, Kept};

@@ -45,6 +45,7 @@ impl Peer {
         }
         let bit: Places = 1 << self.place;
         self.node.peers.up.fetch_or(bit, Ordering::AcqRel);
+        self.node.peers.links_opened.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Nothing is queued for it any more; what was is dropped.

@@ -32,6 +32,7 @@ pub(crate) struct Peers {
     seats: [Seat; MAX_PEERS],
     /// Places whose queue is being filled.
     up: AtomicU64,
+    links_opened: AtomicU64,
     queue_bytes: usize,
     /// Where the search for a free place begins: one that was given back is not used again at once.
     next: Mutex<usize>,
@@ -215,6 +216,11 @@ impl Node {
     /// Peers whose links are up.
     pub fn connected_peers(&self) -> usize {
         self.peers.up.load(Ordering::Relaxed).count_ones() as usize
+    }
+
+    /// How often a link to a peer was opened. Messages may have been lost before each time.
+    pub fn links_opened(&self) -> u64 {
+        self.peers.links_opened.load(Ordering::Relaxed)
     }
 
     /// The node is a peer, and its link is up.

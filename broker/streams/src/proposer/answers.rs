@@ -51,6 +51,9 @@ impl<'a> Answers<'a> {
             // A caller that has gone away wants no answer.
             Waiters::Caller { tell, .. } => drop(tell.send(outcomes)),
             Waiters::Publishers(publishers) => {
+                if let (Err(error), Some(pipeline)) = (&outcomes, publishers.pipeline()) {
+                    pipeline.fail(error);
+                }
                 let (front, account) = (publishers.front(), publishers.account());
                 let is_same = |(of, whose): &(FrontId, Arc<str>)| *of == front && whose == account;
                 if !self.whose.as_ref().is_some_and(is_same) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mainstem_record::Record;
 
+use super::Pipeline;
 use super::chunk::Chunk;
 use super::door::Door;
 use super::tickets::{Publishers, Tickets};
@@ -83,20 +84,35 @@ impl PublishBatch {
         messages: usize,
         bytes: usize,
     ) -> Result<Publishing<'a>, Error> {
+        self.to_pipelined(stream, None, messages, bytes)
+    }
+
+    /// Like [`to`](Self::to), for publishes that may belong to a [`Pipeline`].
+    ///
+    /// # Errors
+    /// As [`to`](Self::to).
+    pub fn to_pipelined<'a>(
+        &'a mut self,
+        stream: &'a StreamRef,
+        pipeline: Option<&Pipeline>,
+        messages: usize,
+        bytes: usize,
+    ) -> Result<Publishing<'a>, Error> {
         match stream.is_over(bytes) {
             Some(error) => Err(error),
-            None => Ok(self.begin((stream, false), messages, bytes)),
+            None => Ok(self.begin((stream, false), pipeline, messages, bytes)),
         }
     }
 
     /// The same for a note that lets messages be removed. No limit and no full disk refuses it: nothing would make room then.
     pub fn to_make_room<'a>(&'a mut self, stream: &'a StreamRef, bytes: usize) -> Publishing<'a> {
-        self.begin((stream, true), 1, bytes)
+        self.begin((stream, true), None, 1, bytes)
     }
 
     fn begin<'a>(
         &'a mut self,
         (stream, makes_room): (&'a StreamRef, bool),
+        pipeline: Option<&Pipeline>,
         messages: usize,
         bytes: usize,
     ) -> Publishing<'a> {
@@ -112,13 +128,18 @@ impl PublishBatch {
                 && Arc::ptr_eq(begun.tickets.account(), account)
                 && begun.makes_room == makes_room
         };
-        let at = self.begun.iter().position(is_its).unwrap_or_else(|| {
+        // Only the door's last chunk may grow, so that the order of all publishes is kept.
+        let last = self.begun.iter().rposition(is_its);
+        let last = last.filter(|at| self.begun[*at].tickets.pipeline.as_ref() == pipeline);
+        let at = last.unwrap_or_else(|| {
+            let mut tickets = Tickets::new(self.front, Arc::clone(account));
+            tickets.pipeline = pipeline.cloned();
             self.begun.push(Begun {
                 door: Arc::clone(&door),
                 makes_room,
                 commands: Vec::new(),
                 ends: Vec::new(),
-                tickets: Tickets::new(self.front, Arc::clone(account)),
+                tickets,
                 shared: None,
             });
             self.begun.len() - 1

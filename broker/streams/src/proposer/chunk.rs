@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::oneshot;
 
+use super::Pipeline;
 use super::tickets::Publishers;
 use crate::command::share::{is_share, nth, select};
 use crate::command::{Outcome, StreamId};
@@ -199,6 +200,10 @@ impl Chunk {
                 Scope::Term(only) => only == term,
                 Scope::Anywhere | Scope::Here => true,
             }
+    }
+
+    pub(super) fn has_broken_pipeline(&self) -> bool {
+        matches!(&self.waiters, Waiters::Publishers(publishers) if publishers.pipeline().is_some_and(Pipeline::is_broken))
     }
 
     /// A caller's commands stay together.

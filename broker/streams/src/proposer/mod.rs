@@ -15,6 +15,7 @@ mod door;
 mod flying;
 mod follow;
 mod lead;
+mod pipeline;
 mod run;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ mod way;
 pub use batch::{PublishBatch, Publishing, Sharing};
 pub(crate) use chunk::Answer;
 pub(crate) use door::Door;
+pub use pipeline::Pipeline;
 pub(crate) use way::{Leader, Way, refusal};
 
 /// An entry is closed at this size.

@@ -323,6 +323,10 @@ impl Proposer {
                 let chunk = self.ready.pop_front().or_else(|| self.queue.pop())?;
                 Some((chunk, 0))
             })?;
+            if chunk.has_broken_pipeline() {
+                self.refuse(chunk, &Error::NotAvailable);
+                continue;
+            }
             if self.aside.is_empty() || !chunk.has_any(|stream| self.aside.keeps(stream)) {
                 return Some((chunk, from));
             }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::Pipeline;
 use crate::command::StreamId;
 use crate::outlet::FrontId;
 
@@ -15,6 +16,7 @@ pub(super) struct Tickets {
     /// Where the ticket of each message ends.
     ends: Vec<u32>,
     parts: Vec<Part>,
+    pub(super) pipeline: Option<Pipeline>,
 }
 
 /// Messages to one stream that follow each other.
@@ -34,6 +36,7 @@ impl Tickets {
             words: Vec::new(),
             ends: Vec::new(),
             parts: Vec::new(),
+            pipeline: None,
         }
     }
 
@@ -94,6 +97,10 @@ impl Publishers {
 
     pub(super) fn front(&self) -> FrontId {
         self.all.front
+    }
+
+    pub(super) fn pipeline(&self) -> Option<&Pipeline> {
+        self.all.pipeline.as_ref()
     }
 
     pub(super) fn len(&self) -> usize {

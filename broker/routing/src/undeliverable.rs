@@ -1,0 +1,181 @@
+//! Each account's stream of messages that can never be delivered, so that they block nothing and an operator can find them.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use foldhash::HashSet;
+use mainstem_record::{Native, Record};
+use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{Error, StreamRef, Streams};
+use tokio::sync::oneshot;
+
+use crate::dispatch::{flush, with_batch};
+use crate::outcomes::Waiter;
+use crate::{Message, Routes, lock};
+
+pub const UNDELIVERABLE_STREAM: &str = "$MAINSTEM_undeliverable";
+const SUBJECT: &str = "$MAINSTEM.undeliverable";
+/// The stream gets the first size that the account can reserve. When it is full, its oldest messages are dropped.
+const SIZES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];
+/// Distinct causes that are remembered as logged.
+const MAX_CAUSES: usize = 1_024;
+
+/// A message and why it cannot be delivered.
+#[derive(Clone, Copy)]
+pub struct Undeliverable<'a> {
+    /// `mqtt` or `bridge`: a metric label, and the last token of the stored subject.
+    pub source: &'static str,
+    /// The client or bridge that had the message.
+    pub sender: &'a str,
+    /// Each distinct reason is logged once, so it must not vary with the message.
+    pub reason: &'a str,
+    /// As its publisher wrote it.
+    pub topic: &'a str,
+    /// Only its origin, headers, payload and ID are used.
+    pub message: Message<'a>,
+}
+
+#[derive(Default)]
+pub(crate) struct Tally {
+    counts: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
+    logged: Mutex<HashSet<String>>,
+}
+
+impl Tally {
+    fn record(&self, account: &str, item: &Undeliverable<'_>, discarded: Option<&Error>) {
+        let Undeliverable {
+            source,
+            sender,
+            reason,
+            ..
+        } = *item;
+        let outcome = if discarded.is_some() {
+            "discarded"
+        } else {
+            "stored"
+        };
+        *lock(&self.counts).entry((source, outcome)).or_default() += 1;
+        let mut logged = lock(&self.logged);
+        if logged.len() >= MAX_CAUSES {
+            logged.clear();
+        }
+        if logged.insert(format!("{account} {source} {outcome} {reason}")) {
+            let topic: String = item.topic.chars().take(256).collect();
+            let action = match discarded {
+                None => format!("set aside in {UNDELIVERABLE_STREAM}"),
+                Some(error) => format!("discarded, because {UNDELIVERABLE_STREAM} cannot store it ({error})"),
+            };
+            tracing::warn!(
+                account,
+                source,
+                ?sender,
+                ?topic,
+                "undeliverable message {action}: {reason}; further ones are only counted"
+            );
+        }
+    }
+
+    pub(crate) fn counts(&self) -> Vec<(&'static str, &'static str, u64)> {
+        lock(&self.counts)
+            .iter()
+            .map(|(&(source, outcome), &count)| (source, outcome, count))
+            .collect()
+    }
+}
+
+impl Routes {
+    /// Stores, counts and logs a message, after which its sender may be acknowledged. If limits or a full disk rule the stream
+    /// out, the message is only counted and logged.
+    ///
+    /// # Errors
+    /// The store is temporarily unavailable: try again, and do not acknowledge the message.
+    pub async fn set_aside(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
+        let discarded = match self.store_undeliverable(item).await {
+            Ok(()) => None,
+            Err(
+                error @ (Error::AccountDisabled
+                | Error::MaximumStreams
+                | Error::InsufficientResources
+                | Error::StorageExceeded
+                | Error::MaxStreamBytesExceeded
+                | Error::SubjectsOverlap
+                | Error::StreamSealed
+                | Error::StoreFailed(_)),
+            ) => Some(error),
+            Err(error) => return Err(error),
+        };
+        self.shared
+            .undeliverable
+            .record(&self.account.name, item, discarded.as_ref());
+        Ok(())
+    }
+
+    async fn store_undeliverable(&self, item: &Undeliverable<'_>) -> Result<(), Error> {
+        let streams = self.shared.streams().ok_or(Error::NotAvailable)?;
+        let stream = provide(&streams, &self.account.name).await?;
+        // One message must not displace all others.
+        let max_payload = streams
+            .config(&self.account.name, UNDELIVERABLE_STREAM)
+            .and_then(|config| usize::try_from(config.max_bytes / 4).ok())
+            .filter(|bytes| *bytes > 0);
+        let Message {
+            origin,
+            headers,
+            payload,
+            id,
+            ..
+        } = item.message;
+        let headers = mainstem_message::with_user_headers(
+            headers,
+            &[
+                ("Undeliverable-Reason", item.reason),
+                ("Undeliverable-Topic", item.topic),
+                ("Undeliverable-Sender", item.sender),
+                ("Undeliverable-Size", &payload.len().to_string()),
+            ],
+        );
+        let payload = max_payload
+            .and_then(|bytes| payload.get(..bytes))
+            .unwrap_or(payload);
+        let subject = format!("{SUBJECT}.{}", item.source);
+        let publish = Publish {
+            conditions: Conditions {
+                msg_id: id,
+                ..Conditions::default()
+            },
+            record: Record::Native(Native {
+                origin,
+                subject: subject.as_bytes(),
+                headers: &headers,
+                payload,
+                ..Native::default()
+            }),
+        };
+        let (task, outcome) = oneshot::channel();
+        let ticket = self.shared.ticket(Waiter::Task(task), 1);
+        // A full account must take it too: the backlog that fills the account may be waiting behind this message.
+        let bytes = subject.len() + headers.len() + payload.len();
+        with_batch(|batch| {
+            batch.to_make_room(&stream, bytes).push(&publish, &ticket);
+        });
+        flush();
+        outcome.await.unwrap_or(Err(Error::OutcomeUnknown)).map(drop)
+    }
+}
+
+async fn provide(streams: &Streams, account: &str) -> Result<StreamRef, Error> {
+    for max_bytes in SIZES {
+        let config = StreamConfig {
+            name: UNDELIVERABLE_STREAM.into(),
+            subjects: vec![format!("{SUBJECT}.*").into()],
+            max_bytes,
+            ..StreamConfig::default()
+        };
+        match streams.provide(account, &config).await {
+            Err(Error::StorageExceeded | Error::MaxStreamBytesExceeded) => {}
+            provided => return provided,
+        }
+    }
+    Err(Error::StorageExceeded)
+}
