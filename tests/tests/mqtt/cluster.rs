@@ -6,9 +6,9 @@ use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::mqtt::{Login, Publish, Version, address};
 
-const LISTEN: &str = "mqtt { listen: \"127.0.0.1:-1\" }";
+pub const LISTEN: &str = "mqtt { listen: \"127.0.0.1:-1\" }";
 
-fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
+pub fn addresses(cluster: &Cluster) -> Result<Vec<SocketAddr>> {
     (0..cluster.len())
         .map(|number| address(cluster.node(number)))
         .collect()

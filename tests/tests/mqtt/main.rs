@@ -1,10 +1,12 @@
 //! MQTT 3.1, 3.1.1 and 5.0: real clients, and each rule of the protocol packet by packet.
 
 mod acknowledged;
+mod bursts;
 mod clients;
 mod cluster;
 mod connect;
 mod crash;
+mod failover;
 mod flow;
 mod imported_users;
 mod limits;
@@ -14,6 +16,8 @@ mod operate;
 mod permissions;
 mod properties;
 mod publish;
+mod redelivery;
+mod refusals;
 mod retained;
 mod rumqttc_v4;
 mod rumqttc_v5;

@@ -128,3 +128,20 @@ async fn who_returns_in_time_takes_a_delayed_will_back() -> Result<()> {
     assert_eq!(watcher.take().await?.said(), "stays away");
     Ok(())
 }
+
+#[tokio::test]
+async fn no_local_applies_to_the_will() -> Result<()> {
+    const NO_LOCAL: u8 = 4;
+    let broker = Broker::start()?;
+    let login = Login::v5("c").keeping().will(Publish::new("a", "will").qos(1));
+    login
+        .connect(broker.address()?)
+        .await?
+        .subscribe("a", 1 | NO_LOCAL)
+        .await?;
+    let mut returned = login.connect(broker.address()?).await?;
+    let mut other = Login::v5("o").connect(broker.address()?).await?;
+    other.publish(&Publish::new("a", "other").qos(1)).await?;
+    assert_eq!(returned.take().await?.said(), "other");
+    Ok(())
+}

@@ -1,8 +1,10 @@
 //! MQTT: sessions that outlive their connections, whose clients go from node to node. What was acknowledged reaches each session,
-//! in order, and with QoS 2 once; and who subscribes sees what is retained.
+//! in order, and with QoS 2 once; and who subscribes sees what is retained. The members of a shared subscription together
+//! get every message, and those with QoS 2 once.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,8 +17,12 @@ use crate::world::{Findings, World, Wrong, within};
 /// Publishers with QoS 1, and as many with QoS 2.
 const PUBLISHERS: u64 = 2;
 const SUBSCRIBERS: u64 = 2;
+/// The sessions that share a subscription.
+const MEMBERS: Range<u64> = SUBSCRIBERS..SUBSCRIBERS + 2;
+/// Messages that a publisher pipelines.
+const WINDOW: u64 = 4;
 /// How long an answer may take: the broker waits for a new leader for some seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+pub const PATIENCE: Duration = Duration::from_secs(15);
 /// How long it may take until a session has all.
 const DRAIN: Duration = Duration::from_secs(60);
 const END: &str = "end";
@@ -24,10 +30,10 @@ const END: &str = "end";
 const RETAINED: u64 = 20;
 
 /// Packets of MQTT that acknowledge.
-const PUBACK: u8 = 4;
-const PUBREC: u8 = 5;
-const PUBREL: u8 = 6;
-const PUBCOMP: u8 = 7;
+pub const PUBACK: u8 = 4;
+pub const PUBREC: u8 = 5;
+pub const PUBREL: u8 = 6;
+pub const PUBCOMP: u8 = 7;
 
 /// What one session got of each publisher, in order, and how often something came again.
 #[derive(Debug, Default)]
@@ -60,9 +66,14 @@ impl Sessions {
             sent: Arc::default(),
             got: Arc::default(),
         };
-        for id in 0..SUBSCRIBERS {
+        for id in 0..MEMBERS.end {
             let mut wire = login("s", id).connect(sessions.nodes[0]).await?;
-            ensure!(wire.subscribe("t/#", 2).await? == 2, "QoS 2 is not granted");
+            let filter = if MEMBERS.contains(&id) {
+                "$share/g/t/#"
+            } else {
+                "t/#"
+            };
+            ensure!(wire.subscribe(filter, 2).await? == 2, "QoS 2 is not granted");
             lock(&sessions.got).insert(id, Got::default());
         }
         Ok(sessions)
@@ -75,7 +86,7 @@ impl Sessions {
             let name = format!("the MQTT publisher {id}");
             clients.push((name, self.clone().run(true, id, random.split())));
         }
-        for id in 0..SUBSCRIBERS {
+        for id in 0..MEMBERS.end {
             let name = format!("the MQTT session {id}");
             clients.push((name, self.clone().run(false, id, random.split())));
         }
@@ -83,11 +94,7 @@ impl Sessions {
     }
 
     async fn run(self, is_publisher: bool, id: u64, mut random: Random) -> u64 {
-        let mut publisher = Publisher {
-            id,
-            qos: 1 + (id % 2) as u8,
-            ..Publisher::default()
-        };
+        let mut publisher = Publisher::new("", id);
         let mut answers = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
@@ -233,9 +240,59 @@ impl Sessions {
                 }
             }
         }
+        let _ = within(DRAIN, async {
+            tokio::select! {
+                () = self.drain_member(MEMBERS.start) => Ok(()),
+                () = self.drain_member(MEMBERS.start + 1) => Ok(()),
+            }
+        })
+        .await;
+        let shared = self.shared();
         let (sent, got) = (lock(&self.sent), lock(&self.got));
-        for (id, got) in &*got {
+        for (id, got) in got.range(..SUBSCRIBERS) {
             check(&sent, &got.numbers, *id, &self.world.findings);
+        }
+        check(&sent, &shared, MEMBERS.start, &self.world.findings);
+    }
+
+    /// What the members got together. It is sorted, because a shared subscription has no order.
+    fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
+        let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+        for (of, numbers) in lock(&self.got).range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
+            shared.entry(*of).or_default().extend(numbers);
+        }
+        shared.values_mut().for_each(|numbers| numbers.sort_unstable());
+        shared
+    }
+
+    /// Receives until the members have every acknowledged message.
+    async fn drain_member(&self, id: u64) {
+        let receive = async || -> Result<()> {
+            let mut wire = login("s", id).connect(self.nodes[0]).await?;
+            loop {
+                let packet = wire.packet().await?;
+                self.handle(id, &mut wire, packet, false).await?;
+            }
+        };
+        let mut receiving = std::pin::pin!(async {
+            while receive().await.is_err() {
+                self.world.pause().await;
+            }
+        });
+        loop {
+            let shared = self.shared();
+            let has = |of: &u64, number: u64| {
+                shared
+                    .get(of)
+                    .is_some_and(|numbers| numbers.binary_search(&number).is_ok())
+            };
+            if lock(&self.sent)
+                .iter()
+                .all(|(of, last)| (1..=*last).all(|number| has(of, number)))
+            {
+                return;
+            }
+            let _ = tokio::time::timeout(Duration::from_secs(1), &mut receiving).await;
         }
     }
 
@@ -260,48 +317,70 @@ fn login(kind: &str, id: u64) -> Login {
     Login::v5(&format!("{kind}{id}")).keeping()
 }
 
-/// Publishes numbers from 1 on, one after the other, and sends again what was not answered.
+/// Publishes numbers from 1 on, a window at a time, and sends again what was not answered.
 #[derive(Default)]
-struct Publisher {
+pub struct Publisher {
+    topic: String,
     id: u64,
     qos: u8,
     /// The last that was acknowledged.
-    number: u64,
-    /// The next one was sent before, by another connection.
+    pub number: u64,
+    /// The window was sent before, by another connection.
     is_sent: bool,
-    /// The broker has it, and has to forget its packet id.
-    is_received: bool,
+    /// How many of the window have their PUBACK or PUBREC.
+    received: u64,
 }
 
 impl Publisher {
-    async fn step(&mut self, wire: &mut Wire) -> Result<()> {
-        let number = self.number + 1;
-        let packet_id = (number % 60_000) as u16 + 1;
-        if !self.is_received {
+    /// Even IDs publish with QoS 1, odd ones with QoS 2.
+    pub fn new(prefix: &str, id: u64) -> Self {
+        Self {
+            topic: format!("{prefix}t/{id}"),
+            id,
+            qos: 1 + (id % 2) as u8,
+            ..Self::default()
+        }
+    }
+
+    pub async fn step(&mut self, wire: &mut Wire) -> Result<()> {
+        let packet_id = |number: u64| (number % 60_000) as u16 + 1;
+        let (first, last) = (self.number + 1, self.number + WINDOW);
+        let (unanswered, dup) = (
+            first + self.received..=last,
+            std::mem::replace(&mut self.is_sent, true),
+        );
+        for number in unanswered.clone() {
             let message = Publish {
-                packet_id,
-                dup: self.is_sent,
-                ..Publish::new(&format!("t/{}", self.id), number.to_string()).qos(self.qos)
+                packet_id: packet_id(number),
+                dup,
+                ..Publish::new(&self.topic, number.to_string()).qos(self.qos)
             };
-            self.is_sent = true;
             wire.send(message.encode(Version::V5)).await?;
+            // Spreads the window over several log entries.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        for number in unanswered {
             let code = wire
-                .expect_ack(if self.qos == 2 { PUBREC } else { PUBACK }, packet_id)
+                .expect_ack(if self.qos == 2 { PUBREC } else { PUBACK }, packet_id(number))
                 .await?;
             ensure!(code < 0x80, "refused with {code:#x}");
-            self.is_received = self.qos == 2;
+            self.received += 1;
         }
-        if self.is_received {
-            wire.ack(PUBREL, packet_id).await?;
-            wire.expect_ack(PUBCOMP, packet_id).await.context("PUBCOMP")?;
+        if self.qos == 2 {
+            for number in first..=last {
+                wire.ack(PUBREL, packet_id(number)).await?;
+                wire.expect_ack(PUBCOMP, packet_id(number))
+                    .await
+                    .context("PUBCOMP")?;
+            }
         }
-        (self.number, self.is_sent, self.is_received) = (number, false, false);
+        (self.number, self.is_sent, self.received) = (last, false, 0);
         Ok(())
     }
 }
 
 /// `sent`: the last number of each publisher; `got`: what a session got of each.
-fn check(sent: &BTreeMap<u64, u64>, got: &BTreeMap<u64, Vec<u64>>, session: u64, findings: &Findings) {
+pub fn check(sent: &BTreeMap<u64, u64>, got: &BTreeMap<u64, Vec<u64>>, session: u64, findings: &Findings) {
     for (of, last) in sent {
         let numbers = got.get(of).map(Vec::as_slice).unwrap_or_default();
         let (mut seen, mut highest) = (HashSet::new(), 0);

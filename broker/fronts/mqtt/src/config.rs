@@ -47,18 +47,21 @@ pub struct MqttConfig {
     /// How long a client may take from its first byte to CONNECT.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
+    /// The server loads the fixtures there.
+    pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
 impl Default for MqttConfig {
     fn default() -> Self {
         Self {
+            fixtures_dir: None,
             enabled: true,
             host: None,
             port: None,
             tls: None,
             websocket: None,
             max_connections: 0,
-            max_packet_bytes: 1 << 20,
+            max_packet_bytes: 2 << 20,
             receive_maximum: 100,
             max_inflight: 100,
             max_queued: 1_000,

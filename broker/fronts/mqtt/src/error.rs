@@ -27,6 +27,9 @@ pub enum CloseReason {
 /// Another node has the session: what is known of it here counts no more.
 pub(crate) const ELSEWHERE: &str = "session taken over on another node";
 
+/// Another node waits for the session.
+pub(crate) const HANDED_OVER: &str = "session taken over by a new connection";
+
 impl CloseReason {
     pub(crate) fn told(code: ReasonCode, why: impl Into<Cow<'static, str>>) -> Self {
         let why = why.into();
@@ -80,7 +83,9 @@ impl Close for CloseReason {
 
     fn hearing(&self) -> Hearing {
         match self {
-            Self::Ended(Ended::Write(_)) => Hearing::Patiently,
+            // TLS and WebSocket can report the end together with packets that have to wait.
+            Self::Ended(Ended::Write(_) | Ended::Closed) => Hearing::Patiently,
+            Self::Told { why, .. } if why == HANDED_OVER => Hearing::Patiently,
             // The next connection waits for this one's end.
             told if *told == Self::code(ReasonCode::SESSION_TAKEN_OVER) => Hearing::AtOnce,
             _ => Hearing::Nothing,

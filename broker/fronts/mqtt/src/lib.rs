@@ -26,5 +26,8 @@ pub use connection::Local;
 pub use connection::in_process::{Keeper, Kept};
 pub use error::CloseReason;
 pub use front::Front;
+pub use mainstem_streams::Error as StoreError;
 pub use publish::outcomes::Tickets;
+pub use session::bridge_store::BridgeStore;
 pub use session::store::Store;
+pub use wire_mqtt::Property;

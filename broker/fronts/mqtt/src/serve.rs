@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_front::accept::{close_all, gone, open_pairs};
+use mainstem_front::embedded::{self, Embedded};
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
+use mainstem_net::Pipe;
 use wire_mqtt::ReasonCode;
 
 use crate::config::{DEFAULT_PORT, MqttConfig};
@@ -27,6 +29,13 @@ pub(crate) fn ports(config: &MqttConfig) -> Ports<'_> {
         tls: config.tls.as_ref(),
         websocket: config.websocket.as_ref(),
         subprotocols: SUBPROTOCOLS,
+    }
+}
+
+impl Front {
+    /// Connects a client in this process.
+    pub fn connect_embedded(self: &Arc<Self>, client: Arc<Embedded>) -> Pipe {
+        embedded::connect::<Session>(self, client)
     }
 }
 

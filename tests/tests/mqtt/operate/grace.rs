@@ -26,3 +26,31 @@ async fn who_is_back_in_time_keeps_the_will_to_itself() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_held_will_does_not_replace_a_newer_retained_value() -> Result<()> {
+    for signal in [Signal::TERM, Signal::KILL] {
+        let mut broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
+        let state = |topic: &str, payload: &str| Publish::new(topic, payload).qos(1).retained();
+        let mut clients = Vec::new();
+        for (name, topic) in [("a", "back"), ("b", "gone"), ("c", "gone")] {
+            let mut client = Login::v5(name)
+                .will(state(topic, "offline"))
+                .connect(broker.address()?)
+                .await?;
+            client.publish(&state(topic, "online")).await?;
+            clients.push(client);
+        }
+        broker.server.restart(signal)?;
+        let mut renamed = Login::v5("renamed").connect(broker.address()?).await?;
+        renamed.publish(&state("back", "online")).await?;
+        renamed.subscribe("gone", 1).await?;
+        for _ in 0..2 {
+            renamed.take_until("offline").await?;
+        }
+        broker.server.await_log("a newer value is retained")?;
+        renamed.subscribe("back", 1).await?;
+        assert_eq!(renamed.take().await?.said(), "online");
+    }
+    Ok(())
+}

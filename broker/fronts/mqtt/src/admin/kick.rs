@@ -78,9 +78,15 @@ pub(super) async fn forget(
         if !sessions.remove(stored.seq).await? {
             continue;
         }
-        if let Some(will) = record.will {
+        if record.will.is_some() {
             let shelf = store.shelf(account).await?;
-            store.announce_stored(&shelf, &stored, &record.user, will).await;
+            let store = Arc::clone(store);
+            // Retries for a full destination outlast the request.
+            let announced = store
+                .runtime
+                .clone()
+                .spawn(async move { store.announce_stored(&shelf, &stored, &record).await });
+            let _ = tokio::time::timeout(PATIENCE, announced).await;
         }
         return Ok(true);
     }

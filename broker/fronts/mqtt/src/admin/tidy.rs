@@ -9,6 +9,8 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{GetBatch, Place};
 use tokio::task::JoinSet;
 
+use crate::consume::message::now_ms;
+use crate::session::fence;
 use crate::session::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store};
 
 /// Time between two looks.
@@ -17,10 +19,17 @@ const LOOK: Duration = Duration::from_secs(5);
 const PIECE: usize = 256;
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// How far an account's retained messages were scanned.
+#[derive(Default)]
+struct Cursor {
+    next_seq: u64,
+    /// The oldest fence that was skipped, and when to return to it.
+    fence: Option<(u64, u64)>,
+}
+
 /// Works for as long as there is a store.
 pub(crate) async fn run(store: Weak<Store>) {
-    // How far the retained messages of each account were looked at.
-    let mut seen: HashMap<Box<str>, u64> = HashMap::new();
+    let mut seen: HashMap<Box<str>, Cursor> = HashMap::new();
     loop {
         {
             let Some(store) = store.upgrade() else { return };
@@ -35,10 +44,8 @@ pub(crate) async fn run(store: Weak<Store>) {
                     seen.remove(account);
                     continue;
                 }
-                let from = seen.entry(account.into()).or_default();
-                match store.tidy(account, *from).await {
-                    Ok(Some(next)) => (*from, is_more) = (next, true),
-                    Ok(None) => {}
+                match store.tidy(account, seen.entry(account.into()).or_default()).await {
+                    Ok(has_more) => is_more |= has_more,
                     Err(error) => {
                         tracing::debug!(account, "retained message cleanup failed; will retry: {error}")
                     }
@@ -70,24 +77,31 @@ impl Store {
         }
     }
 
-    /// Removes the empty messages by which retained ones were deleted. Returns where to go on; `None`: there is no more.
-    async fn tidy(self: &Arc<Self>, account: &str, from: u64) -> Result<Option<u64>, Error> {
+    /// Removes the empty messages by which retained ones were deleted, and expired fences. Returns whether there may be more.
+    async fn tidy(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
+        let (now_ms, lifetime_ms) = (now_ms(), fence::LIFETIME.as_millis() as u64);
+        if let Some((seq, _)) = cursor.fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
+            cursor.next_seq = seq;
+        }
         let get = GetBatch {
-            seq: from,
+            seq: cursor.next_seq,
             batch: PIECE,
             ..GetBatch::default()
         };
         let mut batch = self.streams.get_batch(account, RETAINED.name, &get).await?;
         let piece = batch.read().await?;
         let Some(last) = piece.last().map(|last| last.seq) else {
-            return Ok(None);
+            return Ok(false);
         };
         let mut removing = JoinSet::new();
-        for seq in piece
-            .iter()
-            .filter(|stored| stored.payload.is_empty())
-            .map(|stored| stored.seq)
-        {
+        for stored in piece.iter().filter(|stored| stored.payload.is_empty()) {
+            let seq = stored.seq;
+            if stored.subject.starts_with(fence::PREFIX.as_bytes())
+                && stored.timestamp_ns / 1_000_000 + lifetime_ms > now_ms
+            {
+                cursor.fence.get_or_insert((seq, now_ms + lifetime_ms));
+                continue;
+            }
             let (store, account) = (Arc::clone(self), account.to_owned());
             removing.spawn(async move {
                 store
@@ -103,6 +117,7 @@ impl Store {
                 Ok(Err(error)) => return Err(error),
             }
         }
-        Ok(Some(last + 1))
+        cursor.next_seq = last + 1;
+        Ok(true)
     }
 }

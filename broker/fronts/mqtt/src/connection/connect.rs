@@ -10,19 +10,21 @@ use mainstem_core::account::{Account, AccountId};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
 use mainstem_streams::error::Error;
-use wire_mqtt::{Connect, ReasonCode, encode};
+use wire_mqtt::{Connect, ReasonCode, Version, encode};
 
 use crate::config::MAX_PACKET_BYTES;
 use crate::connection::authentication::{self, owner_name, refused};
 use crate::connection::dispatch::{Seat, Step, Then};
+use crate::connection::in_process::is_inside;
 use crate::connection::options::{Hello, hello};
 use crate::connection::scram;
 use crate::connection::{Connection, Local, WithClient};
 use crate::consume::message::now_ms;
 use crate::consume::outbox::{self, Outbox, State};
-use crate::consume::{encoder, shared, subscribe};
+use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
-use crate::publish;
+use crate::publish::inbound::Inbound;
+use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
 use crate::session::persistence::{self, After, Saved};
 use crate::session::record::Record;
@@ -153,6 +155,10 @@ fn let_go(local: &Local, key: &(AccountId, Box<str>), newest: u64, user: Option<
             .is_none_or(|seat| seat.user.as_deref() == user)
     };
     if is_same {
+        // The new connection does not wait for a commit, and must not overtake these publishes.
+        old.connection
+            .with_client(|client| client.defers_publishes = false);
+        retain::release(&old.connection, &old.conn);
         let reason = CloseReason::code(ReasonCode::SESSION_TAKEN_OVER);
         old.connection.close(reason);
     }
@@ -179,7 +185,7 @@ fn look_up(connection: &Connection, hello: Hello, principal: &Principal) -> Resu
     // A reload during the takeover has not re-checked this connection.
     let renewed = connection.local.front.access.renew(principal);
     let connected = renewed
-        .and_then(Principal::connect)
+        .and_then(|principal| connection.facts.connect(principal))
         .map_err(|error| refused(connection, error))?;
     connection.session.borrow_mut().connected = Some(connected);
     let entering = Entering {
@@ -229,6 +235,7 @@ fn open(connection: &Connection, mut entering: Entering) {
             Some(store) => {
                 let (account, user) = (Arc::clone(account), user.clone());
                 let (client_id, runtime) = (hello.id.clone(), store.runtime.clone());
+                let clean_start = hello.clean_start;
                 let opening = runtime.spawn(async move {
                     let until = Instant::now() + PATIENCE;
                     let user = user.as_deref().unwrap_or_default();
@@ -237,6 +244,17 @@ fn open(connection: &Connection, mut entering: Entering) {
                             // Somebody else takes the lead in a moment.
                             Err(Error::NotAvailable) if Instant::now() < until => {
                                 tokio::time::sleep(PAUSE).await
+                            }
+                            Ok((shelf, Some(mut known)))
+                                if !clean_start
+                                    && *known.record.user == *user
+                                    && can_resume(&known.record) =>
+                            {
+                                let claimed = claims::resume(&store, &shelf, &client_id, &mut known);
+                                tokio::time::timeout(PATIENCE, claimed)
+                                    .await
+                                    .map_err(|_| Error::NotAvailable)?;
+                                return Ok(Some((shelf, Some(known))));
                             }
                             opened => return opened.map(Some),
                         }
@@ -262,7 +280,7 @@ fn enter(
     entering: Entering,
     opened: Opened,
 ) -> Result<(), CloseReason> {
-    let hello = entering.hello.clone();
+    let mut hello = entering.hello.clone();
     connection.session.borrow_mut().entering = Some(Box::new(entering));
     let principal = connection.session.borrow().connected.as_deref().cloned();
     let principal = principal.ok_or(CloseReason::code(ReasonCode::NOT_AUTHORIZED))?;
@@ -276,11 +294,23 @@ fn enter(
         return Err(anothers());
     }
     let seq = known.as_ref().map_or(0, |known| known.seq);
-    let known = known.filter(|known| !hello.clean_start && !is_over(&known.record));
+    let known = known.filter(|known| !hello.clean_start && can_resume(&known.record));
+    if let (Some(known), Some(embedded)) = (&known, &connection.facts.embedded)
+        && embedded.keeps_expiry
+    {
+        hello.expiry_s = known.record.expiry_s;
+    }
     // What was kept before is replaced, and removed when the client goes.
     let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || seq > 0);
+    let is_clustered = connection
+        .local
+        .front
+        .store()
+        .is_some_and(|store| store.streams.is_clustered());
+    let enforces_maximum = hello.version == Version::V5 && hello.clean_start && hello.expiry_s == 0;
     let mut client = Client {
         id: hello.id.clone(),
+        is_id_assigned: hello.is_assigned,
         max_payload: principal.max_payload(),
         principal,
         version: hello.version,
@@ -295,13 +325,15 @@ fn enter(
         subscriptions: HashMap::default(),
         filter_cost: 0,
         uses_no_local: false,
-        inbound: Default::default(),
+        overlaps: Default::default(),
+        defers_publishes: is_clustered,
+        inbound: Inbound::new(is_clustered, enforces_maximum, is_inside(connection)),
         outbox: Outbox::new(hello.receive_maximum),
         saved: Saved::new(is_kept, seq),
         shares: None,
         shelf,
         live: Default::default(),
-        retained: Vec::new(),
+        replays: Default::default(),
     };
     let mut welcome = Welcome {
         is_present: known.is_some(),
@@ -310,12 +342,13 @@ fn enter(
         expiry_s: hello.shortened.expiry.then_some(hello.expiry_s),
         open: Vec::new(),
     };
-    let mut subscriptions = Vec::new();
+    let (mut subscriptions, mut unsent) = (Vec::new(), Vec::new());
     if let Some(Known { record, open, .. }) = known {
         client.outbox.open = open.iter().map(|(open, _)| *open).collect();
         (client.outbox.cursor, client.outbox.state) = (record.cursor, State::Behind);
         client.inbound.resume(record.received);
         (subscriptions, welcome.open) = (record.subscriptions, open);
+        unsent = record.extension.replays;
     }
     connection.session.borrow_mut().client = Some(Box::new(client));
     for (filter, options) in &subscriptions {
@@ -327,8 +360,13 @@ fn enter(
             return Err(CloseReason::told(code, why));
         }
     }
+    connection.with_client(|client| retained::resume(client, &unsent));
     persistence::save(connection, conn, Some(After::Welcome(Box::new(welcome))));
     Ok(())
+}
+
+fn can_resume(record: &Record) -> bool {
+    record.expiry_s > 0 && !is_over(record)
 }
 
 fn is_over(record: &Record) -> bool {

@@ -16,12 +16,12 @@ use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 use crate::connection::scram::Scram;
 use crate::connection::{Connection, Local, WithClient};
 use crate::connection::{connect, scram};
-use crate::consume::{encoder, outbox, shared, subscribe};
+use crate::consume::{encoder, outbox, retained, shared, subscribe};
 use crate::error::{CloseReason, in_connack};
 use crate::front::count;
 use crate::publish;
 use crate::publish::outcomes::{Kind, Told};
-use crate::publish::storing;
+use crate::publish::{retain, storing};
 use crate::session::client::{Client, Options};
 use crate::session::persistence;
 
@@ -97,6 +97,22 @@ impl Session {
         }
     }
 
+    /// Retained messages are being written or read. Only packets that can [join](Self::can_join) that work are handled.
+    pub(crate) fn has_barrier(&self) -> bool {
+        self.client
+            .as_ref()
+            .is_some_and(|client| client.inbound.deferred.is_some() || client.replays.is_active())
+    }
+
+    fn can_join(&self, packet: &Packet<'_>) -> bool {
+        self.client.as_ref().is_none_or(|client| match packet {
+            Packet::Publish(_) => !client.replays.is_active(),
+            Packet::Subscribe(_) => client.inbound.deferred.is_none(),
+            Packet::PubAck(_) | Packet::PubRec(_) | Packet::PubRel(_) | Packet::PubComp(_) => true,
+            _ => false,
+        })
+    }
+
     pub(crate) fn is_busy(&self) -> bool {
         let is_full = self
             .client
@@ -146,7 +162,14 @@ fn packets(
             )
         };
         let (is_known, max_payload) = (max_payload.is_some(), max_payload.unwrap_or_default());
+        let has_barrier = connection.session.borrow().has_barrier();
         let (packet, len) = match parse(&data[used..], version, max_packet_bytes) {
+            Ok(Parsed::Packet(packet, _))
+                if has_barrier && !connection.session.borrow().can_join(&packet) =>
+            {
+                break;
+            }
+            Err(_) if has_barrier => break,
             Ok(Parsed::Packet(packet, len)) => (packet, len),
             Ok(Parsed::Incomplete { total }) => {
                 needs = total;
@@ -160,6 +183,12 @@ fn packets(
             Err(error) => {
                 let mut session = connection.session.borrow_mut();
                 session.version = session.version.or(error.version);
+                if error.code == ReasonCode::PACKET_TOO_LARGE {
+                    return Err(CloseReason::told(
+                        error.code,
+                        format!("packet exceeds mqtt.max_packet ({max_packet_bytes} bytes)"),
+                    ));
+                }
                 return Err(error.into());
             }
         };
@@ -169,7 +198,9 @@ fn packets(
                 let why = "only AUTH is allowed before CONNACK";
                 return Err(CloseReason::told(ReasonCode::PROTOCOL_ERROR, why));
             }
-            (Packet::Publish(message), Some(version)) if publish::is_plain(message, max_payload) => {
+            (Packet::Publish(message), Some(version))
+                if !has_barrier && publish::is_plain(message, max_payload) =>
+            {
                 let bounds = (version, max_packet_bytes, max_payload);
                 used = publish::run(connection, conn, (data, shared), (used, len), message, bounds)?;
                 continue;
@@ -198,7 +229,9 @@ fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<
                 let most = connection.local.front.config.load().max_session_expiry_s;
                 let is_raised = connection.with_client(|client| {
                     let is_raised = client.expiry_s == 0 && expiry_s > 0;
-                    client.expiry_s = expiry_s.min(most);
+                    if !is_raised {
+                        client.expiry_s = expiry_s.min(most);
+                    }
                     is_raised
                 });
                 if is_raised == Some(true) {
@@ -217,9 +250,15 @@ fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
     let then = {
         let mut session = connection.session.borrow_mut();
+        if session.step.is_none() {
+            session.step = session
+                .client
+                .as_mut()
+                .and_then(|client| retained::next_step(connection, conn, client));
+        }
         let Some(step) = &mut session.step else {
             // Whoever answers the client wakes the connection.
-            return if session.is_busy() {
+            return if session.is_busy() || session.has_barrier() {
                 Poll::Pending
             } else {
                 Poll::Ready(())
@@ -246,7 +285,7 @@ pub(crate) fn told(local: &Rc<Local>, told: &[Told]) {
         match ticket.kind {
             Kind::Inbound => storing::told(&pair.connection, &pair.conn, ticket.number, result),
             Kind::Record => persistence::told(&pair.connection, &pair.conn, result),
-            Kind::Cleared => storing::cleared(&pair.connection, &pair.conn, ticket.number, result),
+            Kind::Cleared | Kind::Retained => retain::written(&pair.connection, &pair.conn, *ticket, result),
         }
     }
 }
@@ -277,6 +316,9 @@ pub(crate) fn pick(
         .ok()
         .and_then(|session| session.client.as_deref());
     let Some(client) = client else { return Picked::All };
+    if client.overlaps.is_redundant(run.subject, id) {
+        return Picked::Written(0);
+    }
     if let Some(live) = &mut *client.live.borrow_mut()
         && live.len() < MAX_LIVE
     {
@@ -330,6 +372,18 @@ pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         return connection.close(CloseReason::WriteDeadline);
     }
     connection.watch_write(conn.id());
+    let has_unsaved = connection.with_client(|client| {
+        client
+            .saved
+            .deadline
+            .take_if(|deadline| *deadline <= now)
+            .is_some()
+            && std::mem::take(&mut client.outbox.acks) > 0
+    });
+    if has_unsaved == Some(true) {
+        persistence::save(connection, conn, None);
+        connection.local.own.batch.borrow_mut().send();
+    }
     if now >= connection.session.borrow().next_look {
         look(connection, conn, now);
     }
@@ -340,7 +394,13 @@ pub(crate) fn look(connection: &Connection, conn: &Rc<Conn>, now: Instant) {
     let (is_waiting, last_inbound, patience) = {
         let session = connection.session.borrow();
         let patience = session.client.as_ref().map(|client| client.patience);
-        (session.step.is_some(), session.last_inbound, patience)
+        // The client's pings are not read while the broker waits.
+        let last_inbound = if session.has_barrier() {
+            now
+        } else {
+            session.last_inbound
+        };
+        (session.step.is_some(), last_inbound, patience)
     };
     let next = match patience {
         // A password may wait for its check, and streams for their leader.

@@ -4,23 +4,18 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
-use mainstem_core::subject;
 use mainstem_net::Accepted;
 use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, Place};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use wire_mqtt::Version;
 
 use crate::admin::clients;
 use crate::connection::dispatch::Session;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::Way;
+use crate::consume::message::is_of_log;
 use crate::front::Front;
-use crate::session::client::{Alias, Subjects, is_wild};
 use crate::session::persistence;
 use crate::session::record::Record;
 use crate::session::store::{SESSIONS, session_subject};
@@ -179,54 +174,15 @@ impl Front {
         Record::decode(&stored.ok()??.payload)
     }
 
-    /// Hands out the retained messages that match a filter, as PUBLISH packets of MQTT 5 with QoS 0. It waits where `to` is full.
-    ///
-    /// # Errors
-    /// They can not be read.
-    #[crate::boxed]
-    pub async fn retained(
-        &self,
-        account: &str,
-        filters: &[String],
-        to: &mpsc::Sender<Bytes>,
-    ) -> Result<(), Error> {
-        let Some(store) = self.store_for(account) else {
-            return Ok(());
-        };
-        let shelf = store.shelf(&self.node.accounts.get_or_create(account)).await?;
-        let principal = principal(Arc::clone(&shelf.account));
-        let way = Way {
-            retain: true,
-            ..Way::default()
-        };
-        for filter in filters {
-            let Some(subjects) = Subjects::of(filter, subject::MAX_TOKENS) else {
-                continue;
-            };
-            let wild = is_wild(filter);
-            let mut so_far = None;
-            loop {
-                let (messages, piece) = store.retained(&shelf, &subjects.filters, so_far.as_ref()).await?;
-                for message in messages {
-                    let mut packet = Vec::new();
-                    let encoded = message.encode(
-                        &principal,
-                        &mut packet,
-                        (Version::V5, Alias::None),
-                        &way,
-                        (0, false),
-                    );
-                    let is_hidden = wild && message.subject.first() == Some(&b'$');
-                    if encoded.is_ok() && !is_hidden && to.send(packet.into()).await.is_err() {
-                        return Ok(());
-                    }
-                }
-                if !piece.is_cut {
-                    break;
-                }
-                so_far = Some(piece);
-            }
-        }
-        Ok(())
+    /// Whether a session has acknowledged all its messages up to the sequence `last`.
+    pub async fn has_delivered(&self, account: &str, client_id: &str, last: u64) -> bool {
+        self.record(account, client_id).await.is_some_and(|record| {
+            let is_read = record.cursor > last || record.stored_filters().next().is_none();
+            is_read
+                && record
+                    .open
+                    .iter()
+                    .all(|open| !is_of_log(open.seq) || open.seq > last)
+        })
     }
 }

@@ -34,6 +34,7 @@ use crate::consume::shared::Arrived;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
+use crate::session::store::Store;
 
 pub(crate) type Connection = mainstem_front::Connection<Session>;
 /// The front on one worker.
@@ -68,6 +69,30 @@ impl Default for Own {
             watchers: Watchers::default(),
         }
     }
+}
+
+/// Runs `work` on the store's runtime while the connection goes on, and then `then` on its worker: with `None` if it is closed.
+pub(crate) fn spawn_then<T: Send + 'static>(
+    store: &Store,
+    (connection, conn): (&Connection, &Rc<Conn>),
+    work: impl Future<Output = T> + Send + 'static,
+    then: impl FnOnce(Option<(&Connection, &Rc<Conn>)>, T) + Send + 'static,
+) {
+    let (node, worker, conn) = (
+        Arc::clone(&store.node),
+        connection.local.worker.index(),
+        conn.id(),
+    );
+    store.runtime.spawn(async move {
+        let result = work.await;
+        node.call(worker, move |worker| {
+            let Some(local) = Local::current() else { return };
+            let pair = local.pair(conn).filter(|pair| !pair.connection.is_closing());
+            then(pair.as_ref().map(|pair| (&*pair.connection, &pair.conn)), result);
+            local.own.batch.borrow_mut().send();
+            worker.finish_batch();
+        });
+    });
 }
 
 /// What sessions add to a connection.
@@ -131,7 +156,7 @@ impl mainstem_front::Session for Session {
     }
 
     fn is_paused(&self) -> bool {
-        self.is_busy()
+        self.is_busy() || self.has_barrier()
     }
 
     fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {

@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_message::{mqtt, reply};
+use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::StoredMessage;
 use wire_mqtt::{Property, QoS, Version, encode};
 
@@ -88,6 +89,35 @@ impl Message {
             properties: decoded.properties,
             payload: stored.payload.clone(),
         }
+    }
+
+    /// Encodes what is needed to resend a retained message.
+    pub(crate) fn to_copy(&self) -> Vec<u8> {
+        let mut out = vec![self.qos as u8];
+        out.put_bytes(&self.subject);
+        out.put_bytes(&self.topic);
+        out.put_bytes(self.reply.as_deref().unwrap_or_default());
+        out.put_varint(self.expires_at_ms.unwrap_or(0));
+        out.put_bytes(&self.properties);
+        out.put_bytes(&self.payload);
+        out
+    }
+
+    pub(crate) fn from_copy(seq: u64, copy: &[u8]) -> Result<Self, Truncated> {
+        let mut reader = Reader::new(copy);
+        Ok(Self {
+            seq,
+            was_retained: true,
+            is_retained: true,
+            publisher: None,
+            qos: QoS::from_bits(reader.u8()?).ok_or(Truncated)?,
+            subject: reader.bytes()?.into(),
+            topic: reader.bytes()?.into(),
+            reply: Some(reader.bytes()?.to_vec()).filter(|reply| !reply.is_empty()),
+            expires_at_ms: Some(reader.varint()?).filter(|at_ms| *at_ms > 0),
+            properties: reader.bytes()?.into(),
+            payload: Bytes::copy_from_slice(reader.bytes()?),
+        })
     }
 
     pub(crate) fn is_expired(&self) -> bool {

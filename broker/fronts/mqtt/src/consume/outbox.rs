@@ -3,12 +3,14 @@
 use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
 use wire_mqtt::{QoS, ReasonCode, encode};
 
 use crate::connection::{Connection, WithClient};
-use crate::consume::message::{Message, Undeliverable, Way, is_of_log};
+use crate::consume::filter_index::FilterIndex;
+use crate::consume::message::{Message, OF_SHARED, Undeliverable, Way, is_of_log};
 use crate::consume::shared::{self, Held};
 use crate::consume::{backlog, retained};
 use crate::front::count;
@@ -19,6 +21,8 @@ use crate::session::store::Again;
 
 /// Acknowledgements that may be forgotten with the process: so many messages come again.
 const UNSAVED: u32 = 64;
+/// Fewer acknowledgements are written after this time.
+const SAVE_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Outbox {
@@ -32,7 +36,7 @@ pub(crate) struct Outbox {
     /// The first message of the stream that is neither open nor queued, nor done with.
     pub(crate) cursor: u64,
     /// Acknowledged since the session was saved.
-    acks: u32,
+    pub(crate) acks: u32,
     /// Subscriptions that began while the log was read, and the last message before each.
     pub(crate) begun: HashMap<Box<str>, u64, foldhash::fast::RandomState>,
     /// What is being read was asked for without one of them.
@@ -64,6 +68,10 @@ impl Outbox {
     /// Messages that wait here.
     pub(crate) fn queued(&self) -> usize {
         self.queue.len()
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        matches!(self.state, State::Behind | State::Reading)
     }
 
     fn has_room(&self) -> bool {
@@ -145,7 +153,7 @@ pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Mess
         if outbox.queue.len() >= most {
             (outbox.state, outbox.cursor) = (State::Behind, message.seq);
             // The log keeps what sessions with a record wait for.
-            is_new_record = !std::mem::replace(&mut client.saved.is_kept, true);
+            is_new_record = !std::mem::replace(&mut client.saved.is_kept, true) || client.saved.is_stale;
             return false;
         }
         outbox.cursor = message.seq + 1;
@@ -158,15 +166,6 @@ pub(crate) fn offer(connection: &Connection, conn: &Rc<Conn>, message: &Arc<Mess
     if is_new_record {
         persistence::save(connection, conn, None);
     }
-}
-
-/// A retained message for a new subscription.
-pub(crate) fn offer_retained(connection: &Connection, conn: &Rc<Conn>, message: Message, way: Way) {
-    if way.qos == QoS::AtMostOnce {
-        return write(connection, conn, &message, &way, 0, false);
-    }
-    connection.with_client(|client| client.outbox.queue.push_back((Arc::new(message), way)));
-    pump(connection, conn);
 }
 
 /// Sends what waits, as far as the client takes it.
@@ -185,6 +184,10 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
             }
             let (message, way) = outbox.queue.pop_front()?;
             let id = outbox.next_id();
+            if message.is_retained {
+                client.replays.dequeued(&message);
+                client.replays.sent(id, &message);
+            }
             if let (Some(shares), Some(held)) = (&mut client.shares, &way.share) {
                 shares.opened(id, held);
             }
@@ -206,13 +209,19 @@ pub(crate) fn pump(connection: &Connection, conn: &Rc<Conn>) {
         };
         if message.is_expired() {
             count(&connection.local.front.counts.expired);
-            connection.with_client(|client| client.outbox.open.pop_back());
+            connection.with_client(|client| {
+                client.outbox.open.pop_back();
+                client.replays.settled(id);
+            });
             shared::done(connection, id);
         } else if is_saved_first {
             persistence::save(connection, conn, Some(After::Deliver { message, way, id }));
         } else {
             write(connection, conn, &message, &way, id, false);
         }
+    }
+    if connection.with_client(|client| client.replays.activate()) == Some(true) {
+        connection.wake();
     }
     let is_due = |client: &mut Client| {
         let outbox = &client.outbox;
@@ -245,6 +254,7 @@ pub(crate) fn write(
             if written.is_err() {
                 client.own_aliases.get_mut().take_back(&message.topic, alias);
                 client.outbox.open.retain(|open| open.id != id);
+                client.replays.settled(id);
             }
             written
         });
@@ -273,6 +283,11 @@ pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
         };
         outbox.open.remove(at);
         outbox.acks += 1;
+        client.replays.settled(id);
+        if client.expiry_s > 0 && client.saved.deadline.is_none() {
+            let deadline = *client.saved.deadline.insert(Instant::now() + SAVE_DELAY);
+            connection.local.timers.schedule(deadline, conn.id());
+        }
         let is_due = client.saved.is_kept && outbox.acks >= UNSAVED;
         if is_due {
             outbox.acks = 0;
@@ -284,7 +299,6 @@ pub(crate) fn acknowledged(connection: &Connection, conn: &Rc<Conn>, id: u16) {
     }
     shared::done(connection, id);
     pump(connection, conn);
-    retained::read_on(connection, conn);
 }
 
 /// PUBREC: the client has a message of QoS 2.
@@ -312,19 +326,37 @@ pub(crate) fn received(connection: &Connection, conn: &Rc<Conn>, id: u16, code: 
 
 /// Sends again what the client has not acknowledged.
 pub(crate) fn send_again(connection: &Connection, conn: &Rc<Conn>, open: &[Again]) {
+    if open.is_empty() {
+        return;
+    }
+    // The record holds neither the retain flag nor the subscription identifiers of a delivery.
+    let subscriptions = [false, true].map(|are_shared| {
+        let wanted = connection
+            .with_client(|client| retained::subscriptions(client, are_shared))
+            .unwrap_or_default();
+        (
+            FilterIndex::new(wanted.iter().map(|(filters, _)| filters)),
+            wanted,
+        )
+    });
     for (open, message) in open {
         if let Some(message) = message {
             let checked = connection.with_client(|client| {
+                if message.is_retained {
+                    client.replays.sent(open.id, message);
+                }
                 let group = shared::permitting_group(client, message);
                 (message.check(&client.principal, group.as_deref()).is_ok(), group)
             });
             let (is_deliverable, group) = checked.unwrap_or_default();
             if is_deliverable || open.qos != QoS::ExactlyOnce {
+                let (index, wanted) = &subscriptions[usize::from(open.seq & OF_SHARED != 0)];
+                let way = retained::way_of(message, wanted, index).unwrap_or_default();
                 let way = Way {
                     qos: open.qos,
-                    retain: message.is_retained,
+                    retain: way.retain || message.is_retained,
                     group,
-                    ..Way::default()
+                    ..way
                 };
                 write(connection, conn, message, &way, open.id, true);
                 continue;

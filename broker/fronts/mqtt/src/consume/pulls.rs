@@ -2,15 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a request stands, and how much later it is taken for lost if nobody says that it is over.
-pub(crate) const STANDS: Duration = Duration::from_secs(60);
-const LATE: Duration = Duration::from_secs(10);
+/// How long a request stands. A link can lose requests and deliveries, so a busy member renews its requests sooner.
+const IDLE_EXPIRY: Duration = Duration::from_secs(60);
+const BUSY_EXPIRY: Duration = Duration::from_secs(5);
+/// A request counts as lost this long after its expiry.
+const LATE: Duration = Duration::from_secs(2);
 
 /// Requests that stand, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     standing: Vec<Request>,
     last: u64,
+    /// No message has arrived since the last request.
+    is_idle: bool,
 }
 
 #[derive(Debug)]
@@ -18,15 +22,19 @@ struct Request {
     number: u64,
     /// Messages that did not come yet.
     left: u64,
-    since: Instant,
+    lost_at: Instant,
 }
 
 impl Requests {
     /// Messages that are still to come.
     pub(crate) fn asked(&mut self) -> u64 {
-        self.standing
-            .retain(|request| request.since.elapsed() < STANDS + LATE);
+        self.standing.retain(|request| Instant::now() < request.lost_at);
         self.standing.iter().map(|request| request.left).sum()
+    }
+
+    /// The expiry of the next request.
+    pub(crate) fn expiry(&self) -> Duration {
+        if self.is_idle { IDLE_EXPIRY } else { BUSY_EXPIRY }
     }
 
     /// Asks for so many more. Returns the request's number.
@@ -35,13 +43,15 @@ impl Requests {
         self.standing.push(Request {
             number: self.last,
             left: messages,
-            since: Instant::now(),
+            lost_at: Instant::now() + self.expiry() + LATE,
         });
+        self.is_idle = true;
         self.last
     }
 
     /// One more message of a request came. After a change of the leader more may come than were asked for.
     pub(crate) fn came(&mut self, number: u64) {
+        self.is_idle = false;
         if let Some(request) = self.standing.iter_mut().find(|request| request.number == number) {
             request.left -= 1;
             if request.left == 0 {
@@ -58,6 +68,7 @@ impl Requests {
     /// Nothing more comes of any.
     pub(crate) fn clear(&mut self) {
         self.standing.clear();
+        self.is_idle = false;
     }
 }
 

@@ -1,120 +1,329 @@
 //! Retained messages for new subscriptions.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_routing::is_transient;
+use mainstem_streams::Error;
 use mainstem_streams::table::Page;
-use wire_mqtt::ReasonCode;
+use tokio::time::{Instant, sleep};
+use wire_mqtt::QoS;
 
 use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::{Message, Way};
+use crate::consume::message::{Message, OF_RETAINED, Way};
 use crate::consume::outbox;
 use crate::error::{CloseReason, code_of};
 use crate::session::client::{Client, Options};
+use crate::session::persistence;
+use crate::session::store::RETAINED;
 
-/// With more waiting for the client, no further ones are read; and how often that is looked at.
+/// The next page is read when no more than this waits for the socket.
 const WAITING_BYTES: usize = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
 /// With more retained messages queued for a client, those of its new subscriptions are read later.
 const MAX_QUEUED_BYTES: usize = 8 << 20;
+/// The total size of the unacknowledged retained messages that a session record holds.
+const MAX_COPIED_BYTES: usize = 32 << 10;
+/// How long a read waits for an election.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A subscription whose retained messages are wanted.
 pub(crate) type Wanted = (Vec<Vec<u8>>, Options);
 
-/// Sends the retained messages of new subscriptions, now or when the client has caught up.
-pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
-    let is_behind = connection.with_client(|client| {
-        let renewed: HashSet<_> = wanted.iter().map(|(filters, _)| filters).collect();
-        client.retained.retain_mut(|(earlier, _)| {
-            earlier.retain(|(filters, _)| !renewed.contains(filters));
-            !earlier.is_empty()
-        });
-        let queued = client
-            .outbox
-            .queue
-            .iter()
-            .filter(|(message, _)| message.is_retained);
-        queued.map(|(message, _)| message.size_bytes()).sum::<usize>() > MAX_QUEUED_BYTES
-    });
-    if is_behind != Some(true) {
-        return look_up(connection, wanted, None);
-    }
-    connection.with_client(|client| client.retained.push((wanted, Page::default())));
-    connection.session.borrow_mut().step = Some(Step::next_turn(Box::new(|_, _| Ok(()))));
+/// The retained messages of one SUBSCRIBE.
+#[derive(Clone)]
+struct Replay {
+    wanted: Vec<Wanted>,
+    /// The next sequence to read; 0 before the first page.
+    next: u64,
+    /// Later values reach the subscriptions as ordinary messages. An estimate before the first page.
+    last: u64,
+    /// It began on an earlier connection, which may have sent its QoS 0 messages.
+    is_resumed: bool,
 }
 
-/// Sends the retained messages, a piece after the other. `so_far`: the last piece.
-fn look_up(connection: &Connection, wanted: Vec<Wanted>, so_far: Option<(Page, Rc<Conn>)>) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    let (Some(shelf), Some(store)) = (shelf, connection.local.front.store()) else {
-        return;
-    };
-    let filters: Vec<Vec<u8>> = wanted.iter().flat_map(|(filters, _)| filters).cloned().collect();
-    connection.session.borrow_mut().step = Some(Step::new(async move {
-        if let Some((_, conn)) = &so_far {
-            while conn.pending_bytes() > WAITING_BYTES && !conn.is_closed() {
-                tokio::time::sleep(PAUSE).await;
+/// A client's retained messages, from SUBSCRIBE to their acknowledgement.
+#[derive(Default)]
+pub(crate) struct Replays {
+    /// Being read, in order. The client's other packets wait.
+    active: VecDeque<Replay>,
+    /// Continued once the queued messages are sent.
+    postponed: Vec<Replay>,
+    /// The sequences in the outbox's queue, in its order.
+    queued: VecDeque<(Replay, VecDeque<u64>)>,
+    queued_bytes: usize,
+    unacknowledged: Vec<(u16, Arc<Message>)>,
+}
+
+impl Replays {
+    pub(crate) fn is_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    /// Continues a postponed replay if the client has caught up, and returns whether it did.
+    pub(crate) fn activate(&mut self) -> bool {
+        if self.postponed.is_empty() || self.is_active() || !self.queued.is_empty() {
+            return false;
+        }
+        self.active.extend(self.postponed.pop());
+        true
+    }
+
+    /// The oldest queued message has left the outbox's queue.
+    pub(crate) fn dequeued(&mut self, message: &Message) {
+        self.queued_bytes = self.queued_bytes.saturating_sub(message.size_bytes());
+        if let Some((_, sequences)) = self.queued.front_mut() {
+            sequences.pop_front();
+            if sequences.is_empty() {
+                self.queued.pop_front();
             }
         }
-        // A deferred request has no piece to continue from.
-        let so_far = so_far.map(|(piece, _)| piece).filter(|piece| piece.is_cut);
-        let reading = store.runtime.clone();
-        let found = reading.spawn(async move { store.retained(&shelf, &filters, so_far.as_ref()).await });
-        let found = found.await;
+    }
+
+    pub(crate) fn sent(&mut self, id: u16, message: &Arc<Message>) {
+        if message.size_bytes() <= MAX_COPIED_BYTES {
+            self.unacknowledged.push((id, Arc::clone(message)));
+        }
+    }
+
+    pub(crate) fn settled(&mut self, id: u16) {
+        self.unacknowledged.retain(|(other, _)| *other != id);
+    }
+
+    pub(crate) fn cancel(&mut self, is_cancelled: impl Fn(&Vec<Vec<u8>>) -> bool) {
+        self.postponed.retain_mut(|replay| {
+            replay.wanted.retain(|(filters, _)| !is_cancelled(filters));
+            !replay.wanted.is_empty()
+        });
+    }
+
+    /// What a later connection has to [`resume`].
+    pub(crate) fn unsent(&self) -> Vec<(Vec<u8>, u64, u64)> {
+        let queued = self
+            .queued
+            .iter()
+            .filter_map(|(replay, sequences)| Some((replay, *sequences.front()?)));
+        let unread = self
+            .active
+            .iter()
+            .chain(&self.postponed)
+            .map(|replay| (replay, replay.next.max(1)));
+        let mut ranges = BTreeMap::new();
+        for (replay, next) in queued.chain(unread).filter(|(replay, next)| *next <= replay.last) {
+            let durable = replay
+                .wanted
+                .iter()
+                .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+            for filter in durable.filter_map(|(filters, _)| filters.first()) {
+                let (first, last) = ranges.entry(filter).or_insert((next, replay.last));
+                (*first, *last) = (next.min(*first), replay.last.max(*last));
+            }
+        }
+        ranges
+            .into_iter()
+            .map(|(filter, (first, last))| (filter.clone(), first, last))
+            .collect()
+    }
+
+    pub(crate) fn copies(&self) -> Vec<(u64, Vec<u8>)> {
+        let mut bytes = 0;
+        let copies = self
+            .unacknowledged
+            .iter()
+            .map(|(_, message)| (message.seq, message.to_copy()));
+        copies
+            .take_while(|(_, copy)| {
+                bytes += copy.len();
+                bytes <= MAX_COPIED_BYTES
+            })
+            .collect()
+    }
+}
+
+/// Sends the retained messages of new subscriptions after their SUBACK.
+pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
+    let Some(store) = connection.local.front.store() else {
+        return;
+    };
+    connection.with_client(|client| {
+        let last = store
+            .streams
+            .ends(&client.principal.account().name, RETAINED.name)
+            .map_or(0, |ends| ends.last_seq);
+        if !client.replays.is_active() && client.replays.postponed.is_empty() {
+            client.live.replace(Some(HashSet::new()));
+        }
+        client.replays.active.push_back(Replay {
+            wanted,
+            next: 0,
+            last,
+            is_resumed: false,
+        });
+    });
+}
+
+/// Continues what an earlier connection left [unsent](Replays::unsent), for the subscriptions that still exist.
+pub(crate) fn resume(client: &mut Client, unsent: &[(Vec<u8>, u64, u64)]) {
+    if unsent.is_empty() {
+        return;
+    }
+    let ranges: HashMap<_, _> = unsent
+        .iter()
+        .map(|(filter, next, last)| (filter, (*next, *last)))
+        .collect();
+    let mut replays: BTreeMap<_, Vec<Wanted>> = BTreeMap::new();
+    for wanted in subscriptions(client, false) {
+        if let Some(range) = wanted.0.first().and_then(|filter| ranges.get(filter)).copied() {
+            replays.entry(range).or_default().push(wanted);
+        }
+    }
+    for ((next, last), wanted) in replays {
+        client.live.get_mut().get_or_insert_default();
+        client.replays.postponed.push(Replay {
+            wanted,
+            next,
+            last,
+            is_resumed: true,
+        });
+    }
+}
+
+/// The client's shared or unshared subscriptions with QoS 1 or 2.
+pub(crate) fn subscriptions(client: &Client, are_shared: bool) -> Vec<Wanted> {
+    let durable = client
+        .subscriptions
+        .iter()
+        .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+    durable
+        .filter_map(|(filter, options)| {
+            let subjects = options.subjects(filter)?;
+            (subjects.group.is_some() == are_shared).then_some((subjects.filters, *options))
+        })
+        .collect()
+}
+
+/// The step that reads and sends the next page, if one is due.
+pub(crate) fn next_step(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) -> Option<Step> {
+    let replays = &mut client.replays;
+    if !replays.is_active() || client.saved.holds_answers() {
+        return None;
+    }
+    let (Some(shelf), Some(store)) = (client.shelf.clone(), connection.local.front.store()) else {
+        replays.active.clear();
+        return None;
+    };
+    let replay = replays.active.pop_front()?;
+    if replay.next == 0 {
+        let renewed: HashSet<_> = replay.wanted.iter().map(|(filters, _)| filters).collect();
+        replays.cancel(|filters| renewed.contains(filters));
+    }
+    if replays.queued_bytes > MAX_QUEUED_BYTES {
+        replays.postponed.push(replay);
+        return Some(Step::next_turn(Box::new(|_, _| Ok(()))));
+    }
+    let filters: Vec<Vec<u8>> = replay
+        .wanted
+        .iter()
+        .flat_map(|(filters, _)| filters)
+        .cloned()
+        .collect();
+    let so_far = (replay.next > 0).then(|| Page {
+        next: replay.next,
+        last_seq: replay.last,
+        ..Page::default()
+    });
+    replays.active.push_front(replay);
+    let conn = Rc::clone(conn);
+    Some(Step::new(async move {
+        while so_far.is_some() && conn.pending_bytes() > WAITING_BYTES && !conn.is_closed() {
+            sleep(PAUSE).await;
+        }
+        let read = store.runtime.clone().spawn(async move {
+            let deadline = Instant::now() + READ_TIMEOUT;
+            loop {
+                match store.retained(&shelf, &filters, so_far.as_ref()).await {
+                    Err(error) if is_transient(&error) && Instant::now() < deadline => {
+                        sleep(RETRY_DELAY).await
+                    }
+                    found => return found,
+                }
+            }
+        });
+        let found = read.await.unwrap_or(Err(Error::NotAvailable));
         let then: Then = Box::new(move |connection, conn| {
-            let (messages, piece) = match found {
-                Ok(Ok(found)) => found,
-                Ok(Err(error)) => return Err(CloseReason::told(code_of(&error), error.to_string())),
-                Err(_) => return Err(CloseReason::code(ReasonCode::UNSPECIFIED_ERROR)),
-            };
-            let index = FilterIndex::new(wanted.iter().map(|(filters, _)| filters));
-            for message in messages {
-                let is_older = |client: &mut Client| {
-                    let live = client.live.get_mut().as_ref();
-                    live.is_some_and(|live| live.contains(&message.subject))
-                };
-                let way = way_of(&message, &wanted, &index)
-                    .filter(|_| connection.with_client(is_older) == Some(false));
-                if let Some(way) = way {
-                    outbox::offer_retained(connection, conn, message, way);
-                }
-            }
-            let is_waiting = connection.with_client(|client| client.outbox.queued() > 0) == Some(true);
-            if piece.is_cut && !is_waiting {
-                look_up(connection, wanted, Some((piece, Rc::clone(conn))));
-                return Ok(());
-            }
-            connection.with_client(|client| {
-                if piece.is_cut {
-                    client.retained.push((wanted, piece));
-                } else if client.retained.is_empty() {
-                    client.live.take();
-                }
-            });
-            read_on(connection, conn);
+            let (messages, page) =
+                found.map_err(|error| CloseReason::told(code_of(&error), error.to_string()))?;
+            send(connection, conn, messages, &page);
             Ok(())
         });
         then
-    }));
+    }))
 }
 
-/// Goes on with retained messages when the client has been sent those before.
-pub(crate) fn read_on(connection: &Connection, conn: &Rc<Conn>) {
-    let next = connection.with_client(|client| match client.outbox.queued() {
-        0 => client.retained.pop(),
-        _ => None,
-    });
-    if let Some((wanted, piece)) = next.flatten() {
-        look_up(connection, wanted, Some((piece, Rc::clone(conn))));
+fn send(connection: &Connection, conn: &Rc<Conn>, messages: Vec<Message>, page: &Page) {
+    let taken = connection.with_client(|client| take_page(client, messages, page));
+    let Some((at_most_once, needs_saving)) = taken.flatten() else {
+        return;
+    };
+    for (message, way) in at_most_once {
+        outbox::write(connection, conn, &message, &way, 0, false);
+    }
+    outbox::pump(connection, conn);
+    if needs_saving {
+        persistence::save(connection, conn, None);
     }
 }
 
-/// How a retained message goes to a client that has just subscribed.
-fn way_of(message: &Message, wanted: &[Wanted], index: &FilterIndex) -> Option<Way> {
+/// Queues the QoS 1 and 2 messages of a page. Returns the others, and whether the session's record does not cover the page.
+fn take_page(
+    client: &mut Client,
+    messages: Vec<Message>,
+    page: &Page,
+) -> Option<(Vec<(Message, Way)>, bool)> {
+    let (replays, live) = (&mut client.replays, client.live.get_mut());
+    let mut replay = replays.active.pop_front()?;
+    let index = FilterIndex::new(replay.wanted.iter().map(|(filters, _)| filters));
+    let (at_most_once, mut durable): (Vec<_>, Vec<_>) = messages
+        .into_iter()
+        .filter(|message| !live.as_ref().is_some_and(|live| live.contains(&message.subject)))
+        .filter_map(|message| way_of(&message, &replay.wanted, &index).map(|way| (message, way)))
+        .filter(|(_, way)| !replay.is_resumed || way.qos != QoS::AtMostOnce)
+        .partition(|(_, way)| way.qos == QoS::AtMostOnce);
+    if durable.len() as u64 > client.outbox.room() {
+        // In this order, one sequence describes what remains.
+        durable.sort_by_key(|(message, _)| message.seq);
+    }
+    let sequences: VecDeque<_> = durable
+        .iter()
+        .map(|(message, _)| message.seq & !OF_RETAINED)
+        .collect();
+    let needs_saving = client.expiry_s > 0 && sequences.iter().any(|seq| *seq > replay.last);
+    (replay.next, replay.last) = (page.next, page.last_seq);
+    for (message, way) in durable {
+        replays.queued_bytes += message.size_bytes();
+        client.outbox.wait(Arc::new(message), way);
+    }
+    if !sequences.is_empty() {
+        replays.queued.push_back((replay.clone(), sequences));
+    }
+    if page.is_cut {
+        replays.postponed.push(replay);
+    }
+    if !replays.is_active() {
+        replays.active.shrink_to_fit();
+        live.take_if(|_| replays.postponed.is_empty());
+    }
+    Some((at_most_once, needs_saving))
+}
+
+/// How a message goes to a client with these subscriptions.
+pub(crate) fn way_of(message: &Message, wanted: &[Wanted], index: &FilterIndex) -> Option<Way> {
     let is_special = message.subject.first() == Some(&b'$');
     let mut way: Option<Way> = None;
     for position in index.matching(&message.subject) {

@@ -15,7 +15,7 @@ use wire_mqtt::QoS;
 use crate::connection::{Connection, Local, WithClient};
 use crate::consume::message::{Message, OF_SHARED, Way};
 use crate::consume::outbox;
-use crate::consume::pulls::{Requests, STANDS, request_of};
+use crate::consume::pulls::{Requests, request_of};
 use crate::session::client::{Client, Options};
 use crate::session::store::{MESSAGES, Store};
 
@@ -37,6 +37,8 @@ pub(crate) struct Shares {
     joined: Vec<Share>,
     /// What is under way to the client, by packet id.
     open: HashMap<u16, Held, foldhash::fast::RandomState>,
+    /// Those whose [claims](super::claims) are being written.
+    pub(super) claiming: Vec<u16>,
 }
 
 struct Share {
@@ -51,8 +53,8 @@ struct Share {
 /// A delivery of a group's consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
-    consumer: Arc<str>,
-    seq: u64,
+    pub(super) consumer: Arc<str>,
+    pub(super) seq: u64,
     consumer_seq: u64,
     delivered: u64,
 }
@@ -162,7 +164,7 @@ pub(crate) fn ask(connection: &Connection) {
             }
             let request = PullRequest {
                 batch: each - asked,
-                expires_ns: STANDS.as_nanos() as u64,
+                expires_ns: share.requests.expiry().as_nanos() as u64,
                 reply: format!("{}.{}", share.inbox, share.requests.add(each - asked)).into(),
                 ..PullRequest::default()
             };
@@ -357,6 +359,21 @@ pub(crate) fn permitting_group(client: &Client, message: &Message) -> Option<Arc
     groups.find(|group| message.check(&client.principal, Some(group)).is_ok())
 }
 
+/// The QoS 2 deliveries that are not yet known to be this session's, with their consumers.
+pub(crate) fn unclaimed(client: &Client) -> Vec<(u16, Box<str>)> {
+    let Some(shares) = &client.shares else {
+        return Vec::new();
+    };
+    let exactly_once = client
+        .outbox
+        .open
+        .iter()
+        .filter(|open| open.qos == QoS::ExactlyOnce);
+    exactly_once
+        .filter_map(|open| Some((open.id, Box::from(&*shares.open.get(&open.id)?.consumer))))
+        .collect()
+}
+
 fn settle(connection: &Connection, id: u16, kind: impl FnOnce(&Held) -> AckKind) {
     let done = connection.with_client(|client| {
         let held = client.shares.as_mut()?.open.remove(&id)?;
@@ -376,16 +393,22 @@ pub(crate) fn give_back(connection: &Connection, conn: &Rc<Conn>, client: &mut C
     let Some(store) = connection.local.front.store() else {
         return;
     };
-    let mut held = client.outbox.take_shared(|id| shares.open.contains_key(&id));
-    held.extend(shares.open.drain().map(|(_, held)| held));
+    let mut held = client
+        .outbox
+        .take_shared(|id| shares.open.contains_key(&id) && !shares.claiming.contains(&id));
+    held.extend(
+        shares
+            .open
+            .extract_if(|id, _| !shares.claiming.contains(id))
+            .map(|(_, held)| held),
+    );
     held.sort_by_key(|held| held.seq);
     for held in held {
         say(&store, &shelf.messages, &held, AckKind::Nak { delay_ns: 0 });
     }
 }
 
-/// Says that clients are still at work on what they have. `is_new`: another node leads the consumers' group, which knows of no
-/// request.
+/// Says that clients are still at work on what they have. `is_new`: the consumers may have lost their requests.
 pub(crate) fn tend(local: &Local, is_new: bool) {
     let Some(store) = local.front.store() else { return };
     let sharing: Vec<u64> = local.own.sharing.borrow().iter().copied().collect();
@@ -406,7 +429,7 @@ pub(crate) fn tend(local: &Local, is_new: bool) {
     }
 }
 
-fn say(store: &Store, messages: &mainstem_streams::StreamRef, held: &Held, kind: AckKind) {
+pub(super) fn say(store: &Store, messages: &mainstem_streams::StreamRef, held: &Held, kind: AckKind) {
     let ack = Ack {
         kind,
         stream_seq: held.seq,

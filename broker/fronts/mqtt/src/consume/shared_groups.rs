@@ -43,13 +43,15 @@ pub(crate) struct Group {
 
 /// Looks after the deliveries of this node's members, for as long as there is a store.
 pub(crate) async fn run(store: Weak<Store>) {
-    let mut leaders: HashMap<Box<str>, Place> = HashMap::new();
+    let mut leaders: HashMap<Box<str>, (Place, Option<u32>)> = HashMap::new();
+    let mut links = 0;
     for look in 1_u32.. {
         tokio::time::sleep(LOOK).await;
         let Some(store) = store.upgrade() else { return };
-        let mut is_new = false;
+        // A leader drops the requests of a node that it cannot reach, and all of them when its term ends.
+        let mut is_new = std::mem::replace(&mut links, store.node.links_opened()) != links;
         for shelf in store.shelves() {
-            let place = store.streams.place_of(&shelf.messages);
+            let place = store.streams.place_and_epoch(&shelf.messages);
             is_new |= leaders.insert(shelf.account.name.as_str().into(), place) != Some(place);
         }
         if !is_new && !look.is_multiple_of(LOOKS_AT_WORK) {

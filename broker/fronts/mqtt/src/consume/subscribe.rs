@@ -51,6 +51,7 @@ pub(crate) fn subscribe(
     }
     let owned = |filter: Filter<'_>| (filter.filter.into(), Filter { filter: "", ..filter });
     let answer = Answer {
+        is_repeated: true,
         id: packet.id,
         subscription_id: packet.subscription_id,
         pending: packet.filters().map(owned).collect(),
@@ -134,6 +135,8 @@ struct Answer {
     /// Filters that are still to be added, with their options.
     pending: VecDeque<(Box<str>, Filter<'static>)>,
     codes: Vec<ReasonCode>,
+    /// Each filter was already subscribed to with the same options.
+    is_repeated: bool,
     /// By filter, so that a repeated one is looked up once.
     wanted: BTreeMap<Box<str>, Wanted>,
     /// Shared subscriptions whose consumers have to be there, with their places among the codes.
@@ -182,21 +185,24 @@ fn join_groups(connection: &Connection, mut answer: Answer) {
 
 /// SUBACK, when the session is safe as it is now, and the retained messages.
 fn finish(connection: &Connection, conn: &Rc<Conn>, answer: Answer) {
-    let packet = connection.with_client(|client| {
-        let mut packet = Vec::new();
-        encode::suback(&mut packet, client.version, answer.id, &answer.codes);
-        packet
-    });
-    if let Some(packet) = packet {
-        persistence::save(connection, conn, Some(After::Say(packet)));
-    }
     if !answer.wanted.is_empty() {
         let wanted: Vec<Wanted> = answer.wanted.into_values().collect();
         sys::greet(connection, &wanted);
-        connection.with_client(|client| {
-            client.live.get_mut().get_or_insert_default();
-        });
         retained::request(connection, wanted);
+    }
+    let mut packet = Vec::new();
+    let is_committed = connection.with_client(|client| {
+        encode::suback(&mut packet, client.version, answer.id, &answer.codes);
+        answer.is_repeated
+            && !answer.codes.iter().any(|code| code.is_error())
+            && !client.saved.holds_answers()
+    });
+    match is_committed {
+        Some(true) => connection
+            .local
+            .worker
+            .enqueue(conn, |out| out.extend_from_slice(&packet)),
+        _ => persistence::save(connection, conn, Some(After::Say(packet))),
     }
 }
 
@@ -244,6 +250,7 @@ fn add(
         subscription_id: answer.subscription_id,
     };
     let options = authorize(connection, filter.filter, options).ok_or(refusal(SubscribeError::Forbidden))?;
+    answer.is_repeated &= old == Some(options);
     // Messages on their way to the replaced subscription are not lost.
     let since = old.filter(|old| old.qos != QoS::AtMostOnce).map(|_| 0);
     let Subjects { group, filters } =
@@ -375,10 +382,7 @@ pub(crate) fn remove(connection: &Connection, conn: &Rc<Conn>, filter: &str) -> 
         end(connection, conn, &subjects, old);
         connection.with_client(|client| {
             client.outbox.end(filter);
-            for (wanted, _) in &mut client.retained {
-                wanted.retain(|(filters, _)| *filters != subjects.filters);
-            }
-            client.retained.retain(|(wanted, _)| !wanted.is_empty());
+            client.replays.cancel(|filters| *filters == subjects.filters);
         });
     }
     shared::part(connection, conn, filter);

@@ -1,11 +1,18 @@
 //! Messages of QoS 1 and 2 that come from a client, until it has its answers.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
+use mainstem_streams::Pipeline;
 use wire_mqtt::{QoS, ReasonCode, Version, encode};
+
+use crate::publish::retain::Deferred;
+use crate::publish::storing::Incoming;
 
 /// Publishes that wait for their answers, at most; then the client is not read from.
 const MAX_AWAITED: usize = 4_096;
+/// The same limit for the payloads that are kept until then.
+const MAX_KEPT_BYTES: usize = 32 << 20;
 
 /// What the client has sent, and was not answered for.
 #[derive(Default)]
@@ -21,6 +28,15 @@ pub(crate) struct Inbound {
     repeated: HashSet<u16, foldhash::fast::RandomState>,
     /// Those of an earlier connection: nobody knows whether their messages were stored.
     unsure: HashSet<u16, foldhash::fast::RandomState>,
+    kept_bytes: usize,
+    /// Only in a cluster.
+    pub(crate) pipeline: Option<Pipeline>,
+    pub(crate) deferred: Option<Box<Deferred>>,
+    /// Exceeding Receive Maximum at QoS 2 ends the connection. Clients that replay a backlog often ignore the limit, and would
+    /// do so again after each reconnect, so this applies only to new, temporary sessions that have resent nothing.
+    pub(crate) enforces_maximum: bool,
+    /// The client resends a QoS 2 message that a full destination refused, under the same packet ID.
+    retries_when_full: bool,
 }
 
 struct Awaited {
@@ -29,12 +45,29 @@ struct Awaited {
     /// Streams that have not said yet that they have it.
     parts: u8,
     code: ReasonCode,
+    /// Kept if it may have to be set aside.
+    message: Option<Arc<Incoming>>,
 }
 
 impl Inbound {
+    pub(crate) fn new(is_clustered: bool, enforces_maximum: bool, retries_when_full: bool) -> Self {
+        Self {
+            pipeline: is_clustered.then(Pipeline::default),
+            enforces_maximum,
+            retries_when_full,
+            ..Self::default()
+        }
+    }
+
     /// A message that `parts` streams have to take, and its answer if they do; returns its number.
     pub(crate) fn expect(&mut self, id: u16, qos: QoS, parts: u8, code: ReasonCode) -> u64 {
-        self.awaited.push_back(Awaited { id, qos, parts, code });
+        self.awaited.push_back(Awaited {
+            id,
+            qos,
+            parts,
+            code,
+            message: None,
+        });
         self.first + self.awaited.len() as u64 - 1
     }
 
@@ -44,16 +77,26 @@ impl Inbound {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.awaited.len() >= MAX_AWAITED
+        self.awaited.len() >= MAX_AWAITED || self.kept_bytes >= MAX_KEPT_BYTES
     }
 
-    /// Messages under way, as a client of 5.0 counts them.
-    pub(crate) fn under_way(&self) -> usize {
-        let of_1 = self
-            .awaited
-            .iter()
-            .filter(|awaited| awaited.qos == QoS::AtLeastOnce);
-        of_1.count() + self.received.len()
+    /// The answer waits for one more write.
+    pub(crate) fn add_part(&mut self, number: u64) {
+        if let Some(awaited) = self.awaited(number) {
+            awaited.parts += 1;
+        }
+    }
+
+    /// Keeps a message until it is answered.
+    pub(crate) fn keep(&mut self, message: &Arc<Incoming>) {
+        if let Some(awaited) = self.awaited(message.number) {
+            awaited.message = Some(Arc::clone(message));
+            self.kept_bytes += message.payload.len();
+        }
+    }
+
+    pub(crate) fn kept(&mut self, number: u64) -> Option<Arc<Incoming>> {
+        self.awaited(number)?.message.clone()
     }
 
     /// What the session knows of an earlier connection.
@@ -100,11 +143,20 @@ impl Inbound {
     /// Appends the answers that are due.
     pub(crate) fn answer(&mut self, out: &mut Vec<u8>, version: Version) {
         while self.awaited.front().is_some_and(|awaited| awaited.parts == 0)
-            && let Some(Awaited { id, qos, code, .. }) = self.awaited.pop_front()
+            && let Some(Awaited {
+                id,
+                qos,
+                code,
+                message,
+                ..
+            }) = self.awaited.pop_front()
         {
             self.first += 1;
+            self.kept_bytes -= message.map_or(0, |message| message.payload.len());
             if qos == QoS::ExactlyOnce {
-                if code.is_error() {
+                if code == ReasonCode::QUOTA_EXCEEDED && self.retries_when_full {
+                    self.unsure.insert(id);
+                } else if code.is_error() {
                     self.received.remove(&id);
                 }
                 encode::pubrec(out, version, id, code);

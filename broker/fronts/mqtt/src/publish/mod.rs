@@ -2,10 +2,12 @@
 
 pub(crate) mod inbound;
 pub(crate) mod outcomes;
+pub(crate) mod retain;
 pub(crate) mod storing;
 pub(crate) mod will;
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -20,7 +22,7 @@ use crate::connection::in_process::is_inside;
 use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 use crate::front::count;
-use crate::publish::storing::Accepted;
+use crate::publish::storing::{Accepted, Incoming, NOBODY};
 use crate::session::persistence::{self, After};
 use crate::session::store::Shelf;
 
@@ -186,12 +188,16 @@ pub(crate) fn publish(
     {
         Ok(subject) => subject,
         // A disconnected bridge would be sent the same message again, and never get past it.
-        Err(_) if is_inside(connection) => {
-            refuse(connection, conn, packet, ReasonCode::QUOTA_EXCEEDED);
+        Err(CloseReason::Told { code, .. }) if is_inside(connection) => {
+            refuse(connection, conn, packet, code);
             return Ok(());
         }
         Err(reason) => return Err(reason),
     };
+    if is_reserved(&subject) || summary.has_reserved_reply() {
+        refuse(connection, conn, packet, deny(connection));
+        return Ok(());
+    }
     let envelope = Envelope {
         qos: packet.qos,
         retain: packet.retain,
@@ -204,65 +210,96 @@ pub(crate) fn publish(
         true => ReasonCode::NO_MATCHING_SUBSCRIBERS,
         false => ReasonCode::SUCCESS,
     };
-    let sender = storing::sender(connection, conn, shelf.as_deref());
-    let message = Message {
-        origin: Origin::MQTT,
-        subject: &subject,
-        headers: &headers,
-        payload: packet.payload,
-        at_least_once: packet.qos != QoS::AtMostOnce,
-        ..Message::default()
-    };
-    let authorized = match again {
-        _ if is_reserved(&subject) || summary.has_reserved_reply() => None,
-        None => publish_live(sender, &message).ok(),
-        Some(_) => Authorized::check(conn, &subject)
-            .ok()
-            .filter(|_| may_store_again(connection, &subject)),
-    };
-    let Some(authorized) = authorized else {
-        count(&connection.local.front.counts.denied);
-        let code = match version {
-            Version::V5 => ReasonCode::NOT_AUTHORIZED,
-            _ => ReasonCode::SUCCESS,
+    if packet.qos == QoS::AtMostOnce && !packet.retain && !retain::is_deferring(connection) {
+        let message = Message {
+            origin: Origin::MQTT,
+            subject: &subject,
+            headers: &headers,
+            payload: packet.payload,
+            ..Message::default()
         };
-        refuse(connection, conn, packet, code);
-        return Ok(());
-    };
-    if packet.qos == QoS::AtMostOnce {
-        authorized.store(sender, &message, None);
-        if packet.retain {
-            storing::keep(connection, conn, &subject, &headers, packet.payload);
+        if mainstem_routing::publish(
+            storing::sender(connection, conn, shelf.as_deref()),
+            &message,
+            None,
+        )
+        .is_err()
+        {
+            deny(connection);
         }
         return Ok(());
     }
-    let parts = 1 + u8::from(packet.retain);
-    let accepted = connection.with_client(|client| {
-        let mut msg_id = Vec::new();
+    let is_retained_first = packet.retain && retain::goes_first(connection, &subject);
+    let incoming = connection.with_client(|client| {
+        let mut msg_id = connection.facts.message_id();
         if packet.qos == QoS::ExactlyOnce {
             let number = again.unwrap_or_else(rand::random);
             client.inbound.received.insert(packet.id, number);
-            msg_id = format!("mqtt/{}/{}/{number}", client.id, packet.id).into_bytes();
+            if msg_id.is_empty() {
+                msg_id = format!("mqtt/{}/{}/{number}", client.id, packet.id).into_bytes();
+            }
         }
-        Box::new(Accepted {
-            authorized,
+        let incoming = Arc::new(Incoming {
             subject,
             headers,
             payload: packet.payload.to_vec(),
-            retain: packet.retain,
-            number: client.inbound.expect(packet.id, packet.qos, parts, code),
+            qos: packet.qos,
+            needs_retaining: packet.retain && !is_retained_first,
+            is_resent: again.is_some(),
+            number: match packet.qos {
+                QoS::AtMostOnce => NOBODY,
+                qos => client.inbound.expect(packet.id, qos, 1, code),
+            },
             msg_id,
-        })
-    });
-    match accepted {
-        // It has to be known again before it is stored.
-        Some(accepted) if packet.qos == QoS::ExactlyOnce => {
-            persistence::save(connection, conn, Some(After::Store(accepted)));
+        });
+        if version != Version::V5 {
+            client.inbound.keep(&incoming);
         }
-        Some(accepted) => storing::store(connection, conn, &accepted),
-        None => {}
+        incoming
+    });
+    if let (Some(incoming), Some(shelf)) = (incoming, shelf) {
+        if is_retained_first {
+            retain::write(connection, conn, &shelf, &incoming);
+        }
+        if !retain::defer(connection, &incoming) {
+            route(connection, conn, &shelf, incoming);
+        }
     }
     Ok(())
+}
+
+/// Sends a message to live subscribers and durable destinations.
+fn route(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, incoming: Arc<Incoming>) {
+    let sender = storing::sender(connection, conn, Some(shelf));
+    let authorized = match incoming.is_resent {
+        false => publish_live(sender, &incoming.message()).ok(),
+        true => Authorized::check(conn, &incoming.subject)
+            .ok()
+            .filter(|_| may_store_again(connection, &incoming.subject)),
+    };
+    let Some(authorized) = authorized else {
+        let code = deny(connection);
+        connection.with_client(|client| client.inbound.done(incoming.number, code));
+        return answer(connection, conn);
+    };
+    if incoming.needs_retaining {
+        retain::write(connection, conn, shelf, &incoming);
+    }
+    let accepted = Accepted { authorized, incoming };
+    match accepted.incoming.qos {
+        // The packet ID is committed first, so that a retransmission is recognized.
+        QoS::ExactlyOnce => persistence::save(connection, conn, Some(After::Store(accepted))),
+        _ => storing::store(connection, conn, &accepted),
+    }
+}
+
+/// Counts a denied publish, and returns the reason code for its acknowledgement.
+fn deny(connection: &Connection) -> ReasonCode {
+    count(&connection.local.front.counts.denied);
+    match connection.with_client(|client| client.version) {
+        Some(Version::V5) => ReasonCode::NOT_AUTHORIZED,
+        _ => ReasonCode::SUCCESS,
+    }
 }
 
 /// Authorizes a resent QoS 2 message, which does not pass through a [`Publisher`] a second time.
@@ -308,9 +345,11 @@ fn resolve_alias(connection: &Connection, packet: &Publish<'_>) -> Result<Box<st
 fn is_new(connection: &Connection, conn: &Rc<Conn>, packet: &Publish<'_>) -> Result<bool, CloseReason> {
     let most = usize::from(connection.local.front.config.load().receive_maximum);
     let known = connection.with_client(|client| {
-        let inbound = &client.inbound;
+        let inbound = &mut client.inbound;
+        inbound.enforces_maximum &= !packet.dup;
         let is_known = packet.qos == QoS::ExactlyOnce && inbound.received.contains_key(&packet.id);
-        let is_beyond = client.version == Version::V5 && inbound.under_way() >= most;
+        let is_beyond =
+            inbound.enforces_maximum && packet.qos == QoS::ExactlyOnce && inbound.received.len() >= most;
         (
             is_known,
             is_known && !inbound.awaits(packet.id),

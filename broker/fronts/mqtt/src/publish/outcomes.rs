@@ -27,6 +27,8 @@ pub(crate) enum Kind {
     Record,
     /// An empty message in the place of a retained one; it goes as well.
     Cleared,
+    /// A retained message.
+    Retained,
 }
 
 /// Comes back with the outcome of a publish.
@@ -57,6 +59,7 @@ impl Ticket {
             kind: match *kind {
                 1 => Kind::Record,
                 2 => Kind::Cleared,
+                3 => Kind::Retained,
                 _ => Kind::Inbound,
             },
             worker: u16::from_le_bytes(*worker),

@@ -1,79 +1,93 @@
-//! Storing what clients publish: at its durable destinations, and as a retained message.
+//! Storing what clients publish at its durable destinations, and handling the outcome.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_record::Origin;
-use mainstem_routing::{Ack, Authorized, Message, Sender};
+use mainstem_routing::{Ack, Authorized, Message, Routes, Sender, Undeliverable, is_permanent, is_transient};
 use mainstem_streams::FrontId;
-use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
-use wire_mqtt::{ReasonCode, Version};
+use wire_mqtt::{QoS, ReasonCode, Version};
 
 use crate::connection::dispatch::{Step, Then};
-use crate::connection::{Connection, WithClient};
-use crate::error::{CloseReason, code_of};
+use crate::connection::in_process::is_inside;
+use crate::connection::{Connection, WithClient, spawn_then};
+use crate::consume::encoder;
+use crate::error::CloseReason;
 use crate::publish;
 use crate::publish::outcomes::{Kind, Ticket};
-use crate::session::store::{self, RETAINED, Shelf};
+use crate::session::store::Shelf;
 
-/// No answer waits under this number.
-const NOBODY: u64 = u64::MAX;
+/// The number of a QoS 0 message, which has no acknowledgement.
+pub(crate) const NOBODY: u64 = u64::MAX;
 /// An MQTT 3 client resends a refused message as soon as it is disconnected, and the other destinations store it each time.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// A message that the client may publish, on its way to the streams.
-pub(crate) struct Accepted {
-    pub(crate) authorized: Authorized,
+/// A PUBLISH that outlives the read buffer.
+pub(crate) struct Incoming {
     pub(crate) subject: Vec<u8>,
     pub(crate) headers: Vec<u8>,
     pub(crate) payload: Vec<u8>,
-    pub(crate) retain: bool,
-    /// The number that its answer waits under.
+    pub(crate) qos: QoS,
+    pub(crate) needs_retaining: bool,
+    /// A QoS 2 retransmission, which live subscribers have already received.
+    pub(crate) is_resent: bool,
+    /// Its place among the acknowledgements.
     pub(crate) number: u64,
-    /// Known again if it comes a second time; empty: QoS 1.
+    /// The deduplication ID, or empty.
     pub(crate) msg_id: Vec<u8>,
 }
 
-/// Hands a message to the streams that are to have it.
-pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, accepted: &Accepted) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    let Some(shelf) = shelf else { return };
-    let ticket = ticket(connection, conn, Kind::Inbound, accepted.number);
-    let Accepted {
-        subject,
-        headers,
-        payload,
-        msg_id,
-        ..
-    } = accepted;
-    if accepted.retain {
-        let ticket = Ticket {
-            kind: kind_of_retained(payload),
-            ..ticket
-        };
-        if let Err(error) = retain(connection, &shelf, (subject, headers, payload), &ticket.encode()) {
-            told(connection, conn, accepted.number, &Err(error));
+impl Incoming {
+    pub(crate) fn message(&self) -> Message<'_> {
+        Message {
+            origin: Origin::MQTT,
+            subject: &self.subject,
+            headers: &self.headers,
+            payload: &self.payload,
+            id: &self.msg_id,
+            at_least_once: self.qos != QoS::AtMostOnce,
+            ..Message::default()
         }
     }
+}
+
+/// A message that the client may publish.
+pub(crate) struct Accepted {
+    pub(crate) authorized: Authorized,
+    pub(crate) incoming: Arc<Incoming>,
+}
+
+/// Submits a message to its durable destinations.
+pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authorized, incoming }: &Accepted) {
+    let known = connection.with_client(|client| {
+        Some((
+            client.shelf.clone()?,
+            client.inbound.pipeline.clone(),
+            client.version,
+        ))
+    });
+    let Some((shelf, pipeline, version)) = known.flatten() else {
+        return;
+    };
+    let sender = sender(connection, conn, Some(&shelf));
+    if incoming.qos == QoS::AtMostOnce {
+        authorized.store(sender, &incoming.message(), None);
+        return;
+    }
     let message = Message {
-        origin: Origin::MQTT,
-        subject,
-        headers,
-        payload,
-        id: msg_id,
-        at_least_once: true,
-        ..Message::default()
+        pipeline: pipeline.as_ref(),
+        may_be_set_aside: version != Version::V5 || is_inside(connection),
+        ..incoming.message()
     };
     let ack = Ack {
         front: FrontId::MQTT,
-        ticket: &ticket.encode(),
+        ticket: &ticket(connection, conn, Kind::Inbound, incoming.number).encode(),
     };
     // The sessions' stream is always a destination, so there is an outcome.
-    accepted
-        .authorized
-        .store(sender(connection, conn, Some(&shelf)), &message, Some(ack));
+    authorized.store(sender, &message, Some(ack));
 }
 
 pub(crate) fn sender<'a>(
@@ -84,7 +98,7 @@ pub(crate) fn sender<'a>(
     Sender::new(&connection.local.worker, conn, shelf.map(|shelf| &shelf.routes))
 }
 
-fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
+pub(super) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
     Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
@@ -93,85 +107,87 @@ fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> 
     }
 }
 
-fn kind_of_retained(payload: &[u8]) -> Kind {
-    match payload {
-        [] => Kind::Cleared,
-        _ => Kind::Inbound,
-    }
-}
-
-/// Keeps a retained message of QoS 0.
-pub(crate) fn keep(connection: &Connection, conn: &Rc<Conn>, subject: &[u8], headers: &[u8], payload: &[u8]) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    if let Some(shelf) = shelf {
-        let body = (subject, headers, payload);
-        let ticket = match kind_of_retained(payload) {
-            Kind::Cleared => &ticket(connection, conn, Kind::Cleared, NOBODY).encode()[..],
-            // Nobody waits for it.
-            _ => b"",
-        };
-        let _ = retain(connection, &shelf, body, ticket);
-    }
-}
-
-fn retain(
-    connection: &Connection,
-    shelf: &Shelf,
-    (subject, headers, payload): (&[u8], &[u8], &[u8]),
-    ticket: &[u8],
-) -> Result<(), Error> {
-    let subject = [RETAINED.prefix.as_bytes(), subject].concat();
-    let bytes = subject.len() + headers.len() + payload.len();
-    let mut batch = connection.local.own.batch.borrow_mut();
-    let message = store::message(&subject, headers, payload, Conditions::default());
-    batch.to(&shelf.retained, 1, bytes)?.push(&message, ticket);
-    Ok(())
-}
-
-/// An empty message has taken the place of a retained one, and is not needed any more.
-pub(crate) fn cleared(connection: &Connection, conn: &Rc<Conn>, number: u64, result: &Result<u64, Error>) {
-    let shelf = connection.with_client(|client| client.shelf.clone()).flatten();
-    if let (Ok(seq), Some(shelf), Some(store)) = (result, shelf, connection.local.front.store()) {
-        let seq = *seq;
-        store
-            .runtime
-            .clone()
-            .spawn(async move { store.remove(&shelf.account.name, &RETAINED, seq).await });
-    }
-    if number != NOBODY {
-        told(connection, conn, number, result);
-    }
-}
-
-/// A stream has a message that the client published, or not.
+/// Handles the outcome of one of a message's writes.
 pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result: &Result<u64, Error>) {
     let code = match result {
         Ok(_) => ReasonCode::SUCCESS,
-        Err(error) => {
-            let code = match code_of(error) {
-                ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR => ReasonCode::QUOTA_EXCEEDED,
-                code => code,
-            };
-            let version = connection.with_client(|client| client.version);
-            // Nobody knows what became of it, or the client has no word for it: it sends again when it is back.
-            let reason = CloseReason::told(code, error.to_string());
-            if code == ReasonCode::SERVER_UNAVAILABLE {
-                return connection.close(reason);
-            }
-            if version != Some(Version::V5) {
-                // Reading more retained messages would replace this step.
-                connection.with_client(|client| client.retained.clear());
-                connection.session.borrow_mut().step = Some(Step::new(async move {
-                    tokio::time::sleep(REFUSAL_DELAY).await;
-                    let then: Then = Box::new(|_, _| Err(reason));
-                    then
-                }));
-                return connection.wake();
-            }
-            code
+        // The client resends after reconnecting.
+        Err(error) if is_transient(error) => {
+            return connection.close(CloseReason::told(
+                ReasonCode::SERVER_UNAVAILABLE,
+                error.to_string(),
+            ));
         }
+        Err(error) if connection.with_client(|client| client.version) != Some(Version::V5) => {
+            return match is_permanent(error) {
+                true => acknowledge_when_set_aside(connection, conn, number, error.clone()),
+                false => disconnect_later(connection, error),
+            };
+        }
+        Err(error)
+            if (is_inside(connection) || connection.facts.embedded.is_some()) && is_permanent(error) =>
+        {
+            match error {
+                Error::SchemaViolation | Error::StreamSealed => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
+                _ => ReasonCode::PACKET_TOO_LARGE,
+            }
+        }
+        Err(_) => ReasonCode::QUOTA_EXCEEDED,
     };
     connection.with_client(|client| client.inbound.done(number, code));
     publish::answer(connection, conn);
     connection.wake();
+}
+
+/// MQTT 3 has no negative acknowledgement, so a disconnect is the only way to ask for a retry.
+fn disconnect_later(connection: &Connection, error: &Error) {
+    let reason = CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string());
+    connection.session.borrow_mut().step = Some(Step::new(async move {
+        tokio::time::sleep(REFUSAL_DELAY).await;
+        let then: Then = Box::new(|_, _| Err(reason));
+        then
+    }));
+    connection.wake();
+}
+
+/// Without an acknowledgement, an MQTT 3 client would resend the message forever.
+fn acknowledge_when_set_aside(connection: &Connection, conn: &Rc<Conn>, number: u64, error: Error) {
+    let known = connection.with_client(|client| {
+        Some((
+            client.inbound.kept(number)?,
+            client.shelf.clone()?,
+            client.id.clone(),
+        ))
+    });
+    let (Some((incoming, shelf, client_id)), Some(store)) = (known.flatten(), connection.local.front.store())
+    else {
+        return disconnect_later(connection, &error);
+    };
+    let work = async move { set_aside(&shelf.routes, &client_id, incoming.message(), &error).await };
+    spawn_then(&store, (connection, conn), work, move |open, result| {
+        match (open, result) {
+            (Some((connection, conn)), Ok(())) => told(connection, conn, number, &Ok(0)),
+            (Some((connection, _)), Err(error)) => disconnect_later(connection, &error),
+            (None, _) => {}
+        }
+    });
+}
+
+/// Stores a message that a destination refused where operators find it.
+pub(crate) async fn set_aside(
+    routes: &Routes,
+    client_id: &str,
+    message: Message<'_>,
+    error: &Error,
+) -> Result<(), Error> {
+    let mut topic = Vec::new();
+    encoder::set_topic(message.subject, &mut topic);
+    let item = Undeliverable {
+        source: "mqtt",
+        sender: client_id,
+        reason: &format!("a destination refused it: {error}"),
+        topic: &String::from_utf8_lossy(&topic),
+        message,
+    };
+    routes.set_aside(&item).await
 }

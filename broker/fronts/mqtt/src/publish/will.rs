@@ -1,7 +1,6 @@
 //! What a client wants to be said when it is gone.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mainstem_core::Node;
 use mainstem_core::account::Account;
@@ -9,16 +8,12 @@ use mainstem_core::auth::{Access, Principal};
 use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::{Origin, Reader, Truncated, Writer};
-use mainstem_routing::{Message, Routes};
-use mainstem_streams::Error;
+use mainstem_routing::Message;
+
 use wire_mqtt::QoS;
 
 use crate::publish::{API_PREFIX, is_reserved};
 use crate::session::record::{number, text};
-
-/// Retries while a destination of a will is unavailable.
-const RETRIES: usize = 60;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Will {
@@ -39,7 +34,7 @@ impl Authorized {
         &self.0
     }
 
-    fn message<'a>(&'a self, subject: &'a [u8], id: &'a [u8]) -> Message<'a> {
+    pub(crate) fn message<'a>(&'a self, subject: &'a [u8], id: &'a [u8]) -> Message<'a> {
         Message {
             origin: Origin::MQTT,
             subject,
@@ -47,6 +42,7 @@ impl Authorized {
             payload: &self.0.payload,
             id,
             at_least_once: self.0.qos != QoS::AtMostOnce,
+            may_be_set_aside: true,
             ..Message::default()
         }
     }
@@ -54,29 +50,6 @@ impl Authorized {
     /// Publishes it where there are no streams.
     pub(crate) fn send_live(&self, node: &Node, account: &Arc<Account>) {
         mainstem_routing::inject(node, account, &self.message(&self.0.subject(), b""));
-    }
-
-    /// Publishes it once per `id`. Returns false if a destination stays unavailable.
-    pub(crate) async fn publish(&self, routes: &Arc<Routes>, id: &[u8]) -> bool {
-        let subject = self.0.subject();
-        let message = self.message(&subject, id);
-        let is_final = |outcome| {
-            !matches!(
-                outcome,
-                Err(Error::NotAvailable | Error::OutcomeUnknown | Error::Moving | Error::TooManyRequests)
-            )
-        };
-        let mut publication = routes.send(&message);
-        let mut is_done = !message.at_least_once || is_final(publication.stored().await);
-        publication.publish_live();
-        for _ in 0..RETRIES {
-            if is_done {
-                break;
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-            is_done = is_final(routes.send(&message).stored().await);
-        }
-        is_done
     }
 }
 
@@ -103,6 +76,23 @@ impl Will {
         let mut subject = Vec::new();
         address::to_subject(self.topic.as_bytes(), &mut subject);
         subject
+    }
+
+    /// Keeps the will from its own session's No Local subscriptions.
+    pub(crate) fn set_publisher(&mut self, mark: u32) {
+        let [old, new] = [None, Some(mark)].map(|publisher| {
+            mqtt::encode(
+                Envelope {
+                    qos: self.qos,
+                    retain: self.retain,
+                    publisher,
+                },
+                std::iter::empty(),
+            )
+        });
+        if let Some(rest) = self.headers.strip_prefix(old.trim_ascii_end()) {
+            self.headers = [new.trim_ascii_end(), rest].concat().into();
+        }
     }
 
     pub(crate) fn is_permitted(&self, principal: &Principal) -> bool {

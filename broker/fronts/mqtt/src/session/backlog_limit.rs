@@ -100,7 +100,7 @@ impl Store {
         let written = match self.shorten(account, &mut record, end).await {
             Ok(false) => return false,
             // A client that has come back meanwhile goes on as it is.
-            Ok(true) => self.rewrite(shelf, stored, &record).await,
+            Ok(true) => self.rewrite(shelf, (&stored.subject, stored.seq), &record).await,
             Err(error) => Err(error),
         };
         if let Err(error) = &written {

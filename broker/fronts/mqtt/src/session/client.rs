@@ -8,11 +8,11 @@ use std::time::Duration;
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject;
 use mainstem_front::address;
-use mainstem_streams::table::Page;
 use wire_mqtt::{QoS, Version, encode, shared};
 
 use crate::consume::outbox::Outbox;
-use crate::consume::retained::Wanted;
+use crate::consume::overlap::Overlaps;
+use crate::consume::retained::Replays;
 use crate::consume::shared::Shares;
 use crate::publish::inbound::Inbound;
 use crate::publish::will::Will;
@@ -26,6 +26,7 @@ const MAX_ALIASED_BYTES: usize = 1 << 20;
 
 pub(crate) struct Client {
     pub(crate) id: Box<str>,
+    pub(crate) is_id_assigned: bool,
     /// Replaced on each reload.
     pub(crate) principal: Principal,
     /// The account's limit, cached for the publish path.
@@ -49,6 +50,9 @@ pub(crate) struct Client {
     pub(crate) filter_cost: usize,
     /// It has, or has had, a subscription with No Local.
     pub(crate) uses_no_local: bool,
+    pub(crate) overlaps: Overlaps,
+    /// Its publishes [wait](crate::publish::retain) for its retained values.
+    pub(crate) defers_publishes: bool,
     pub(crate) inbound: Inbound,
     pub(crate) outbox: Outbox,
     pub(crate) saved: Saved,
@@ -58,8 +62,7 @@ pub(crate) struct Client {
     pub(crate) shelf: Option<Arc<Shelf>>,
     /// Subjects of live messages that came while retained ones are being looked up: those are older.
     pub(crate) live: RefCell<Option<HashSet<Box<[u8]>>>>,
-    /// Retained messages that are read when those that wait have gone.
-    pub(crate) retained: Vec<(Vec<Wanted>, Page)>,
+    pub(crate) replays: Replays,
 }
 
 /// A measure, in bytes, of the memory and time that a subscription takes.
@@ -69,7 +72,15 @@ pub(crate) fn filter_cost(filter: &str) -> usize {
 
 impl Client {
     pub(crate) fn insert_subscription(&mut self, filter: &str, options: Options) {
-        self.uses_no_local |= options.no_local;
+        if options.no_local && !std::mem::replace(&mut self.uses_no_local, true) {
+            let mark = self.mark();
+            if let Some(will) = &mut self.will {
+                will.set_publisher(mark);
+            }
+        }
+        if self.version != Version::V5 {
+            self.overlaps.insert(filter, options, &self.subscriptions);
+        }
         if self.subscriptions.insert(filter.into(), options).is_none() {
             self.filter_cost += filter_cost(filter);
         }
@@ -78,6 +89,7 @@ impl Client {
     pub(crate) fn remove_subscription(&mut self, filter: &str) -> Option<Options> {
         let options = self.subscriptions.remove(filter)?;
         self.filter_cost -= filter_cost(filter);
+        self.overlaps.remove(filter, options);
         Some(options)
     }
 

@@ -14,10 +14,11 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{Place, StoredMessage, StreamRef};
 
 use crate::consume::message::now_ms;
-use crate::publish::will::{Authorized, Will};
+use crate::publish::will::Will;
+use crate::session::fence::Fence;
 use crate::session::record::Record;
 use crate::session::retention::Waiting;
-use crate::session::store::{MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_client_id};
+use crate::session::store::{MESSAGES, SESSIONS, Shelf, Store};
 
 /// Time between two looks. There are three at least in the time that clients have to come back.
 const LOOK: Duration = Duration::from_secs(5);
@@ -183,6 +184,11 @@ impl Store {
             if stored.timestamp_ns.max(heard_since_ns) >= since_ns {
                 living.extend(start);
             } else {
+                shelf
+                    .last_heartbeats
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .extend(start.map(|start| (start, stored.timestamp_ns)));
                 self.forget(account, stored.seq).await;
             }
         }
@@ -201,6 +207,17 @@ impl Store {
             return;
         }
         let is_orphan = record.attached != 0;
+        let original = record.will.is_some().then(|| record.clone());
+        if is_orphan && record.conn != 0 {
+            // Its node may only be paused, and the next connection will no longer find this one in the record.
+            let (fence, store, shelf) = (
+                Fence::of(self, (record.attached, record.conn)),
+                Arc::clone(self),
+                Arc::clone(shelf),
+            );
+            self.runtime
+                .spawn(async move { fence.raise(&store, &shelf).await });
+        }
         if is_orphan {
             (record.attached, record.detached_ms) = (0, now_ms());
         }
@@ -211,23 +228,29 @@ impl Store {
             return;
         }
         let is_due = |will: &Will| is_over || away_ms >= u64::from(will.delay_s) * 1_000;
-        let will = match record.will.as_ref().is_some_and(is_due) {
-            true => record.will.take(),
-            false => None,
-        };
-        if !is_orphan && !is_over && will.is_none() {
+        let has_due_will = record.will.take_if(|will| is_due(will)).is_some();
+        if !is_orphan && !is_over && !has_due_will {
             return;
         }
-        let Some(will) = will else {
+        let Some(original) = original else {
             return self.conclude(shelf, stored, &record, is_over).await;
         };
+        if !has_due_will {
+            // The new record no longer shows when its node failed.
+            match self.seq_to_replace(shelf, stored, &original).await {
+                Ok(Some(_)) => {}
+                Ok(None) => record.will = None,
+                Err(_) => return,
+            }
+            return self.conclude(shelf, stored, &record, is_over).await;
+        }
         let key = (shelf.sessions.id(), stored.seq);
         let mut wills = self.wills.lock().unwrap_or_else(PoisonError::into_inner);
         if wills.len() < MAX_WILLS && wills.insert(key) {
             // An unavailable destination must not hold up other sessions.
             let (store, shelf, stored) = (Arc::clone(self), Arc::clone(shelf), stored.clone());
             self.runtime.spawn(async move {
-                if store.announce_stored(&shelf, &stored, &record.user, will).await {
+                if store.announce_stored(&shelf, &stored, &original).await {
                     store.conclude(&shelf, &stored, &record, is_over).await;
                 }
                 store
@@ -246,7 +269,7 @@ impl Store {
             self.expired.fetch_add(1, Ordering::Relaxed);
             return self.forget(account, stored.seq).await;
         }
-        if let Err(error) = self.rewrite(shelf, stored, record).await {
+        if let Err(error) = self.rewrite(shelf, (&stored.subject, stored.seq), record).await {
             tracing::debug!(account, "failed to update a session record: {error}");
         }
     }
@@ -255,39 +278,17 @@ impl Store {
     pub(crate) async fn rewrite(
         &self,
         shelf: &Shelf,
-        stored: &StoredMessage,
+        (subject, seq): (&[u8], u64),
         record: &Record,
-    ) -> Result<(), Error> {
+    ) -> Result<u64, Error> {
         let conditions = Conditions {
-            expected_last_subject_seq: Some(stored.seq),
+            expected_last_subject_seq: Some(seq),
             ..Conditions::default()
         };
-        let payload = record.encode();
-        let written = self.publish(&shelf.sessions, &stored.subject, (b"", &payload), conditions);
-        written.await.map(drop)
-    }
-
-    /// Notes that a client is gone whose record was on its way when it went. `of`: the process and the connection.
-    ///
-    /// # Errors
-    /// The session stands as if the client were there.
-    pub(crate) async fn part_late(
-        &self,
-        shelf: &Shelf,
-        subject: &[u8],
-        of: (u64, u64),
-        record: &Record,
-    ) -> Result<(), Error> {
-        let account = &*shelf.account.name;
-        self.streams.settle(account, SESSIONS.name).await;
-        let filter = String::from_utf8_lossy(subject);
-        for stored in self.last_of_each(account, &filter).await? {
-            let known = Record::decode(&stored.payload);
-            if known.is_some_and(|known| (known.attached, known.conn) == of) {
-                self.rewrite(shelf, &stored, record).await?;
-            }
-        }
-        Ok(())
+        Ok(self
+            .publish(&shelf.sessions, subject, (b"", &record.encode()), conditions)
+            .await?
+            .seq)
     }
 
     /// Looks at one session when its will or its end is due.
@@ -303,38 +304,5 @@ impl Store {
                 self.review(&shelf, &stored, record, Some(&HashSet::new())).await;
             }
         }
-    }
-
-    /// Publishes the will of a stored session, if its user still may. Returns false if that must be tried again.
-    pub(crate) async fn announce_stored(
-        &self,
-        shelf: &Shelf,
-        session: &StoredMessage,
-        user: &str,
-        will: Will,
-    ) -> bool {
-        let client_id = session_client_id(&session.subject);
-        if let Some(will) = will.authorize(&self.access, &shelf.account, user, client_id.as_deref()) {
-            // Any other node that publishes it uses the same ID.
-            let id = format!("mqtt-will/{}", session.seq);
-            return self.announce(shelf, &will, id.as_bytes()).await;
-        }
-        true
-    }
-
-    /// Publishes a will, as its client would have.
-    pub(crate) async fn announce(&self, shelf: &Shelf, authorized: &Authorized, msg_id: &[u8]) -> bool {
-        let will = authorized.will();
-        let subject = will.subject();
-        let body = (&will.headers[..], &will.payload[..]);
-        if will.retain {
-            // First: who has seen the will and subscribes then gets it as well.
-            let of_retained = [RETAINED.prefix.as_bytes(), &subject].concat();
-            let kept = self.publish(&shelf.retained, &of_retained, body, Conditions::default());
-            if let Err(error) = kept.await {
-                tracing::warn!("failed to retain a will message: {error}");
-            }
-        }
-        authorized.publish(&shelf.routes, msg_id).await
     }
 }

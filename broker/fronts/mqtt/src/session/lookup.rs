@@ -1,14 +1,16 @@
 //! What the front looks up in its streams: sessions, retained messages, and what sessions have missed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
 use mainstem_streams::table::{Mode, Page, Query, Scan};
 use tokio::time::Instant;
+use wire_mqtt::QoS;
 
 use crate::consume::message::{Message, OF_RETAINED, OF_SHARED};
-use crate::session::record::Record;
+use crate::session::record::{Open, Record};
 use crate::session::remote::{Question, index_of};
 use crate::session::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
 
@@ -17,12 +19,17 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(2);
 
 impl Store {
+    fn is_parting(&self, shelf: &Shelf, client_id: &str) -> bool {
+        let key = (shelf.sessions.id(), session_subject(client_id));
+        self.parting().contains_key(&key)
+    }
+
     /// What is kept of a client; `None`: nothing.
     pub(crate) async fn known(&self, shelf: &Shelf, client_id: &str) -> Result<Option<Known>, Error> {
         let account = &*shelf.account.name;
         let subject = session_subject(client_id);
         let until = Instant::now() + PATIENCE;
-        while self.parting().contains(&subject) && Instant::now() < until {
+        while self.is_parting(shelf, client_id) && Instant::now() < until {
             tokio::time::sleep(PAUSE).await;
         }
         // What this node has just written for the client comes first.
@@ -43,8 +50,24 @@ impl Store {
                 true => None,
                 false => self.message(account, delivery.seq).await?,
             };
-            if delivery.is_released || message.is_some() {
-                open.push((*delivery, message));
+            let copy = || {
+                let (seq, bytes) = record
+                    .extension
+                    .copies
+                    .iter()
+                    .find(|(seq, _)| *seq == delivery.seq && !delivery.is_released)?;
+                Message::from_copy(*seq, bytes).ok()
+            };
+            let message = message.or_else(copy).filter(|message| !message.is_expired());
+            // Without a PUBREL, the client would take the next message with this packet ID for a duplicate.
+            if message.is_some() || delivery.qos == QoS::ExactlyOnce {
+                open.push((
+                    Open {
+                        is_released: message.is_none(),
+                        ..*delivery
+                    },
+                    message.map(Arc::new),
+                ));
             }
         }
         Ok(Some(Known {
@@ -54,7 +77,7 @@ impl Store {
         }))
     }
 
-    async fn message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
+    pub(crate) async fn message(&self, account: &str, seq: u64) -> Result<Option<Message>, Error> {
         let is_retained = seq & OF_RETAINED != 0;
         let kept = if is_retained { &RETAINED } else { &MESSAGES };
         // What is not there may still be on its way to this replica: the session's record came by another group.
@@ -94,7 +117,7 @@ impl Store {
             subjects: subjects(&RETAINED, filters),
             from: so_far.map_or(0, |piece| piece.next),
             up_to: so_far.map_or(0, |piece| piece.last_seq),
-            is_fresh: so_far.is_none(),
+            is_fresh: true,
             ..Query::default()
         };
         let mut piece = self.table(account, &RETAINED).read(&look).await?;
@@ -160,22 +183,25 @@ impl Store {
 
     /// Removes a message of one of the front's streams.
     pub(crate) async fn remove(&self, account: &str, kept: &Kept, seq: u64) {
-        let question = Question::Remove {
-            account: account.into(),
-            kept: index_of(kept.name),
-            seq,
-        };
-        let removed = match self.streams.has_replica(account, kept.name) {
-            true => self.table(account, kept).remove(seq).await.map(drop),
-            false => self.ask(account, kept, &question).await.map(drop),
-        };
-        if let Err(error) = removed {
+        if let Err(error) = self.try_remove(account, kept, seq).await {
             tracing::debug!(
                 account,
                 seq,
                 "failed to delete a message from {}: {error}",
                 kept.name
             );
+        }
+    }
+
+    pub(crate) async fn try_remove(&self, account: &str, kept: &Kept, seq: u64) -> Result<(), Error> {
+        let question = Question::Remove {
+            account: account.into(),
+            kept: index_of(kept.name),
+            seq,
+        };
+        match self.streams.has_replica(account, kept.name) {
+            true => self.table(account, kept).remove(seq).await.map(drop),
+            false => self.ask(account, kept, &question).await.map(drop),
         }
     }
 }

@@ -14,14 +14,14 @@ use crate::connection::authentication::owner_name;
 use crate::connection::connect;
 use crate::connection::{Connection, WithClient};
 use crate::consume::message::{Message, Way};
-use crate::consume::{outbox, shared};
+use crate::consume::{claims, outbox, shared};
 use crate::error::{CloseReason, ELSEWHERE, code_of};
 use crate::publish::outcomes::{Kind, Ticket};
-use crate::publish::storing;
 use crate::publish::storing::Accepted;
+use crate::publish::{retain, storing};
 use crate::session::client::Client;
-use crate::session::record::Record;
-use crate::session::store::{self, session_subject};
+use crate::session::record::{Extension, Record};
+use crate::session::store::{self, MAX_ID_BYTES, session_subject};
 
 #[derive(Default)]
 pub(crate) struct Saved {
@@ -33,6 +33,10 @@ pub(crate) struct Saved {
     in_flight: Option<Vec<After>>,
     next: Vec<After>,
     is_wanted: bool,
+    /// A temporary session has changes that were not worth a write.
+    pub(crate) is_stale: bool,
+    /// When unsaved acknowledgements are written at the latest.
+    pub(crate) deadline: Option<Instant>,
     /// When it was written last.
     written: Option<Instant>,
 }
@@ -44,7 +48,9 @@ pub(crate) enum After {
     /// The client gets an answer.
     Say(Vec<u8>),
     /// A message of QoS 2 that came goes to the streams.
-    Store(Box<Accepted>),
+    Store(Accepted),
+    /// Deferred publishes are routed.
+    Release,
     /// A message of QoS 2 goes to the client.
     Deliver {
         message: Arc<Message>,
@@ -70,6 +76,19 @@ impl Saved {
         self.next.iter().rev().chain(in_flight).any(is_delivery)
     }
 
+    /// An answer to the client waits for a record.
+    pub(crate) fn holds_answers(&self) -> bool {
+        self.next
+            .iter()
+            .chain(self.in_flight.iter().flatten())
+            .any(|after| matches!(after, After::Say(_)))
+    }
+
+    /// What waits for the record in flight.
+    pub(crate) fn waiting(&mut self) -> Option<&mut Vec<After>> {
+        self.in_flight.as_mut()
+    }
+
     /// It was written so long ago that it is to be written again.
     pub(crate) fn is_due(&self, now: Instant, after: Duration) -> bool {
         let is_old = self
@@ -84,14 +103,30 @@ impl Saved {
     }
 }
 
+/// A temporary session is never resumed. Its record only holds the will, and keeps a backlog and shared subscriptions alive.
+fn needs_record(client: &Client, after: Option<&After>) -> bool {
+    let saved = &client.saved;
+    client.expiry_s > 0
+        || client.shares.is_some()
+        || client.outbox.is_behind()
+        || matches!(after, None | Some(After::Welcome(_) | After::Release))
+        || saved
+            .next
+            .iter()
+            .chain(saved.in_flight.iter().flatten())
+            .next()
+            .is_some()
+}
+
 /// Keeps the session as it is now, and then does `after`. One that ends with its connection is not kept.
 pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After>) {
     let mut now = None;
     connection.with_client(|client| {
-        if client.saved.is_kept {
+        if client.saved.is_kept && needs_record(client, after.as_ref()) {
             client.saved.next.extend(after);
             client.saved.is_wanted = true;
         } else {
+            client.saved.is_stale = true;
             now = after;
         }
     });
@@ -108,10 +143,16 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
             return Ok(());
         }
         client.saved.is_wanted = false;
+        client.saved.is_stale = false;
         client.saved.written = Some(Instant::now());
         client.saved.in_flight = Some(std::mem::take(&mut client.saved.next));
         let mut record = record(connection, client);
         (record.attached, record.conn) = (start, conn.id());
+        if client.expiry_s == 0 {
+            record
+                .subscriptions
+                .retain(|(_, options)| options.qos != QoS::AtMostOnce);
+        }
         let ticket = Ticket {
             worker: connection.local.worker.index() as u16,
             conn: conn.id(),
@@ -149,6 +190,12 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
             .map(|(id, number)| (*id, *number))
             .collect(),
         will: client.will.clone(),
+        extension: Extension {
+            client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
+            claims: shared::unclaimed(client),
+            replays: client.replays.unsent(),
+            copies: Vec::new(),
+        },
         ..Record::default()
     }
 }
@@ -189,10 +236,15 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
             return connection.close(CloseReason::told(code_of(error), error.to_string()));
         }
     };
-    let due = connection.with_client(|client| {
-        client.saved.seq = seq;
-        client.saved.in_flight.take().unwrap_or_default()
-    });
+    connection.with_client(|client| client.saved.seq = seq);
+    if !claims::start(connection, conn) {
+        complete(connection, conn);
+    }
+}
+
+/// Does what waited for the record, and writes the next one.
+pub(crate) fn complete(connection: &Connection, conn: &Rc<Conn>) {
+    let due = connection.with_client(|client| client.saved.in_flight.take().unwrap_or_default());
     let mut has_deliveries = false;
     for after in due.into_iter().flatten() {
         has_deliveries |= matches!(after, After::Deliver { .. });
@@ -201,6 +253,9 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
     if has_deliveries {
         // A skipped delivery frees its place in the window without an acknowledgement.
         outbox::pump(connection, conn);
+    }
+    if connection.session.borrow().has_barrier() {
+        connection.wake();
     }
     send(connection, conn);
 }
@@ -212,6 +267,7 @@ fn run(connection: &Connection, conn: &Rc<Conn>, after: After) {
             let worker = &connection.local.worker;
             worker.enqueue(conn, |out| out.extend_from_slice(&packet));
         }
+        After::Release => retain::release(connection, conn),
         After::Store(accepted) => storing::store(connection, conn, &accepted),
         After::Deliver { message, way, id } => {
             outbox::write(connection, conn, &message, &way, id, false);

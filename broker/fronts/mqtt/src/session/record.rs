@@ -35,6 +35,61 @@ pub(crate) struct Record {
     pub(crate) open: Vec<Open>,
     pub(crate) received: Vec<(u16, u32)>,
     pub(crate) will: Option<Will>,
+    pub(crate) extension: Extension,
+}
+
+/// The optional end of a record, which releases before format 5 ignore.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extension {
+    /// For authorizing a will, if the record's subject has only a digest.
+    pub(crate) client_id: Option<Box<str>>,
+    /// The packet IDs and consumers of shared deliveries that may not be [claimed](crate::consume::claims) yet.
+    pub(crate) claims: Vec<(u16, Box<str>)>,
+    /// Subject filters, each with the first and last sequence of the retained messages that it has not been sent.
+    pub(crate) replays: Vec<(Vec<u8>, u64, u64)>,
+    /// Unacknowledged retained messages, which a newer value would remove from their stream.
+    pub(crate) copies: Vec<(u64, Vec<u8>)>,
+}
+
+impl Extension {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.client_id.as_deref().unwrap_or_default().as_bytes());
+        out.put_varint(self.claims.len() as u64);
+        for (id, consumer) in &self.claims {
+            out.put_varint(u64::from(*id));
+            out.put_bytes(consumer.as_bytes());
+        }
+        out.put_varint(self.replays.len() as u64);
+        for (filter, first, last) in &self.replays {
+            out.put_bytes(filter);
+            out.put_varint(*first);
+            out.put_varint(*last);
+        }
+        out.put_varint(self.copies.len() as u64);
+        for (seq, copy) in &self.copies {
+            out.put_u64(*seq);
+            out.put_bytes(copy);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        let mut extension = Self {
+            client_id: Some(text(reader)?).filter(|id| !id.is_empty()),
+            ..Self::default()
+        };
+        for _ in 0..reader.varint()? {
+            extension.claims.push((number(reader)?, text(reader)?));
+        }
+        for _ in 0..reader.varint()? {
+            extension
+                .replays
+                .push((reader.bytes()?.into(), reader.varint()?, reader.varint()?));
+        }
+        for _ in 0..reader.varint()? {
+            extension.copies.push((reader.u64()?, reader.bytes()?.into()));
+        }
+        Ok(extension)
+    }
 }
 
 impl Record {
@@ -77,6 +132,9 @@ impl Record {
         out.put_u8(u8::from(self.will.is_some()));
         if let Some(will) = &self.will {
             will.encode(&mut out);
+        }
+        if self.extension != Extension::default() {
+            self.extension.encode(&mut out);
         }
         out
     }
@@ -121,6 +179,9 @@ impl Record {
         if reader.u8()? != 0 {
             record.will = Some(Will::decode(reader)?);
         }
+        if !reader.is_empty() {
+            record.extension = Extension::read(reader)?;
+        }
         Ok(record)
     }
 }
@@ -149,6 +210,7 @@ mod tests {
             filters in prop::collection::vec((".{0,8}", 0..32_u8, any::<u32>()), 0..4),
             open in prop::collection::vec((any::<u16>(), any::<u64>(), 0..3_u8, any::<bool>()), 0..4),
             received: Vec<(u16, u32)>,
+            extension in proptest::option::of((proptest::option::of(".+"), any::<(u16, String, Vec<u8>, u64, u64)>())),
             will in prop::option::of((".{1,8}", any::<Vec<u8>>(), any::<u32>(), any::<bool>())),
         ) {
             let record = Record {
@@ -173,6 +235,12 @@ mod tests {
                     })
                     .collect(),
                 received,
+                extension: extension.map_or_else(Extension::default, |(client_id, (id, name, bytes, first, last))| Extension {
+                    client_id: client_id.map(Into::into),
+                    claims: vec![(id, name.into())],
+                    replays: vec![(bytes.clone(), first, last)],
+                    copies: vec![(last, bytes)],
+                }),
                 will: will.map(|(topic, payload, delay_s, retain)| Will {
                     topic: topic.into(),
                     payload: payload.into(),

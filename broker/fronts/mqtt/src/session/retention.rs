@@ -7,6 +7,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, PurgeOptions};
 use wire_mqtt::QoS;
 
+use crate::consume::claims;
 use crate::consume::message::{OF_SHARED, is_of_log};
 use crate::session::client::Subjects;
 use crate::session::record::Record;
@@ -62,6 +63,9 @@ impl Waiting {
         let of_log = open().filter(|seq| is_of_log(*seq)).min();
         let floor = of_log.map_or(record.cursor, |seq| seq.min(record.cursor));
         let of_groups = open().filter(|seq| seq & OF_SHARED != 0).min();
+        if let Some(seq) = of_groups {
+            self.need(&[claims::SUBJECT.into()], seq & !OF_SHARED);
+        }
         for (filter, options) in record
             .subscriptions
             .iter()
@@ -93,6 +97,7 @@ impl Waiting {
             if self.groups.get(filter) == Some(&false) && subjects.filters.len() > 1 {
                 self.unclaimed.extend(subjects.filters.pop());
             }
+            subjects.filters.push(claims::SUBJECT.into());
             self.need(&subjects.filters, floor);
         }
     }

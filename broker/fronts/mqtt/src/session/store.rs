@@ -20,8 +20,8 @@ use tokio::runtime::Handle;
 
 use crate::admin::tidy;
 use crate::config::MqttConfig;
-use crate::consume::message::Message;
-use crate::consume::{feed, shared_groups};
+use crate::consume::message::{Message, now_ms};
+use crate::consume::{claims, feed, shared_groups};
 use crate::front::Front;
 use crate::publish::outcomes::Tickets;
 use crate::session::expiry;
@@ -54,11 +54,18 @@ pub(crate) const SESSIONS: Kept = Kept {
     is_last: true,
 };
 
+/// The retained values that bridges share with their peers. Created on first use, with format 5.
+pub(crate) const BRIDGES: Kept = Kept {
+    name: "$MQTT_bridges",
+    prefix: "$MQTT.bridges.",
+    is_last: true,
+};
+
 /// All of them.
-pub(crate) const KEPT: [Kept; 3] = [MESSAGES, RETAINED, SESSIONS];
+pub(crate) const KEPT: [Kept; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
 
 /// Longer client ids stand in subjects by their digests.
-const MAX_ID_BYTES: usize = 256;
+pub(crate) const MAX_ID_BYTES: usize = 256;
 const DIGEST_PREFIX: &[u8] = b"%SHA256-";
 /// How long a QoS 2 message that comes again is known for the same one.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
@@ -81,10 +88,12 @@ pub(crate) struct Shelf {
     pub(crate) has_sessions: AtomicBool,
     /// How many there are, where this node looks after them.
     pub(crate) away: AtomicU64,
+    /// When each failed process last wrote its heartbeat, in nanoseconds since the Unix epoch.
+    pub(crate) last_heartbeats: Mutex<HashMap<u64, u64>>,
 }
 
 /// A delivery that the client has not acknowledged; its message, unless it has that.
-pub(crate) type Again = (Open, Option<Message>);
+pub(crate) type Again = (Open, Option<Arc<Message>>);
 
 /// What is kept of a client, as it comes back.
 pub(crate) struct Known {
@@ -103,6 +112,7 @@ pub struct Store {
     pub(crate) tickets: Arc<Tickets>,
     /// New with each start of the process; never 0.
     pub(crate) start: u64,
+    pub(crate) started_ms: u64,
     /// As [`MqttConfig::return_grace_ms`](crate::config::MqttConfig).
     pub(crate) grace_ms: AtomicU64,
     /// As [`MqttConfig::max_session_messages`](crate::config::MqttConfig).
@@ -115,8 +125,8 @@ pub struct Store {
     /// The session records whose wills are being published.
     pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
     shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
-    /// Sessions whose clients have gone, as it is still to be written, by their subjects.
-    parting: Mutex<HashSet<Vec<u8>>>,
+    /// The closed connections whose last writes are in progress, by the stream and subject of their sessions.
+    parting: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
     /// An account's streams are opened once, and no account waits for another.
     opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -130,7 +140,8 @@ pub(crate) fn begin<'a>(
     conditions: &Conditions<'_>,
 ) -> Result<Publishing<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
-    match &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES {
+    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES;
+    match is_progress || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
         true => Ok(batch.to_make_room(stream, bytes)),
         false => batch.to(stream, 1, bytes),
     }
@@ -152,6 +163,7 @@ impl Store {
             runtime,
             tickets,
             start: rand::random::<u64>() | 1,
+            started_ms: now_ms(),
             grace_ms: AtomicU64::new(MqttConfig::default().return_grace_ms),
             max_waiting: AtomicU64::new(0),
             max_waiting_bytes: AtomicU64::new(0),
@@ -178,7 +190,7 @@ impl Store {
     }
 
     /// Whoever comes back to these sessions waits until they are written, or removed.
-    pub(crate) fn parting(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
+    pub(crate) fn parting(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
         self.parting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -221,6 +233,7 @@ impl Store {
             fed_from: AtomicU64::new(0),
             has_sessions: AtomicBool::new(self.streams.is_clustered()),
             away: AtomicU64::new(0),
+            last_heartbeats: Mutex::default(),
         });
         match self.say_alive(&shelf.sessions).await {
             // Whoever looks after sessions makes room.
@@ -259,7 +272,7 @@ impl Store {
         }
     }
 
-    async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
+    pub(crate) async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
         let config = StreamConfig {
             name: kept.name.into(),
             subjects: vec![format!("{}>", kept.prefix).into()],

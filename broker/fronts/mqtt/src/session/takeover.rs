@@ -11,13 +11,14 @@ use tokio::time::Instant;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::Local;
-use crate::error::CloseReason;
+use crate::error::{CloseReason, HANDED_OVER};
+use crate::session::fence::Fence;
 use crate::session::store::{Known, Shelf, Store};
 
 /// Where nodes ask each other to let a client go.
 pub(crate) const SUBJECT: &[u8] = b"$MQTT.taken";
 /// How long the other node may take; one that is dead does not answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(10);
 
 /// Lets clients of this process go.
@@ -41,7 +42,7 @@ impl Tap for LetGo {
                 self.node.call(worker, move |_| {
                     if let Some(pair) = Local::current().and_then(|local| local.pair(conn)) {
                         pair.connection
-                            .close(CloseReason::code(ReasonCode::SESSION_TAKEN_OVER));
+                            .close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, HANDED_OVER));
                     }
                 });
             }
@@ -79,14 +80,19 @@ impl Store {
 
     /// What is kept of a client, after the node that it is connected to has let it go. Another user's stays where it is.
     async fn call_back(&self, shelf: &Shelf, client_id: &str, user: &str) -> Result<Option<Known>, Error> {
+        let started = Instant::now();
         let known = self.known(shelf, client_id).await?;
         let own = known.as_ref().filter(|known| *known.record.user == *user);
         let Some(there) = own.map(|known| (known.record.attached, known.record.conn)) else {
             return Ok(known);
         };
         // A node that stops names no connection: it has let go.
-        if there.0 == 0 || there.1 == 0 || there.0 == self.start || !self.streams.is_clustered() {
+        if there.0 == 0 || there.1 == 0 || (there.0 != self.start && !self.streams.is_clustered()) {
             return Ok(known);
+        }
+        // The lookup has already waited for it.
+        if there.0 == self.start && started.elapsed() >= PATIENCE {
+            return Fence::of(self, there).raise(self, shelf).await.map(|()| known);
         }
         let mut payload = Vec::new();
         payload.put_u64(there.0);
@@ -100,9 +106,12 @@ impl Store {
             let known = self.known(shelf, client_id).await?;
             let is_there = known
                 .as_ref()
-                .is_some_and(|known| known.record.attached == there.0);
-            if !is_there || Instant::now() >= until {
+                .is_some_and(|known| (known.record.attached, known.record.conn) == there);
+            if !is_there {
                 return Ok(known);
+            }
+            if Instant::now() >= until {
+                return Fence::of(self, there).raise(self, shelf).await.map(|()| known);
             }
         }
     }

@@ -58,7 +58,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         "receive_maximum",
         Kind::Count { min: 1, max: 65_535 },
         at!(MqttConfig, receive_maximum),
-        "Maximum in-flight QoS 1 and 2 messages from a client.",
+        "In-flight QoS 1 and 2 messages that MQTT 5 clients are asked not to exceed.",
     ),
     Key::value(
         "max_inflight",
@@ -188,6 +188,7 @@ pub static MQTT: &[Key<MqttConfig>] = &[
         },
         "Listener for MQTT over WebSocket.",
     ),
+    super::fixtures::dir(at!(MqttConfig, fixtures_dir)),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[

@@ -1,0 +1,210 @@
+//! Assigning a QoS 2 message of a shared subscription to exactly one session.
+//!
+//! The group's consumer delivers at least once. A member therefore records the delivery in its session, then appends a claim to
+//! the message stream, and only then sends the message. The stream's deduplication accepts one claim per group and message. A
+//! session that is resumed between the two writes repeats its claim, and recognizes its own by the payload.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::Conn;
+use mainstem_routing::is_transient;
+use mainstem_streams::command::Conditions;
+use mainstem_streams::{AckKind, Error};
+use tokio::task::JoinSet;
+use wire_mqtt::QoS;
+
+use crate::connection::{Connection, WithClient, spawn_then};
+use crate::consume::message::OF_SHARED;
+use crate::consume::outbox;
+use crate::consume::shared::{self, Held};
+use crate::session::persistence::{self, After};
+use crate::session::store::{Known, MESSAGES, Shelf, Store, session_subject};
+
+/// Without the stream's prefix. No client can subscribe to it.
+pub(crate) const SUBJECT: &str = "$MQTT.claim";
+pub(crate) const ID_PREFIX: &str = "mqtt-claim/";
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    /// With the sequence of the claim.
+    Won(u64),
+    Lost,
+    /// Claims cannot be stored, for example next to an older release. The message is delivered rather than stalled.
+    Unchecked,
+}
+
+struct Claim {
+    key: String,
+    owner: Vec<u8>,
+    /// An earlier attempt may have succeeded.
+    is_repeated: bool,
+}
+
+impl Claim {
+    fn new(consumer: &str, seq: u64, client_id: &str, packet_id: u16, is_repeated: bool) -> Self {
+        Self {
+            key: format!("{ID_PREFIX}{consumer}/{seq}"),
+            owner: [&packet_id.to_be_bytes()[..], &session_subject(client_id)].concat(),
+            is_repeated,
+        }
+    }
+
+    async fn decide(mut self, store: &Store, shelf: &Shelf) -> Outcome {
+        loop {
+            match self.attempt(store, shelf).await {
+                Err(error) if is_transient(&error) => self.is_repeated = true,
+                outcome => return outcome.unwrap_or(Outcome::Unchecked),
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn attempt(&self, store: &Store, shelf: &Shelf) -> Result<Outcome, Error> {
+        if store.streams.level_5().await?.is_none() {
+            return Ok(Outcome::Unchecked);
+        }
+        let subject = [MESSAGES.prefix, SUBJECT].concat();
+        // A claim is withdrawn by deleting it. The next one names it in its ID.
+        let mut withdrawn = 0;
+        loop {
+            let id = format!("{}/{withdrawn}", self.key);
+            let conditions = Conditions {
+                msg_id: id.as_bytes(),
+                ..Conditions::default()
+            };
+            let stored = store
+                .publish(
+                    &shelf.messages,
+                    subject.as_bytes(),
+                    (b"", &self.owner),
+                    conditions,
+                )
+                .await?;
+            if !stored.duplicate {
+                return Ok(Outcome::Won(stored.seq));
+            }
+            // A replica that is behind may still have a withdrawn claim.
+            store.end_of(&shelf.account.name, &MESSAGES).await?;
+            match store.message(&shelf.account.name, stored.seq).await? {
+                Some(claim) if self.is_repeated && claim.payload == self.owner => {
+                    return Ok(Outcome::Won(stored.seq));
+                }
+                Some(_) => return Ok(Outcome::Lost),
+                None => withdrawn = stored.seq,
+            }
+        }
+    }
+}
+
+/// Claims the shared QoS 2 deliveries of the record that was just committed, and then [completes](persistence::complete) it.
+/// Returns false if it has none.
+pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) -> bool {
+    let found = connection.with_client(|client| {
+        let shares = client.shares.as_mut()?;
+        let deliveries: Vec<(u16, Held)> = client
+            .saved
+            .waiting()?
+            .iter()
+            .filter_map(|after| match after {
+                After::Deliver { way, id, .. } if way.qos == QoS::ExactlyOnce => {
+                    Some((*id, way.share.as_deref()?.clone()))
+                }
+                _ => None,
+            })
+            .collect();
+        deliveries.first()?;
+        shares.claiming = deliveries.iter().map(|(id, _)| *id).collect();
+        Some((
+            deliveries,
+            client.id.clone(),
+            client.expiry_s > 0,
+            client.shelf.clone()?,
+            connection.local.front.store()?,
+        ))
+    });
+    let Some((deliveries, client_id, is_persistent, shelf, store)) = found.flatten() else {
+        return false;
+    };
+    let mut claims = JoinSet::new();
+    for (id, held) in deliveries {
+        let claim = Claim::new(&held.consumer, held.seq, &client_id, id, false);
+        let (own_store, shelf) = (Arc::clone(&store), Arc::clone(&shelf));
+        claims.spawn_on(
+            async move { (id, held, claim.decide(&own_store, &shelf).await) },
+            &store.runtime,
+        );
+    }
+    spawn_then(
+        &Arc::clone(&store),
+        (connection, conn),
+        claims.join_all(),
+        move |open, decided| match open {
+            Some((connection, conn)) => deliver(connection, conn, &decided),
+            None => {
+                for (_, held, outcome) in decided {
+                    store.runtime.spawn(abandon(
+                        Arc::clone(&store),
+                        Arc::clone(&shelf),
+                        held,
+                        outcome,
+                        is_persistent,
+                    ));
+                }
+            }
+        },
+    );
+    true
+}
+
+fn deliver(connection: &Connection, conn: &Rc<Conn>, decided: &[(u16, Held, Outcome)]) {
+    for (lost, ..) in decided.iter().filter(|(.., outcome)| *outcome == Outcome::Lost) {
+        connection.with_client(|client| {
+            client.outbox.open.retain(|open| open.id != *lost);
+            if let Some(waiting) = client.saved.waiting() {
+                waiting.retain(|after| !matches!(after, After::Deliver { id, .. } if id == lost));
+            }
+        });
+        shared::done(connection, *lost);
+    }
+    connection.with_client(|client| client.shares.as_mut().map(|shares| shares.claiming.clear()));
+    persistence::complete(connection, conn);
+    outbox::pump(connection, conn);
+}
+
+/// The connection closed before the message was sent. A persistent session keeps it; a temporary one returns it to the group.
+async fn abandon(store: Arc<Store>, shelf: Arc<Shelf>, held: Held, outcome: Outcome, is_persistent: bool) {
+    if let (Outcome::Won(seq), false) = (outcome, is_persistent) {
+        while store
+            .try_remove(&shelf.account.name, &MESSAGES, seq)
+            .await
+            .is_err_and(|error| is_transient(&error))
+        {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+    let kind = if is_persistent {
+        AckKind::Ack
+    } else {
+        AckKind::Nak { delay_ns: 0 }
+    };
+    shared::say(&store, &shelf.messages, &held, kind);
+}
+
+/// Removes the deliveries of a resumed session that another member has claimed.
+pub(crate) async fn resume(store: &Arc<Store>, shelf: &Arc<Shelf>, client_id: &str, known: &mut Known) {
+    let mut claims = JoinSet::new();
+    for (id, consumer) in &known.record.extension.claims {
+        if let Some((open, _)) = known.open.iter().find(|(open, _)| open.id == *id) {
+            let claim = Claim::new(consumer, open.seq & !OF_SHARED, client_id, *id, true);
+            let (id, store, shelf) = (*id, Arc::clone(store), Arc::clone(shelf));
+            claims.spawn(async move { (id, claim.decide(&store, &shelf).await) });
+        }
+    }
+    let decided = claims.join_all().await;
+    known
+        .open
+        .retain(|(open, _)| !decided.contains(&(open.id, Outcome::Lost)));
+}

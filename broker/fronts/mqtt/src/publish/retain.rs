@@ -1,0 +1,200 @@
+//! Writing retained values.
+//!
+//! In a cluster the value is committed before the message, or any later one of its connection, is routed. Whoever hears of it can
+//! then read it on any node, and the value of a [fenced](crate::session::fence) connection reaches nobody. The publishes of one
+//! read share that wait; the socket is not read meanwhile.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use mainstem_core::Conn;
+use mainstem_streams::command::Conditions;
+use mainstem_streams::error::Error;
+use wire_mqtt::ReasonCode;
+
+use crate::connection::{Connection, WithClient};
+use crate::error::{CloseReason, ELSEWHERE};
+use crate::publish::outcomes::{Kind, Ticket};
+use crate::publish::storing::{self, Incoming, NOBODY};
+use crate::publish::{API_PREFIX, route};
+use crate::session::fence::Fence;
+use crate::session::persistence::{self, After};
+use crate::session::store::{self, RETAINED, Shelf};
+use crate::session::takeover;
+
+/// Readers ignore this header's value. In the stream of retained messages it names the process that wrote a client's value;
+/// wills and the values of earlier releases have 1.
+const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
+
+/// Publishes that wait for retained values to be committed.
+pub(crate) struct Deferred {
+    writes: usize,
+    since: Instant,
+    messages: Vec<Arc<Incoming>>,
+}
+
+/// Whether the value is written before the message is routed, which needs a permission that is known in advance.
+pub(super) fn goes_first(connection: &Connection, subject: &[u8]) -> bool {
+    !subject.starts_with(API_PREFIX)
+        && connection.with_client(|client| client.defers_publishes && client.principal.may_publish(subject))
+            == Some(true)
+}
+
+pub(super) fn is_deferring(connection: &Connection) -> bool {
+    connection.with_client(|client| client.inbound.deferred.is_some()) == Some(true)
+}
+
+/// Queues the message if retained values are being written.
+pub(super) fn defer(connection: &Connection, incoming: &Arc<Incoming>) -> bool {
+    let queued = connection.with_client(|client| {
+        client
+            .inbound
+            .deferred
+            .as_mut()
+            .map(|deferred| deferred.messages.push(Arc::clone(incoming)))
+    });
+    queued.flatten().is_some()
+}
+
+pub(super) fn write(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, incoming: &Incoming) {
+    let Some(store) = connection.local.front.store() else {
+        return;
+    };
+    let kind = if incoming.payload.is_empty() {
+        Kind::Cleared
+    } else {
+        Kind::Retained
+    };
+    let ticket = storing::ticket(connection, conn, kind, incoming.number);
+    let mut is_awaited = incoming.number != NOBODY || kind == Kind::Cleared;
+    connection.with_client(|client| {
+        client.inbound.add_part(incoming.number);
+        if client.defers_publishes {
+            let new = || {
+                Box::new(Deferred {
+                    writes: 0,
+                    since: Instant::now(),
+                    messages: Vec::new(),
+                })
+            };
+            client.inbound.deferred.get_or_insert_with(new).writes += 1;
+            is_awaited = true;
+        }
+    });
+    let subject = [RETAINED.prefix.as_bytes(), &incoming.subject].concat();
+    let headers = with_writer(&incoming.headers, store.start);
+    let fence = Fence::of(&store, (store.start, conn.id()));
+    let conditions = Conditions {
+        msg_id: &incoming.msg_id,
+        ..fence.conditions()
+    };
+    let message = store::message(&subject, &headers, &incoming.payload, conditions);
+    let (bytes, encoded) = (
+        subject.len() + headers.len() + incoming.payload.len(),
+        ticket.encode(),
+    );
+    let submitted = connection
+        .local
+        .own
+        .batch
+        .borrow_mut()
+        .to(&shelf.retained, 1, bytes)
+        .map(|mut publishing| publishing.push(&message, if is_awaited { &encoded[..] } else { &[] }));
+    if let Err(error) = submitted {
+        written(connection, conn, ticket, &Err(error));
+    }
+}
+
+/// Handles the outcome of a [`write`].
+pub(crate) fn written(connection: &Connection, conn: &Rc<Conn>, ticket: Ticket, result: &Result<u64, Error>) {
+    if let Err(Error::WrongLastSequence { .. }) = result {
+        return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
+    }
+    if let (Kind::Cleared, &Ok(seq)) = (ticket.kind, result)
+        && let Some(shelf) = connection.with_client(|client| client.shelf.clone()).flatten()
+        && let Some(store) = connection.local.front.store()
+    {
+        store
+            .runtime
+            .clone()
+            .spawn(async move { store.remove(&shelf.account.name, &RETAINED, seq).await });
+    }
+    if ticket.number != NOBODY {
+        storing::told(connection, conn, ticket.number, result);
+    }
+    let waited = connection.with_client(|client| {
+        let deferred = client.inbound.deferred.as_mut()?;
+        deferred.writes = deferred.writes.saturating_sub(1);
+        (deferred.writes == 0).then(|| deferred.since.elapsed())
+    });
+    let Some(waited) = waited.flatten() else { return };
+    if result.is_ok() && waited >= takeover::PATIENCE {
+        // This node may have been paused since the commit. Writing the session shows that the connection still owns it.
+        return persistence::save(connection, conn, Some(After::Release));
+    }
+    release(connection, conn);
+    // Another node can only take over and fence a connection that has a record.
+    let needs_record = connection.with_client(|client| {
+        result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.is_kept, true)
+    });
+    if needs_record == Some(true) {
+        persistence::save(connection, conn, None);
+    }
+}
+
+/// Routes the deferred messages.
+pub(crate) fn release(connection: &Connection, conn: &Rc<Conn>) {
+    let taken = connection.with_client(|client| client.inbound.deferred.take().zip(client.shelf.clone()));
+    if let Some((deferred, shelf)) = taken.flatten() {
+        for incoming in deferred.messages {
+            route(connection, conn, &shelf, incoming);
+        }
+        connection.wake();
+    }
+}
+
+/// Splits a header block in front of the value of [`RETAIN_HEADER`].
+fn split(headers: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = headers
+        .windows(RETAIN_HEADER.len())
+        .position(|window| window == RETAIN_HEADER)?;
+    Some(headers.split_at(at + RETAIN_HEADER.len()))
+}
+
+fn with_writer(headers: &[u8], process: u64) -> Vec<u8> {
+    match split(headers) {
+        Some((before, [b'1', after @ ..])) => [before, process.to_string().as_bytes(), after].concat(),
+        _ => headers.to_vec(),
+    }
+}
+
+/// The process through which a client retained this value.
+pub(crate) fn writer(headers: &[u8]) -> Option<u64> {
+    let value = split(headers)?.1.split(|byte| *byte == b'\r').next()?;
+    std::str::from_utf8(value)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|process| *process != 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstem_message::mqtt::{Envelope, decode, encode};
+    use wire_mqtt::Property;
+
+    use super::*;
+
+    #[test]
+    fn the_writer_is_invisible_to_subscribers() {
+        let envelope = Envelope {
+            retain: true,
+            ..Envelope::default()
+        };
+        let plain = encode(envelope, [Property::User("MQTT-Retain", "7")].into_iter());
+        let marked = with_writer(&plain, u64::MAX);
+        assert_eq!((writer(&plain), writer(&marked)), (None, Some(u64::MAX)));
+        assert_eq!(decode(&marked, b""), decode(&plain, b""));
+    }
+}

@@ -1,0 +1,216 @@
+//! What a bridge needs from the store besides its session: retained messages, a table of its own, events and undeliverable messages.
+
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_core::subject;
+use mainstem_front::address;
+use mainstem_message::mqtt::{self, Envelope};
+use mainstem_record::Origin;
+use mainstem_routing::{Message, Undeliverable};
+use mainstem_streams::command::Conditions;
+use mainstem_streams::{Error, StreamRef};
+use tokio::sync::OnceCell;
+use wire_mqtt::{Property, Version};
+
+use crate::connection::in_process::principal;
+use crate::consume::message::{OF_RETAINED, Way};
+use crate::front::Front;
+use crate::session::client::{Alias, Subjects};
+use crate::session::store::{BRIDGES, MESSAGES, RETAINED, Shelf, Store};
+
+/// Called with a sequence and the bytes stored under it.
+type Visitor<'a> = dyn FnMut(u64, &[u8]) + Send + 'a;
+
+/// One bridge's access to its account's streams. Every call fails while they are unavailable.
+pub struct BridgeStore {
+    store: Arc<Store>,
+    shelf: Arc<Shelf>,
+    bridge: String,
+    /// `None` until all nodes know format 5.
+    table: OnceCell<Option<StreamRef>>,
+}
+
+impl Front {
+    /// `None` if the account has no streams.
+    #[crate::boxed]
+    pub async fn bridge_store(&self, account: &str, bridge: &str) -> Result<Option<BridgeStore>, Error> {
+        let Some(store) = self.store_for(account) else {
+            return Ok(None);
+        };
+        let shelf = store.shelf(&self.node.accounts.get_or_create(account)).await?;
+        Ok(Some(BridgeStore {
+            store,
+            shelf,
+            bridge: bridge.to_owned(),
+            table: OnceCell::new(),
+        }))
+    }
+
+    /// Publishes a QoS 0 message of the broker's own. With `retain`, call [`BridgeStore::retain`] first.
+    pub fn publish_event(&self, account: &str, topic: &str, payload: &[u8], retain: bool) {
+        let (subject, headers) = (subject_of("", topic), event_headers(retain));
+        let message = Message {
+            origin: Origin::MQTT,
+            subject: &subject,
+            headers: &headers,
+            payload,
+            ..Message::default()
+        };
+        mainstem_routing::inject(&self.node, &self.node.accounts.get_or_create(account), &message);
+    }
+}
+
+impl BridgeStore {
+    fn account(&self) -> &str {
+        &self.shelf.account.name
+    }
+
+    /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too.
+    pub async fn retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
+        let principal = principal(Arc::clone(&self.shelf.account));
+        let way = Way {
+            retain: true,
+            ..Way::default()
+        };
+        let subjects = filters
+            .iter()
+            .filter_map(|filter| Subjects::of(filter, subject::MAX_TOKENS));
+        let subjects: Vec<_> = subjects.flat_map(|subjects| subjects.filters).collect();
+        let (mut last_page, mut has_more, mut packet) = (None, !subjects.is_empty(), Vec::new());
+        while has_more {
+            let (messages, page) = self
+                .store
+                .retained(&self.shelf, &subjects, last_page.as_ref())
+                .await?;
+            for message in messages {
+                packet.clear();
+                if message
+                    .encode(
+                        &principal,
+                        &mut packet,
+                        (Version::V5, Alias::None),
+                        &way,
+                        (0, false),
+                    )
+                    .is_ok()
+                {
+                    visit(message.seq & !OF_RETAINED, &packet);
+                }
+            }
+            has_more = page.is_cut;
+            last_page = Some(page);
+        }
+        Ok(())
+    }
+
+    /// Sets a retained value without publishing it.
+    #[crate::boxed]
+    pub async fn retain(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
+        let (subject, headers) = (subject_of(RETAINED.prefix, topic), event_headers(true));
+        let stored = self.store.publish(
+            &self.shelf.retained,
+            &subject,
+            (&headers, payload),
+            Conditions::default(),
+        );
+        stored.await.map(drop)
+    }
+
+    /// The sequence of the last message stored for any session; see [`Front::has_delivered`].
+    #[crate::boxed]
+    pub async fn last_message(&self) -> Result<u64, Error> {
+        self.store.end_of(self.account(), &MESSAGES).await
+    }
+
+    /// See [`Routes::set_aside`](mainstem_routing::Routes::set_aside).
+    pub async fn set_aside(
+        &self,
+        reason: &str,
+        topic: &str,
+        properties: Vec<Property<'_>>,
+        payload: &[u8],
+    ) -> Result<(), Error> {
+        let headers = mqtt::encode(Envelope::default(), properties.into_iter());
+        let message = Message {
+            origin: Origin::MQTT,
+            headers: &headers,
+            payload,
+            ..Message::default()
+        };
+        let item = Undeliverable {
+            source: "bridge",
+            sender: &self.bridge,
+            reason,
+            topic,
+            message,
+        };
+        self.shelf.routes.set_aside(&item).await
+    }
+
+    /// Visits the bridge's rows, oldest first.
+    pub async fn rows(&self, visit: &mut Visitor<'_>) -> Result<(), Error> {
+        match self.store.streams.look_up(self.account(), BRIDGES.name).await {
+            Err(Error::StreamNotFound) => return Ok(()),
+            found => drop(found?),
+        }
+        let filter = format!("{}{}.*", BRIDGES.prefix, token(&self.bridge));
+        let mut rows = self.store.table(self.account(), &BRIDGES).scan(Some(&filter));
+        while let Some(row) = rows.next().await? {
+            visit(row.seq, &row.payload);
+        }
+        Ok(())
+    }
+
+    /// Replaces a row and returns its sequence; 0 if the cluster cannot store rows yet.
+    #[crate::boxed]
+    pub async fn put_row(&self, key: &str, value: &[u8]) -> Result<u64, Error> {
+        let open = || async {
+            match self.store.streams.level_5().await? {
+                Some(_) => self.store.stream(self.account(), &BRIDGES).await.map(Some),
+                None => Ok(None),
+            }
+        };
+        let Some(table) = self.table.get_or_try_init(open).await? else {
+            return Ok(0);
+        };
+        let subject = format!("{}{}.{}", BRIDGES.prefix, token(&self.bridge), token(key));
+        let stored = self
+            .store
+            .publish(table, subject.as_bytes(), (b"", value), Conditions::default());
+        Ok(stored.await?.seq)
+    }
+
+    #[crate::boxed]
+    pub async fn remove_row(&self, seq: u64) {
+        if seq > 0 {
+            self.store.remove(self.account(), &BRIDGES, seq).await;
+        }
+    }
+}
+
+fn subject_of(prefix: &str, topic: &str) -> Vec<u8> {
+    let mut subject = Vec::new();
+    address::to_subject(topic.as_bytes(), &mut subject);
+    [prefix.as_bytes(), &subject].concat()
+}
+
+fn event_headers(retain: bool) -> Vec<u8> {
+    mqtt::encode(
+        Envelope {
+            retain,
+            ..Envelope::default()
+        },
+        std::iter::empty(),
+    )
+}
+
+fn token(name: &str) -> String {
+    let hash = digest(&SHA256, name.as_bytes());
+    format!(
+        "{:x}",
+        hash.as_ref()
+            .first_chunk()
+            .map_or(0, |half| u128::from_be_bytes(*half))
+    )
+}

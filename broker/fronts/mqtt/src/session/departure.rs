@@ -1,0 +1,161 @@
+//! The last writes of a closed connection. Each is conditional on the connection still owning its session.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_routing::is_transient;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, Stored};
+use tokio::sync::oneshot;
+
+use crate::connection::Connection;
+use crate::publish::will::Authorized;
+use crate::session::client::Client;
+use crate::session::fence::Fence;
+use crate::session::persistence;
+use crate::session::record::Record;
+use crate::session::store::{SESSIONS, Shelf, Store, session_subject};
+
+/// Wills and expiries that are due within this time get a timer. The periodic scan finds the others.
+const SOON_S: u32 = 60;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// While it exists, a new connection of the same client waits.
+pub(crate) struct Departure {
+    store: Arc<Store>,
+    shelf: Arc<Shelf>,
+    key: (StreamId, Vec<u8>),
+    /// The process and the connection.
+    owner: (u64, u64),
+    /// The sequence of the connection's record, if known.
+    seq: Option<u64>,
+    submitted: Option<oneshot::Receiver<Result<Stored, Error>>>,
+}
+
+impl Drop for Departure {
+    fn drop(&mut self) {
+        let mut parting = self.store.parting();
+        if parting.get(&self.key) == Some(&self.owner.1) {
+            parting.remove(&self.key);
+        }
+    }
+}
+
+impl Departure {
+    pub(crate) fn new(store: Arc<Store>, shelf: Arc<Shelf>, client: &Client, conn: u64) -> Self {
+        let key = (shelf.sessions.id(), session_subject(&client.id));
+        store.parting().insert(key.clone(), conn);
+        Self {
+            owner: (store.start, conn),
+            seq: client.saved.is_settled().then_some(client.saved.seq),
+            submitted: None,
+            store,
+            shelf,
+            key,
+        }
+    }
+
+    /// Publishes `will`, and then leaves the session as `last`, or removes it if that holds nothing to keep.
+    pub(crate) fn start(
+        mut self,
+        connection: &Connection,
+        client: &Client,
+        mut last: Record,
+        will: Option<Authorized>,
+    ) {
+        // Committing this proves that the connection was not replaced, and keeps the will across a crash.
+        let holder = will.as_ref().map(|will| Record {
+            attached: self.owner.0,
+            conn: self.owner.1,
+            will: Some(will.will().clone()),
+            ..last.clone()
+        });
+        let is_kept = |record: &Record| record.expiry_s > 0 || record.will.is_some();
+        // The first write does not wait for the task, so that a shutdown includes it.
+        if let Some(first) = holder.as_ref().or(is_kept(&last).then_some(&last))
+            && self.seq.is_some()
+        {
+            let ticket = || {
+                let (ticket, outcome) = self.store.tickets.take();
+                self.submitted = Some(outcome);
+                ticket
+            };
+            if let Err(error) = persistence::put(connection, client, first, ticket) {
+                tracing::debug!("failed to write a session record; will retry: {error}");
+            }
+        }
+        self.store.runtime.clone().spawn(async move {
+            if let (Some(will), Some(holder)) = (will, holder) {
+                let Some(seq) = self.write(Some(&holder)).await else {
+                    return;
+                };
+                let fence = Fence::of(&self.store, self.owner);
+                let announced =
+                    self.store
+                        .announce(&self.shelf, &will, (&self.key.1, seq), fence.conditions());
+                match Box::pin(announced).await {
+                    Ok(()) | Err(Error::WrongLastSequence { .. }) => {}
+                    Err(_) => last.will = holder.will,
+                }
+            }
+            let is_owner = self.write(is_kept(&last).then_some(&last)).await.is_some();
+            let due_s = last
+                .will
+                .as_ref()
+                .map_or(last.expiry_s, |will| will.delay_s.min(last.expiry_s));
+            if is_owner && is_kept(&last) && last.attached == 0 && due_s <= SOON_S {
+                let review = Arc::clone(&self.store).review_after(
+                    Arc::clone(&self.shelf),
+                    self.key.1.clone(),
+                    Duration::from_secs(due_s.into()),
+                );
+                self.store.runtime.spawn(review);
+            }
+        });
+    }
+
+    /// Replaces or removes the record, and returns its sequence. `None` if the connection no longer owns the session.
+    async fn write(&mut self, record: Option<&Record>) -> Option<u64> {
+        loop {
+            match self.try_write(record).await {
+                Ok(()) => return self.seq,
+                Err(Error::WrongLastSequence { .. }) => return None,
+                Err(error) if is_transient(&error) => {
+                    self.seq = None;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                Err(error) => {
+                    tracing::debug!("failed to update a session record: {error}");
+                    return self.seq;
+                }
+            }
+        }
+    }
+
+    async fn try_write(&mut self, record: Option<&Record>) -> Result<(), Error> {
+        if let Some(outcome) = self.submitted.take() {
+            self.seq = Some(outcome.await.unwrap_or(Err(Error::OutcomeUnknown))?.seq);
+            return Ok(());
+        }
+        let (store, account, subject) = (&self.store, &self.shelf.account.name, &self.key.1);
+        if self.seq.is_none() {
+            store.streams.settle(account, SESSIONS.name).await;
+            let row = store
+                .table(account, &SESSIONS)
+                .get(&String::from_utf8_lossy(subject))
+                .await?;
+            let is_own = |record: Record| (record.attached, record.conn) == self.owner;
+            self.seq = row
+                .filter(|row| Record::decode(&row.payload).is_some_and(is_own))
+                .map(|row| row.seq);
+        }
+        match (self.seq, record) {
+            (Some(seq), Some(record)) => {
+                self.seq = Some(store.rewrite(&self.shelf, (subject, seq), record).await?)
+            }
+            (Some(seq), None) => store.try_remove(account, &SESSIONS, seq).await?,
+            (None, _) => {}
+        }
+        Ok(())
+    }
+}

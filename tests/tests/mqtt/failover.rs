@@ -1,0 +1,131 @@
+//! Order, fencing and shared subscriptions while nodes pause.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::mqtt::{Login, Publish};
+use mainstem_tests::watch;
+use serde_json::json;
+
+use crate::bursts::burst;
+use crate::cluster::{LISTEN, addresses};
+
+/// Three nodes, and their numbers with the leader of the message stream first.
+async fn start() -> Result<(Cluster, [usize; 3])> {
+    let cluster = Cluster::start_with(3, LISTEN).await?;
+    for node in addresses(&cluster)? {
+        Login::v5("").connect(node).await?;
+    }
+    let info = Api::open(cluster.node(0))
+        .await?
+        .done("STREAM.INFO.$MQTT_msgs", &json!({}))
+        .await?;
+    let leads = |number: &usize| {
+        watch::json(cluster.node(*number), "/varz")
+            .is_ok_and(|varz| varz["server_name"] == info["cluster"]["leader"])
+    };
+    let leader = (0..3).find(leads).context("no leader")?;
+    Ok((cluster, [0, 1, 2].map(|offset| (leader + offset) % 3)))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retained_value_is_readable_before_the_next_message_arrives() -> Result<()> {
+    let (cluster, [leader, follower, _]) = start().await?;
+    let nodes = addresses(&cluster)?;
+    let mut controller = Login::v5("c").connect(nodes[leader]).await?;
+    controller.subscribe("found", 0).await?;
+    let mut device = Login::v5("d").connect(nodes[follower]).await?;
+    while controller.round_trip().await?.is_empty() {
+        device.publish(&Publish::new("found", "probe").qos(1)).await?;
+    }
+    for number in 0..20 {
+        let topic = format!("state/{number}");
+        device.publish(&Publish::new(&topic, "on").retained()).await?;
+        device.publish(&Publish::new("found", &topic)).await?;
+        controller.take_until(&topic).await?;
+        controller.subscribe(&topic, 0).await?;
+        assert_eq!(controller.round_trip().await?.len(), 1, "{topic}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> {
+    let (cluster, [leader, paused, _]) = start().await?;
+    let nodes = addresses(&cluster)?;
+    let state = |name: &str, payload: &str| Publish::new(&format!("state/{name}"), payload).retained();
+    let login = |name: &str| Login::v5(name).will(state(name, "will").qos(1));
+    let mut member = Login::v5("m").keep_alive(0).connect(nodes[paused]).await?;
+    member.subscribe("$share/g/jobs", 1).await?;
+    let (silent, mut speaking) = (
+        login("a").connect(nodes[paused]).await?,
+        login("b").connect(nodes[paused]).await?,
+    );
+    let mut panel = Login::v5("panel").keep_alive(0).connect(nodes[leader]).await?;
+    panel.subscribe("state/+", 0).await?;
+
+    cluster.pause(paused)?;
+    speaking.publish(&state("b", "stale")).await?;
+    drop((silent, speaking));
+    watch::until(cluster.node(leader), "/routez", |routez| {
+        routez["num_routes"] == 1
+    })
+    .await?;
+    let mut devices = Vec::new();
+    for name in ["a", "b"] {
+        let mut device = login(name).connect(nodes[leader]).await?;
+        device.publish(&state(name, "online").qos(1)).await?;
+        device.publish(&Publish::new("jobs", "meanwhile").qos(1)).await?;
+        devices.push(device);
+    }
+    cluster.resume(paused)?;
+    cluster.await_node(paused).await?;
+
+    panel.publish(&Publish::new("jobs", "after").qos(1)).await?;
+    member.take_until("after").await?;
+    // It follows whatever the node has written for the old connections.
+    member
+        .publish(&Publish::new("barrier", "x").qos(1).retained())
+        .await?;
+    panel.subscribe("state/+", 0).await?;
+    let seen = panel.round_trip().await?;
+    ensure!(
+        seen.len() == 4 && seen.iter().all(|message| message.said() == "online"),
+        "{seen:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> {
+    const COUNT: u16 = 50;
+    let (mut cluster, [leader, follower, _]) = start().await?;
+    let node = addresses(&cluster)?[follower];
+    let mut reader = Login::v5("r").connect(node).await?;
+    reader.subscribe("a", 1).await?;
+    let mut publisher = Login::v5("p").connect(node).await?;
+    publisher.publish(&Publish::new("warm-up", "").qos(1)).await?;
+    // The first message is lost with the leader, while the others wait for its successor.
+    cluster.pause(leader)?;
+    for id in 1..=COUNT {
+        publisher.send(burst("a", 1, false, id..=id)).await?;
+        publisher.round_trip().await?;
+    }
+    cluster.kill(leader)?;
+    let mut next = 1;
+    while next <= COUNT {
+        if publisher.expect_ack(4, next).await.is_ok() {
+            next += 1;
+            continue;
+        }
+        publisher = Login::v5("p").connect(node).await?;
+        publisher.send(burst("a", 1, true, next..=COUNT)).await?;
+    }
+    let mut highest = 0;
+    while highest < COUNT {
+        let number: u16 = reader.take().await?.said().parse()?;
+        ensure!(number <= highest + 1, "{number} follows {highest}");
+        highest = highest.max(number);
+    }
+    Ok(())
+}

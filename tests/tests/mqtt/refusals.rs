@@ -1,0 +1,82 @@
+//! Destinations that refuse a message whose publisher cannot be told.
+
+use anyhow::Result;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::mqtt::{Broker, Login, Publish, Version, Wire};
+use serde_json::{Value, json};
+
+const UNDELIVERABLE: &str = "$MAINSTEM_undeliverable";
+
+/// A broker with the stream `S` on the topic `S/a`, and a persistent subscriber.
+async fn start(mut config: Value) -> Result<(Broker, Api, Wire)> {
+    let broker = Broker::start_with("mqtt: { return_grace: 3s }")?;
+    let mut api = Api::open(&broker.server).await?;
+    config["subjects"] = json!(["S.a"]);
+    api.stream("S", config).await?;
+    let mut watcher = Login::v5("watcher").keeping().connect(broker.address()?).await?;
+    watcher.subscribe("S/#", 1).await?;
+    Ok((broker, api, watcher))
+}
+
+#[tokio::test]
+async fn an_oversized_mqtt_3_message_is_set_aside() -> Result<()> {
+    for config in [
+        json!({"max_msg_size": 500}),
+        json!({"max_bytes": 500, "discard": "new"}),
+    ] {
+        let (broker, mut api, mut watcher) = start(config).await?;
+        let mut device = Login::new(Version::V3_1_1, "d")
+            .keeping()
+            .connect(broker.address()?)
+            .await?;
+        for qos in [1, 2] {
+            device
+                .publish(&Publish::new("S/a", "x".repeat(1_000)).qos(qos))
+                .await?;
+        }
+        assert_eq!(api.state(UNDELIVERABLE).await?["messages"], 2);
+        device.publish(&Publish::new("S/a", "end").qos(1)).await?;
+        assert_eq!(watcher.take_until("end").await?.len(), 2);
+        assert_eq!(api.state("S").await?["messages"], 1);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_will_waits_for_room_even_across_a_crash() -> Result<()> {
+    for crashes in [false, true] {
+        let (mut broker, mut api, mut watcher) = start(json!({"max_msgs": 1, "discard": "new"})).await?;
+        api.stored("S.a", "filler").await?;
+        Login::v5("d")
+            .will(Publish::new("S/a", "will").qos(1))
+            .connect(broker.address()?)
+            .await?;
+        watcher.take_until("will").await?;
+        broker.server.await_log("failed to store a routed message")?;
+        if crashes {
+            broker.crash()?;
+            api = Api::open(&broker.server).await?;
+        }
+        api.done("STREAM.PURGE.S", &json!({})).await?;
+        api.until_state("S", |state| state["last_seq"] == 2).await?;
+        assert_eq!(api.state("$MQTT_msgs").await?["last_seq"], 2);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_will_that_is_oversized_or_overtaken_is_set_aside() -> Result<()> {
+    for config in [
+        json!({"max_msg_size": 500}),
+        json!({"max_msgs": 1, "discard": "new"}),
+    ] {
+        let (broker, mut api, _watcher) = start(config).await?;
+        api.stored("S.a", "filler").await?;
+        let login = Login::v5("d").will(Publish::new("S/a", "x".repeat(1_000)).qos(1));
+        login.connect(broker.address()?).await?;
+        let _returned = login.connect(broker.address()?).await?;
+        broker.server.await_log("undeliverable message set aside")?;
+        assert_eq!(api.state(UNDELIVERABLE).await?["messages"], 1);
+    }
+    Ok(())
+}
