@@ -36,6 +36,10 @@ build: ## build bin/mainstem, and bin/nats-server as a link to it
 run: build ## build, then start a broker with ARGS="--nats-port 4333"
 	exec bin/mainstem serve $(ARGS)
 
+.PHONY: demo
+demo: build clients-python ## build, then start the event-bus example and its live page; ARGS=--free-ports avoids the standard ports
+	exec $(CLIENTS)/python/venv/bin/python deploy/examples/event-bus/run.py bin/mainstem $(ARGS)
+
 CLUSTER_FOLDER ?= $(CACHE)/cluster
 
 .PHONY: cluster
@@ -83,7 +87,7 @@ tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golde
 	    $(CARGO_TEST) --no-fail-fast $(TESTS)
 
 .PHONY: test-manual
-test-manual: build clients ## run the manual's examples, and all five protocols on `make cluster` and compose
+test-manual: build clients ## run the manual's examples, and all five protocols on `make cluster`, `make demo` and compose
 	MAINSTEM_CLIENTS=$(CLIENTS) PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem
 
 LOOPS ?= 200
@@ -99,10 +103,27 @@ test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm cha
 	@.ci/need ip openssl unshare
 	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
 
+SCHEMATHESIS := $(CACHE)/schemathesis/4.32.5
+
+.PHONY: test-openapi
+test-openapi: build $(SCHEMATHESIS)/installed ## run schemathesis against the HTTP gateway, with SEED (1) and ARGS
+	PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=benches $(SCHEMATHESIS)/bin/python tests/openapi bin/mainstem --seed $(SEED) $(ARGS)
+
+$(SCHEMATHESIS)/installed:
+	@.ci/need python3
+	python3 -m venv --clear $(@D)
+	$(@D)/bin/pip install --quiet --disable-pip-version-check schemathesis==$(notdir $(@D))
+	@touch $@
+
 .PHONY: test-kafka-tools
 test-kafka-tools: build $(KAFKA)/installed ## run Kafka's own tools, and Kafka Streams while nodes are killed
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem KAFKA_LIBRARIES=$(KAFKA) \
-	    $(CARGO_TEST) $(WORKSPACE) --test kafka -- --ignored
+	    $(CARGO_TEST) $(WORKSPACE) --test kafka -- --ignored --skip mirror_maker
+
+.PHONY: test-kafka-migration
+test-kafka-migration: build clients-python $(KAFKA)/installed ## follow docs/migrate-kafka.md with Kafka and MirrorMaker 2
+	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) \
+	    $(CARGO_TEST) $(WORKSPACE) --test kafka -- --ignored mirror_maker
 
 MINUTES ?= 30
 NODES ?= 3
@@ -114,6 +135,12 @@ torture: build clients-python ## kill, pause and partition NODES (3) nodes of a 
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
 	    TORTURE_REPORT=$(abspath $(REPORT)) \
 	    $(CARGO_TEST) $(WORKSPACE) --test torture -- --nocapture a_cluster_loses_nothing
+
+.PHONY: torture-bridge
+torture-bridge: build clients-mosquitto ## the same faults and link outages under MQTT bridges to mosquitto, with NODES, MINUTES and SEED
+	@.ci/need ip
+	MAINSTEM_BIN=$(CURDIR)/bin/mainstem TORTURE_MINUTES=$(MINUTES) TORTURE_SEED=$(SEED) TORTURE_NODES=$(NODES) \
+	    $(CARGO_TEST) $(WORKSPACE) --test torture -- --nocapture bridges_lose_nothing
 
 FROM ?= HEAD~1
 PREVIOUS := $(CACHE)/previous
@@ -155,7 +182,7 @@ loom: ## model the hand-over between workers: every schedule with up to three pr
 	    cargo test $(CARGO_FLAGS) --package mainstem-core --lib model
 
 .PHONY: lint
-lint: lint-python ## check formatting, lints, types and the manual's links
+lint: lint-python lint-javascript ## check formatting, lints, types and the manual's links
 	@.ci/need cargo cc c++ libclang python3
 	.ci/links
 	cargo fmt --all -- --check
@@ -177,6 +204,22 @@ $(LINTERS)/installed:
 	$(@D)/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0
 	@touch $@
 
+JS_LINTERS := $(CACHE)/linters/javascript
+# Browser code (.js) is type-checked through JSDoc. The scripts for stock clients (.mjs) are only linted.
+javascript = $(shell git ls-files -co --exclude-standard $(1))
+
+.PHONY: lint-javascript
+lint-javascript: $(JS_LINTERS)/installed
+	$(JS_LINTERS)/node_modules/.bin/eslint --config $(JS_LINTERS)/eslint.config.mjs --max-warnings 0 $(call javascript,'*.js' '*.mjs')
+	$(JS_LINTERS)/node_modules/.bin/tsc --noEmit --allowJs --checkJs --strict --noUncheckedIndexedAccess --skipLibCheck \
+	    --target es2023 --module preserve $(call javascript,'*.js')
+
+$(JS_LINTERS)/installed: $(wildcard .config/javascript/*)
+	@.ci/need node npm
+	@install -D -m 644 -t $(@D) $^
+	cd $(@D) && npm ci --no-audit --no-fund --loglevel=error
+	@touch $@
+
 .PHONY: deny
 deny: ## check licences, duplicates and sources of dependencies
 	@.ci/need cargo
@@ -184,7 +227,7 @@ deny: ## check licences, duplicates and sources of dependencies
 	cargo deny --locked check --config .config/deny.toml bans licenses sources
 
 FUZZ_SECONDS ?= 600
-FUZZ_TARGETS := $(wildcard proto/wire/*/fuzz/fuzz_targets/*.rs broker/*/fuzz/fuzz_targets/*.rs)
+FUZZ_TARGETS := $(wildcard proto/*/fuzz/fuzz_targets/*.rs proto/wire/*/fuzz/fuzz_targets/*.rs broker/*/fuzz/fuzz_targets/*.rs)
 
 .PHONY: fuzz
 fuzz: $(FUZZ_TARGETS:%.rs=fuzz/%) ## run every fuzz target for FUZZ_SECONDS (600)
@@ -234,6 +277,26 @@ bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three 
 bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS
 	@.ci/need python3
 	python3 benches/cross.py bin/mainstem $(ARGS)
+
+.PHONY: bench-fixtures
+bench-fixtures: build ## measure the rate and memory of fixtures on one core, with ARGS
+	@.ci/need python3
+	python3 benches/fixtures.py bin/mainstem $(ARGS)
+
+.PHONY: bench-events
+bench-events: build ## measure the memory and CPU time of 10,000 idle HTTP event streams, with ARGS
+	@.ci/need python3
+	python3 -B benches/event_streams.py bin/mainstem $(ARGS)
+
+.PHONY: bench-rest
+bench-rest: build ## measure batched produce through the REST proxy against Kafka's protocol, with ARGS
+	@.ci/need python3
+	python3 -B benches/rest.py bin/mainstem $(ARGS)
+
+.PHONY: bench-bridge
+bench-bridge: build clients-mosquitto ## measure how a QoS 1 backlog drains against mosquitto's bridge, with ARGS
+	@.ci/need python3
+	PATH="$$PATH:/usr/sbin" python3 benches/bridge.py bin/mainstem $(ARGS)
 
 .PHONY: bench-recovery
 bench-recovery: build clients-python ## measure catch-up over slow links, and the disk use of a replaced node
@@ -299,6 +362,20 @@ $(NATS_SERVER):
 	@.ci/need go
 	GOBIN=$(@D) go install github.com/nats-io/nats-server/v2@$(NATS_SERVER_VERSION)
 
+##@ Compare
+PROTOCOL ?= mqtt
+SEQUENCES ?= 50
+PEER_mqtt := clients-mosquitto
+PEER_kafka := $(KAFKA)/installed
+PEER_amqp := $(RABBITMQ)/installed
+PEER_stomp := $(RABBITMQ)/installed
+
+.PHONY: differential
+differential: export PATH := $(PATH):/usr/sbin
+differential: build clients-python $(PEER_$(PROTOCOL)) ## compare PROTOCOL (mqtt, kafka, amqp, stomp) with its reference broker on SEQUENCES (50) random sequences from SEED (1)
+	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/differential bin/mainstem $(PROTOCOL) \
+	    --seed $(SEED) --sequences $(SEQUENCES)
+
 ##@ Package
 .PHONY: package
 package: ## build a self-contained Debian package and tarball in bin/packages; compiles RocksDB
@@ -327,7 +404,7 @@ CLIENT_SOURCES := tests/clients
 
 .PHONY: clients
 clients: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
-	@.ci/need ip
+	@.ci/need ip chromium
 
 # A copy that is as old as what it says: in a new checkout all files are new.
 $(CLIENTS)/wanted/%: $(CLIENT_SOURCES)/% always
