@@ -4,6 +4,7 @@ mod bridges;
 mod tls;
 
 use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+use mainstem_http::Api;
 
 use super::report::Report;
 use super::{is_open, units};
@@ -83,7 +84,7 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     listeners
 }
 
-/// Those of MQTT, STOMP, AMQP and Kafka whose ports are named: without a name these take a port only if it is free.
+/// Those of the other frontends whose ports are named: without a name these take a port only if it is free.
 fn other_fronts(options: &Options) -> impl Iterator<Item = Listener<'_>> {
     let default_host = match is_open(&options.auth) {
         true => "127.0.0.1",
@@ -107,7 +108,15 @@ fn other_fronts(options: &Options) -> impl Iterator<Item = Listener<'_>> {
     let kafka = kafka
         .enabled
         .then_some((["kafka.port", ""], (kafka.host.as_deref(), kafka.port), None));
-    let fronts = mqtt.into_iter().chain(stomp).chain(amqp).chain(kafka);
+    let http = options.http.iter().filter(|http| http.enabled);
+    let http = http.map(|http| {
+        (
+            [http_port_key(http.api), ""],
+            (http.host.as_deref(), http.port),
+            None,
+        )
+    });
+    let fronts = mqtt.into_iter().chain(stomp).chain(amqp).chain(kafka).chain(http);
     fronts.flat_map(move |([key, websocket_key], (host, port), websocket)| {
         let host = host.unwrap_or(default_host);
         let plain = port.map(|port| Listener { key, host, port });
@@ -118,6 +127,31 @@ fn other_fronts(options: &Options) -> impl Iterator<Item = Listener<'_>> {
         });
         plain.into_iter().chain(websocket)
     })
+}
+
+pub fn http_port_key(api: Api) -> &'static str {
+    ["http.port", "rest.port", "registry.port"][api as usize]
+}
+
+/// The default HTTP ports are common choices for monitoring and WebSocket, and a configured listener takes precedence.
+pub fn yield_default_ports(options: &mut Options) {
+    let taken: Vec<_> = listeners(options)
+        .iter()
+        .map(|listener| (listener.key, listener.port))
+        .collect();
+    for http in options
+        .http
+        .iter_mut()
+        .filter(|http| http.enabled && http.port.is_none())
+    {
+        if let Some((other, port)) = taken.iter().find(|(_, port)| *port == http.api.default_port()) {
+            http.enabled = false;
+            let (label, key) = (http.api.label(), http_port_key(http.api));
+            options.warnings.push(format!(
+                "{label} is disabled: {other} uses its default port {port}; set {key} to use another port"
+            ));
+        }
+    }
 }
 
 fn ports(options: &Options, report: &mut Report) {

@@ -3,19 +3,17 @@
 //! Everything derives from one table ([`table`]); problems are lines that name the place, the key, what was found
 //! and what is allowed, and no port is bound while there is one.
 
+pub mod aliases;
 mod check;
 mod kind;
 mod leaves;
-mod lookalike;
 mod print;
 pub mod report;
 mod schema;
-mod suggest;
 mod table;
 #[cfg(test)]
 mod tests;
 pub mod topic_filters;
-mod yaml;
 
 use std::fs::File;
 use std::io::Read as _;
@@ -24,6 +22,7 @@ use std::path::{Path, PathBuf};
 use mainstem_admin::config::AdminConfig;
 pub use mainstem_client::units;
 use mainstem_core::config::AuthConfig;
+use mainstem_yaml::{self as yaml, lookalike, suggest};
 
 use self::leaves::{env_name, leaves};
 use self::report::{Origin, Report};
@@ -122,6 +121,7 @@ impl Sources {
         if report.is_clean() {
             close_ports(&mut options, &report);
             settle(&mut options);
+            check::yield_default_ports(&mut options);
             for (key, warning) in topic_filters::translate(&mut options.auth) {
                 options
                     .warnings
@@ -156,6 +156,7 @@ impl Sources {
             .into_iter()
             .filter(|leaf| !leaf.in_records)
             .map(|leaf| (env_name(&leaf.path), leaf.path))
+            .chain(aliases::ALIASES.map(|(alias, _)| (env_name(alias), alias.to_owned())))
             .collect();
         for (name, text) in &self.environment {
             match known.iter().find(|(variable, _)| variable == name) {
@@ -298,6 +299,9 @@ fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
 
 /// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.
 fn close_ports(options: &mut Options, report: &Report) {
+    for http in &mut options.http {
+        http.enabled &= !report.is_off(check::http_port_key(http.api));
+    }
     for (key, websocket) in [
         ("nats.websocket.port", &mut options.nats.websocket),
         ("mqtt.websocket.port", &mut options.mqtt.websocket),

@@ -187,7 +187,16 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
     };
     for (name, child) in pairs {
         let path = join(path, &name.text);
-        match keys.iter().find(|key| key.name == name.text) {
+        let aliased = super::aliases::resolve(&path).and_then(|key| key.rsplit('.').next());
+        if let Some(key) = aliased.filter(|key| pairs.iter().any(|(other, _)| other.text == *key)) {
+            report.problem(
+                &name.origin,
+                path,
+                format!("an alias of {key}, which is also set"),
+            );
+            continue;
+        }
+        match keys.iter().find(|key| key.name == aliased.unwrap_or(&name.text)) {
             None => report.problem(&name.origin, path, unknown_key(keys, &name.text, report)),
             Some(Key {
                 shape: Shape::Tree(tree),
@@ -209,7 +218,10 @@ pub fn read_section<T>(keys: &'static [Key<T>], node: &Node, path: &str, into: &
 
 impl<T, U> Tree<T> for Section<T, U> {
     fn read(&self, node: &Node, path: &str, into: &mut T, report: &mut Report) {
-        if node.is_null() {
+        // A `tls:` whose keys are all commented out must not mean clear text. Only a listener can opt out with `null`.
+        let is_blank = matches!(&node.body, Body::Scalar { text, .. } if text.is_empty());
+        let asks_for_tls = path.ends_with(".tls") && (is_blank || path.starts_with("bridges["));
+        if node.is_null() && !asks_for_tls {
             return;
         }
         let mut section = (self.get)(into).unwrap_or_else(self.fresh);

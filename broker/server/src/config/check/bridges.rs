@@ -1,8 +1,5 @@
 //! Bridges: their accounts, passwords and certificates, as a connection finds them.
 
-use std::path::PathBuf;
-
-use mainstem_bridge::BridgeError;
 use mainstem_bridge::config::{BridgeConfig, TlsConfig};
 use mainstem_bridge::tls::client_config;
 use mainstem_core::config::{GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
@@ -46,26 +43,10 @@ fn certificates(tls: &TlsConfig, key: impl Fn(&str) -> String, report: &mut Repo
         (None, Some(_)) => ("tls.key_file", "cert_file"),
         _ => {
             if let Err(error) = client_config(tls) {
-                report.problem_of(&key(setting(tls, &error)), error.to_string());
+                report.problem_of(&key(&format!("tls.{}", error.setting())), error.to_string());
             }
             return;
         }
     };
     report.problem_of(&key(given), format!("also requires {missing}"));
-}
-
-/// The key at fault.
-fn setting(tls: &TlsConfig, error: &BridgeError) -> &'static str {
-    match error {
-        BridgeError::File { path, .. } | BridgeError::Pem { path, .. } => {
-            let is = |file: &Option<PathBuf>| file.as_ref() == Some(path);
-            match (is(&tls.key_file), is(&tls.cert_file)) {
-                (true, _) => "tls.key_file",
-                (_, true) => "tls.cert_file",
-                _ => "tls.ca_file",
-            }
-        }
-        BridgeError::NoAuthorities => "tls.ca_file",
-        _ => "tls.cert_file",
-    }
 }

@@ -38,6 +38,11 @@ pub(super) fn check(options: &Options, report: &mut Report) {
     if let Some(tls) = &options.kafka.tls {
         section(tls, "kafka.tls", report);
     }
+    for http in &options.http {
+        if let Some(tls) = &http.tls {
+            section(tls, &format!("{}.tls", http.api.section()), report);
+        }
+    }
     if let Some(tls) = &options.cluster.tls {
         section(&tls.settings(), "cluster.tls", report);
     }

@@ -112,7 +112,7 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
             max: HOUR_MS,
         },
         at!(AmqpConfig, write_deadline_ms),
-        "Write timeout, after which the client is disconnected as a slow consumer.",
+        "Write timeout, after which a client is disconnected. Consumers get backpressure instead.",
     ),
     Key::tree(
         "tls",
@@ -124,4 +124,5 @@ pub static AMQP: &[Key<AmqpConfig>] = &[
         },
         "TLS for the AMQP port.",
     ),
+    super::fixtures::dir(at!(AmqpConfig, fixtures_dir)),
 ];

@@ -1,6 +1,6 @@
 //! Keys of bridges to other MQTT brokers.
 
-use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, Version};
+use mainstem_bridge::config::{BridgeConfig, Direction, TlsConfig, TopicConfig, Version, WillConfig};
 use mainstem_bridge::is_filter;
 
 use super::HOUR_MS;
@@ -14,6 +14,11 @@ const MAX_COUNT: u64 = u32::MAX as u64;
 const TEXT: Rule = Rule {
     allowed: "a non-empty string",
     accepts: |text| !text.is_empty() && !text.contains('\0'),
+};
+
+const PAYLOAD: Rule = Rule {
+    allowed: "a string of up to 65,535 bytes",
+    accepts: |text| text.len() <= usize::from(u16::MAX),
 };
 
 const FILTER: Rule = Rule {
@@ -145,7 +150,46 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
         },
         at!(BridgeConfig, max_attempts),
         "no limit",
-        "Maximum consecutive failed connection attempts, after which the bridge stops until the next reload.",
+        "Maximum consecutive failed connection attempts, after which the bridge stops until the next reload. Losing a connection is not one.",
+    ),
+    Key::optional(
+        "max_inflight",
+        Kind::Count { min: 1, max: 10_000 },
+        at!(BridgeConfig, max_inflight),
+        "what the remote broker announces, or 20 with MQTT 3.1.1",
+        "Maximum unacknowledged messages to the remote broker. mqtt.max_inflight also applies.",
+    ),
+    Key::optional(
+        "max_packet",
+        Kind::Size {
+            min: 1,
+            max: 256 << 20,
+        },
+        at!(BridgeConfig, max_packet_bytes),
+        "what the remote broker announces",
+        "Maximum size of a packet to the remote broker. Larger messages are set aside.",
+    ),
+    Key::value(
+        "remote_retain",
+        Kind::Switch,
+        at!(BridgeConfig, remote_retain),
+        "Send retained messages as such, unless the remote broker turns out not to support them.",
+    ),
+    Key::value(
+        "bridge_flag",
+        Kind::Switch,
+        at!(BridgeConfig, bridge_flag),
+        "With MQTT 3.1.1, identify as a bridge unless the remote broker refuses that. It prevents echoes.",
+    ),
+    Key::tree(
+        "will",
+        &Section {
+            keys: WILL,
+            get: |bridge: &BridgeConfig| bridge.will.clone(),
+            put: |bridge, will| bridge.will = Some(will),
+            fresh: Default::default,
+        },
+        "Message that the remote broker publishes when it loses the bridge. Excludes state_topic.",
     ),
     Key::tree(
         "tls",
@@ -155,7 +199,7 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
             put: |bridge, tls| bridge.tls = Some(tls),
             fresh: Default::default,
         },
-        "TLS to the remote broker. An empty section ({}) uses the system CAs and no client certificate.",
+        "TLS to the remote broker. An empty section uses the system CAs and no client certificate.",
     ),
     Key::tree(
         "topics",
@@ -169,13 +213,40 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
     ),
 ];
 
+static WILL: &[Key<WillConfig>] = &[
+    Key::value(
+        "topic",
+        Kind::Text(TOPIC),
+        at!(WillConfig, topic),
+        "Topic on the remote broker. Required.",
+    ),
+    Key::value(
+        "payload",
+        Kind::Text(PAYLOAD),
+        at!(WillConfig, payload),
+        "Payload of the will.",
+    ),
+    Key::value(
+        "qos",
+        Kind::Count { min: 0, max: 2 },
+        at!(WillConfig, qos),
+        "QoS of the will.",
+    ),
+    Key::value(
+        "retain",
+        Kind::Switch,
+        at!(WillConfig, retain),
+        "Retain the will.",
+    ),
+];
+
 static TLS: &[Key<TlsConfig>] = &[
     Key::optional(
         "ca_file",
         Kind::Text(FILE),
         at!(TlsConfig, ca_file),
         "the system CAs",
-        "CA certificates for verifying the remote broker, PEM.",
+        "CA certificates for verifying the remote broker, or its own certificate to pin it, PEM.",
     ),
     Key::optional(
         "cert_file",
@@ -232,14 +303,7 @@ static TOPICS: &[Key<TopicConfig>] = &[
     Key::value(
         "qos",
         Kind::Count { min: 0, max: 2 },
-        Field {
-            get: |topic: &TopicConfig| Value::Number(topic.qos.into()),
-            set: |topic: &mut TopicConfig, value| {
-                if let Value::Number(qos) = value {
-                    topic.qos = qos.min(2) as u8;
-                }
-            },
-        },
+        at!(TopicConfig, qos),
         "Maximum QoS of forwarded messages. QoS 0 messages are not queued while the remote broker is offline.",
     ),
     Key::optional(
@@ -289,6 +353,16 @@ pub fn push(bridges: &mut Vec<BridgeConfig>, bridge: BridgeConfig) -> Result<(),
             "topics",
             "missing; every bridge needs at least one topic".to_owned(),
         ));
+    }
+    match &bridge.will {
+        Some(will) if will.topic.is_empty() => return Err(("will", "needs a topic".to_owned())),
+        Some(_) if bridge.state_topic.is_some() => {
+            return Err((
+                "will",
+                "cannot be combined with state_topic, which uses the connection's only will".to_owned(),
+            ));
+        }
+        _ => {}
     }
     let passwords = [
         bridge.password.is_some(),

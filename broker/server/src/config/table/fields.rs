@@ -36,7 +36,7 @@ macro_rules! number_slots {
         }
     )*};
 }
-number_slots!(u16, u32, u64, usize);
+number_slots!(u8, u16, u32, u64, usize);
 
 impl Slot for String {
     fn load(&self) -> Value {

@@ -9,6 +9,11 @@ use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
 use crate::config::kind::Kind;
 use crate::config::schema::{Key, Section};
 
+const RETENTION: Kind = Kind::Duration {
+    min: 0,
+    max: 100 * 365 * 24 * HOUR_MS,
+};
+
 pub static KAFKA: &[Key<KafkaConfig>] = &[
     Key::value(
         "enabled",
@@ -63,7 +68,7 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
             max: 64 * MIB,
         },
         at!(KafkaConfig, max_batch_bytes),
-        "Maximum size of a record batch, after compression.",
+        "Maximum size of a record batch after compression, unless its topic sets `max.message.bytes`.",
     ),
     Key::value(
         "max_fetch",
@@ -84,6 +89,27 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         "Default number of partitions for new topics.",
     ),
     Key::value(
+        "retention",
+        RETENTION,
+        at!(KafkaConfig, retention_ms),
+        "Default `retention.ms` of new topics. 0: unlimited.",
+    ),
+    Key::value(
+        "retention_bytes",
+        Kind::Size {
+            min: 0,
+            max: MIB * GIB,
+        },
+        at!(KafkaConfig, retention_bytes),
+        "Default `retention.bytes` of new topics, per partition. 0: unlimited.",
+    ),
+    Key::value(
+        "offsets_retention",
+        RETENTION,
+        at!(KafkaConfig, offsets_retention_ms),
+        "How long a committed offset is kept after its group stopped reading the topic. 0: forever.",
+    ),
+    Key::value(
         "max_transaction_timeout",
         Kind::Duration {
             min: 1000,
@@ -100,6 +126,24 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         },
         at!(KafkaConfig, session_timeout_ms),
         "Session timeout for consumers with `group.protocol=consumer`, after which their partitions are reassigned.",
+    ),
+    Key::value(
+        "min_session_timeout",
+        Kind::Duration {
+            min: 100,
+            max: 60_000,
+        },
+        at!(KafkaConfig, min_session_ms),
+        "Shortest `session.timeout.ms` that a member of a classic group may request.",
+    ),
+    Key::value(
+        "max_session_timeout",
+        Kind::Duration {
+            min: 60_000,
+            max: 24 * HOUR_MS,
+        },
+        at!(KafkaConfig, max_session_ms),
+        "Longest `session.timeout.ms` that a member of a classic group may request.",
     ),
     Key::value(
         "connect_timeout",
@@ -138,4 +182,5 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         },
         "TLS for the Kafka port.",
     ),
+    super::fixtures::dir(at!(KafkaConfig, fixtures_dir)),
 ];

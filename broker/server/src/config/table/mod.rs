@@ -8,6 +8,8 @@ mod auth;
 mod bridges;
 mod cluster;
 mod fields;
+mod fixtures;
+mod http;
 mod kafka;
 mod mqtt;
 mod nats;
@@ -134,6 +136,9 @@ pub static ROOT: &[Key<Options>] = &[
         },
         "Kafka protocol settings.",
     ),
+    Key::tree("http", &http::GATEWAY, "HTTP gateway settings."),
+    Key::tree("rest", &http::REST, "Kafka REST proxy settings."),
+    Key::tree("registry", &http::REGISTRY, "Schema registry settings."),
     Key::tree(
         "bridges",
         &Records {
@@ -143,6 +148,16 @@ pub static ROOT: &[Key<Options>] = &[
             fresh: Default::default,
         },
         "Bridges to other MQTT brokers.",
+    ),
+    Key::tree(
+        "fixtures",
+        &Section {
+            keys: fixtures::FIXTURES,
+            get: |options: &Options| Some(options.fixtures.clone()),
+            put: |options, fixtures| options.fixtures = fixtures,
+            fresh: Default::default,
+        },
+        "Declarations and generated traffic from YAML files.",
     ),
     Key::tree(
         "streams",

@@ -181,6 +181,7 @@ pub static NATS: &[Key<NatsConfig>] = &[
         },
         "Listener for NATS over WebSocket.",
     ),
+    super::fixtures::dir(at!(NatsConfig, fixtures_dir)),
 ];
 
 pub static TLS: &[Key<TlsConfig>] = &[

@@ -107,11 +107,14 @@ pub const CONNECTION_TYPES: &[&str] = &[
     "STOMP_WS",
     "AMQP",
     "KAFKA",
+    "HTTP",
+    "REST",
+    "REGISTRY",
     "INPROCESS",
 ];
 
 pub const CONNECTION_TYPE: Rule = Rule {
-    allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, INPROCESS",
+    allowed: "one of STANDARD, WEBSOCKET, LEAFNODE, LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, INPROCESS",
     accepts: |text| CONNECTION_TYPES.contains(&text),
 };
 

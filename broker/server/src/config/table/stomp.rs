@@ -104,7 +104,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
             max: HOUR_MS,
         },
         at!(StompConfig, write_deadline_ms),
-        "Write timeout, after which the client is disconnected as a slow consumer.",
+        "Write timeout, after which a client is disconnected. Consumers get backpressure instead.",
     ),
     Key::tree(
         "tls",
@@ -126,6 +126,7 @@ pub static STOMP: &[Key<StompConfig>] = &[
         },
         "Listener for STOMP over WebSocket.",
     ),
+    super::fixtures::dir(at!(StompConfig, fixtures_dir)),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[

@@ -150,7 +150,7 @@ fn keys_that_do_not_exist() {
         (
             "port: 4222\n",
             &[
-                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or admin.port?",
+                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or http.port or rest.port or registry.port or admin.port?",
             ],
         ),
         (
@@ -180,7 +180,7 @@ fn values_of_the_wrong_type() {
             "- nats\n",
             &[
                 "1:1: a list is not a section; allowed: a mapping with the keys server_name, data_dir, pid_file, \
-             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, bridges, streams, cluster, admin, limits, auth, log",
+             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, bridges, streams, cluster, admin, limits, auth, log",
             ],
         ),
         (
@@ -639,8 +639,8 @@ fn users_and_accounts() {
             "auth: {users: [{name: a, password: b, allowed_connection_types: [TELNET]}]}\n",
             &[
                 "1:66: auth.users[0].allowed_connection_types: \"TELNET\" is not one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, INPROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, INPROCESS, or null",
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, INPROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, INPROCESS, or null",
             ],
         ),
         (
@@ -709,7 +709,7 @@ fn bridges() {
         ),
         (
             &bridge("tls: {ca_file: $DIR/key.pem}"),
-            &["1:71: bridges[0].tls.ca_file: no PEM-encoded certificate found in key.pem"],
+            &["1:71: bridges[0].tls.ca_file: no PEM-encoded certificate authority found in 'key.pem'"],
         ),
         (
             &bridge("tls: {cert_file: $DIR/cert.pem}"),

@@ -151,6 +151,7 @@ fn options_with(mut seed: u64) -> Options {
         .chain(of_stomp)
         .chain(&mut options.amqp.tls)
         .chain(&mut options.kafka.tls)
+        .chain(options.http.iter_mut().flat_map(|http| &mut http.tls))
     {
         (tls.cert_file, tls.key_file) = ("c.pem".into(), "k.pem".into());
     }

@@ -447,6 +447,9 @@ fn ports_can_be_turned_off_and_reopened() {
         "amqp.port" => options.amqp.enabled,
         "stomp.port" => options.stomp.enabled,
         "kafka.port" => options.kafka.enabled,
+        "http.port" => options.http[0].enabled,
+        "rest.port" => options.http[1].enabled,
+        "registry.port" => options.http[2].enabled,
         "nats.websocket.port" => options.nats.websocket.is_some(),
         "mqtt.websocket.port" => options.mqtt.websocket.is_some(),
         "stomp.websocket.port" => options.stomp.websocket.is_some(),
@@ -490,4 +493,18 @@ fn problems_do_not_print_url_credentials() {
         let lines = load(yaml).unwrap_err();
         assert!(!lines.concat().contains("tulip"), "{lines:?}");
     }
+}
+
+#[test]
+fn default_http_ports_yield_to_configured_listeners() {
+    let options =
+        load("admin: {port: 8081}\nmqtt: {websocket: {port: 8090}}\nregistry: {host: 0.0.0.0}\n").unwrap();
+    assert_eq!(options.http.map(|http| http.enabled), [false, true, false]);
+    assert!(
+        options
+            .warnings
+            .iter()
+            .any(|warning| warning.contains("admin.port uses its default port 8081"))
+    );
+    assert!(load("admin: {port: 8081}\nregistry: {port: 8081}\n").is_err());
 }

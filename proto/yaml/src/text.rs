@@ -25,7 +25,7 @@ pub fn decode_lines(bytes: &[u8]) -> io::Result<String> {
     Ok(decode(bytes)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-pub(crate) fn read(path: &Path) -> io::Result<String> {
+pub fn read(path: &Path) -> io::Result<String> {
     decode_lines(&std::fs::read(path)?)
 }
 

@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Span, StrInput, Tag};
 
-use super::lookalike;
-use super::report::{Origin, Problem};
+use crate::{Origin, Problem, lookalike};
 
 /// Largest configuration file.
 pub const MAX_FILE_BYTES: usize = 1 << 20;

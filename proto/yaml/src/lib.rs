@@ -1,0 +1,13 @@
+//! Reading files that people write: encodings, YAML with positions, units, and hints for typos.
+//!
+//! The configuration and fixtures share it. It must not know the keys of either.
+
+pub mod lookalike;
+mod problem;
+pub mod suggest;
+pub mod text;
+mod tree;
+pub mod units;
+
+pub use problem::{Origin, Problem};
+pub use tree::{Body, MAX_FILE_BYTES, Name, Node, parse};
