@@ -69,11 +69,11 @@ impl Server {
     }
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn table<'a>(titles: &[&str], rows: impl Iterator<Item = &'a Value>) -> Result<()> {
+pub(super) fn table<'a>(titles: &[&str], rows: impl Iterator<Item = &'a Value>) -> Result<()> {
     let row = |row: &Value| {
         titles
             .iter()

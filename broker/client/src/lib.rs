@@ -15,13 +15,13 @@ mod kv;
 pub mod mqtt;
 mod nodes;
 mod print;
+pub mod pubsub;
 mod recover;
 pub mod secret;
 mod status;
 mod stream;
 mod tame;
-pub mod text;
-pub mod units;
+pub mod topic;
 pub mod url;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -30,14 +30,17 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::{self, Context};
-use async_nats::{ConnectOptions, ServerAddr};
+use async_nats::{ConnectOptions, Event, ServerAddr};
+pub use mainstem_yaml::{text, units};
 use serde_json::Value;
 
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
-use args::{Bridge, Client, Cluster, ClusterVerb, Kv, Stream};
+use args::{Bridge, BridgeVerb, Client, Cluster, ClusterVerb, Kv, Stream};
 use exit::{Exit, Failure};
 use kafka::Kafka;
 use mqtt::args::Mqtt;
+use pubsub::{Pub, Sub};
+use topic::Topic;
 use url::ServerUrl;
 
 /// What to do with a server.
@@ -53,6 +56,9 @@ pub enum Command {
     Definitions(Definitions),
     Bridge(Bridge),
     Kafka(Kafka),
+    Pub(Pub),
+    Sub(Sub),
+    Topic(Topic),
 }
 
 /// Leaves the order to go on alone in a node's data folder.
@@ -66,6 +72,13 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
     }) = &command
     {
         return recover::order(folder, *force, order_recovery);
+    }
+    if let Command::Bridge(Bridge {
+        verb: BridgeVerb::Convert { files },
+        ..
+    }) = &command
+    {
+        return bridge::convert::run(files);
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -93,6 +106,9 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
             ..
         })
         | Command::Kafka(Kafka { client, .. })
+        | Command::Pub(Pub { client, .. })
+        | Command::Sub(Sub { client, .. })
+        | Command::Topic(Topic { client, .. })
         | Command::Bridge(Bridge { client, .. })) = &command;
         let server = connect(client)
             .await
@@ -107,7 +123,10 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
             Command::Policy(policy) => server.policy(policy).await,
             Command::Definitions(definitions) => server.definitions(definitions).await,
             Command::Kafka(kafka) => server.kafka(kafka.verb).await,
-            Command::Bridge(bridge) => server.bridge(&bridge.verb).await,
+            Command::Pub(args) => server.publish(args).await,
+            Command::Sub(args) => server.subscribe(args).await,
+            Command::Topic(topic) => server.unless_refused(server.topic(topic.verb)).await,
+            Command::Bridge(_) => server.list_bridges().await,
         };
         match done {
             Ok(()) => Ok(Exit::Ok),
@@ -123,6 +142,8 @@ struct Server {
     context: Context,
     timeout: Duration,
     as_json: bool,
+    /// The last error that the server sent, or empty.
+    refusal: tokio::sync::watch::Receiver<String>,
 }
 
 /// Tries the servers in order, each with its own credentials.
@@ -152,7 +173,18 @@ fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
 }
 
 async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
+    let (refused, refusal) = tokio::sync::watch::channel(String::new());
     let mut options = ConnectOptions::new()
+        .event_callback(move |event| {
+            match event {
+                Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP) => {
+                    drop(refused.send_replace(error.to_string()))
+                }
+                Event::SlowConsumer(_) => eprintln!("a message was dropped: the output is too slow"),
+                _ => {}
+            }
+            async {}
+        })
         .name("mainstem")
         .connection_timeout(client.timeout())
         .request_timeout(Some(client.timeout()));
@@ -192,6 +224,7 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         context,
         timeout: client.timeout(),
         as_json: client.json,
+        refusal,
     })
 }
 

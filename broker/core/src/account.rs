@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
+use crate::counters::Counters;
 use crate::interest::{Members, NodeInterest};
 use crate::message::Run;
 use crate::peers::Peers;
@@ -22,6 +23,10 @@ pub struct Account {
     pub id: AccountId,
     pub name: String,
     pub interest: NodeInterest,
+    /// Records by Kafka topic.
+    pub topics: Counters,
+    /// Messages by exchange.
+    pub exchanges: Counters,
     limits: ArcSwap<AccountConfig>,
     connections: AtomicU32,
     subscriptions: AtomicU32,
@@ -224,6 +229,8 @@ impl Accounts {
             connections: AtomicU32::new(0),
             subscriptions: AtomicU32::new(0),
             taps: AtomicU64::new(0),
+            topics: Counters::default(),
+            exchanges: Counters::default(),
             peers: Arc::clone(&self.peers),
         });
         let mut longer = Vec::clone(&list);

@@ -38,6 +38,8 @@ pub struct Asked {
     pub principal: Option<Principal>,
     /// The requester's name, if it is a configured user connected to this node.
     pub user: Option<Box<str>>,
+    /// It came straight from a client of this node. Otherwise `principal` and `user` say nothing.
+    pub is_from_client: bool,
     pub reply: Box<[u8]>,
     pub body: Bytes,
 }
@@ -116,6 +118,7 @@ impl<C: Clerk> Tap for DeskTap<C> {
                 account: source.account,
                 principal: conn.as_ref().and_then(|conn| conn.restricted_principal()),
                 user: conn.as_ref().and_then(|conn| conn.user()),
+                is_from_client: conn.is_some(),
                 reply: run.reply(entry).into(),
                 body: Bytes::copy_from_slice(body),
             });

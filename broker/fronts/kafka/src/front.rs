@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::admin::brokers::{self, Brokers};
+use crate::admin::cli::TopicApi;
 use crate::admin::operator::Clerk;
 use crate::config::KafkaConfig;
 
@@ -28,6 +29,7 @@ pub struct Front {
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
     pub(crate) operators: OnceLock<Arc<Desk<Clerk>>>,
+    pub(crate) topic_api: OnceLock<Arc<Desk<TopicApi>>>,
     pub(crate) brokers: Brokers,
     store: ArcSwapOption<Topics>,
     /// The topic service's background tasks.
@@ -56,6 +58,7 @@ impl Front {
             access,
             counts: Counts::default(),
             operators: OnceLock::new(),
+            topic_api: OnceLock::new(),
             brokers: Brokers::default(),
             store: ArcSwapOption::empty(),
             tasks: Mutex::default(),
@@ -74,8 +77,13 @@ impl Front {
         self.store.store(store);
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Topics>> {
+    pub fn store(&self) -> Option<Arc<Topics>> {
         self.store.load_full()
+    }
+
+    /// The advertised host, which is empty for all interfaces, and port.
+    pub fn address(&self) -> Option<(String, u16)> {
+        brokers::own_address(self)
     }
 
     pub(crate) fn listening(&self) -> Listening {

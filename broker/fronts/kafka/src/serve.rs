@@ -39,6 +39,9 @@ impl Served for Front {
         if let Some(operators) = self.operators.get() {
             operators.attend();
         }
+        if let Some(topic_api) = self.topic_api.get() {
+            topic_api.attend();
+        }
         self.stopping.send_modify(|_| ());
     }
 

@@ -12,6 +12,7 @@ use mainstem_front::desk::{Desk, Operator};
 use mainstem_topics::Topics;
 use mainstem_topics::groups::lag;
 
+use crate::admin::cli::TopicApi;
 use crate::admin::operator::Clerk;
 use crate::front::Front;
 
@@ -24,6 +25,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Adds the metrics of the front, and answers operators from now on, on the runtime on which this is called.
 pub fn register(registry: &mut Registry, front: &Arc<Front>, node: &Arc<Node>, operator: Operator) {
+    front.topic_api.get_or_init(|| {
+        Desk::open(
+            node,
+            operator.clone(),
+            rand::random(),
+            TopicApi(Arc::downgrade(front)),
+        )
+    });
     front
         .operators
         .get_or_init(|| Desk::open(node, operator, rand::random(), Clerk(Arc::downgrade(front))));

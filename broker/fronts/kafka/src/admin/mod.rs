@@ -2,6 +2,7 @@
 
 pub(crate) mod acls;
 pub(crate) mod brokers;
+pub(crate) mod cli;
 pub(crate) mod cluster;
 pub(crate) mod configs;
 pub(crate) mod metadata;

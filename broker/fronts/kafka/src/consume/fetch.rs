@@ -61,8 +61,16 @@ pub(crate) async fn respond(
             .iter()
             .flat_map(|topic| &topic.partitions)
             .any(|of| !of.error.is_none());
-        if fetch.bytes as i64 >= i64::from(request.min_bytes) || has_error || Instant::now() >= until {
+        let is_full = fetch.bytes > 0 && (fetch.is_full || fetch.bytes >= max_bytes);
+        if fetch.bytes as i64 >= i64::from(request.min_bytes)
+            || is_full
+            || has_error
+            || Instant::now() >= until
+        {
             count(&client.front.counts.bytes_out, fetch.bytes as u64);
+            for (topic, records) in &fetch.consumed {
+                context.principal().account().topics.consumed(topic, *records);
+            }
             return (topics, fetch.rest);
         }
         drop(topics);
@@ -96,15 +104,20 @@ async fn read(context: &Context<'_>, request: &FetchRequest, fetch: &mut Fetch) 
         let topic = context.topic(&wanted.name);
         let mut partitions = Vec::with_capacity(wanted.partitions.len());
         for of in &wanted.partitions {
-            let found = fetch
-                .partition(
-                    context,
-                    topic.as_ref(),
-                    of.partition,
-                    of.offset,
-                    of.max_bytes.max(0) as usize,
-                )
-                .await;
+            let found = match context.check_epoch(topic.as_ref(), of.partition, of.leader_epoch) {
+                Ok(()) => {
+                    fetch
+                        .partition(
+                            context,
+                            topic.as_ref(),
+                            of.partition,
+                            of.offset,
+                            of.max_bytes.max(0) as usize,
+                        )
+                        .await
+                }
+                Err(error) => Err(error),
+            };
             partitions.push(found.unwrap_or_else(|error| FetchedPartition {
                 partition: of.partition,
                 error,

@@ -1,0 +1,211 @@
+//! `mainstem pub` and `mainstem sub`.
+
+use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use async_nats::{HeaderMap, HeaderName, HeaderValue, Message};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use clap::Args;
+use futures_util::StreamExt as _;
+use mainstem_core::subject;
+use serde_json::{Map, Value, json};
+
+use crate::args::Client;
+use crate::{Server, tame};
+
+#[derive(Debug, Args)]
+pub struct Pub {
+    /// Such as sensors.kitchen, which is the MQTT topic sensors/kitchen
+    subject: String,
+    #[command(flatten)]
+    content: Content,
+    /// Print the reply. If a stream captures the subject, that is its acknowledgement
+    #[arg(long, short)]
+    request: bool,
+    #[command(flatten)]
+    pub client: Client,
+}
+
+#[derive(Debug, Args)]
+pub struct Sub {
+    /// A subject, with the wildcards * and >
+    subject: String,
+    /// Share the messages with other members of this queue group
+    #[arg(long, value_name = "name")]
+    queue: Option<String>,
+    /// Exit after this many messages
+    #[arg(long, short = 'n', value_name = "count")]
+    count: Option<u64>,
+    #[command(flatten)]
+    pub client: Client,
+}
+
+#[derive(Debug, Args)]
+pub struct Content {
+    /// The payload [default: standard input]
+    #[arg(allow_negative_numbers = true)]
+    message: Option<String>,
+    /// Add a header
+    #[arg(long = "header", short = 'H', value_name = "name:value", value_parser = header)]
+    pub(crate) headers: Vec<(String, String)>,
+}
+
+fn header(text: &str) -> Result<(String, String)> {
+    let (name, value) = text
+        .split_once(':')
+        .filter(|(name, _)| !name.is_empty())
+        .context("expected name:value")?;
+    Ok((name.into(), value.trim_start().into()))
+}
+
+impl Content {
+    pub(crate) fn payload(&self, max_bytes: usize) -> Result<Vec<u8>> {
+        let mut payload = self.message.clone().unwrap_or_default().into_bytes();
+        if self.message.is_none() {
+            ensure!(
+                !std::io::stdin().is_terminal(),
+                "give a message, or pipe one to standard input"
+            );
+            std::io::stdin()
+                .take(max_bytes as u64 + 1)
+                .read_to_end(&mut payload)?;
+        }
+        ensure!(
+            payload.len() <= max_bytes,
+            "the message exceeds {max_bytes} bytes"
+        );
+        Ok(payload)
+    }
+}
+
+impl Server {
+    pub(super) async fn publish(
+        &self,
+        Pub {
+            subject,
+            content,
+            request,
+            ..
+        }: Pub,
+    ) -> Result<()> {
+        ensure!(
+            subject::is_valid_literal(subject.as_bytes()),
+            "{subject:?} is not a subject without wildcards"
+        );
+        let mut headers = HeaderMap::new();
+        for (name, value) in &content.headers {
+            headers.append(name.parse::<HeaderName>()?, value.parse::<HeaderValue>()?);
+        }
+        let payload = content.payload(self.client.server_info().max_payload)?.into();
+        self.unless_refused(async {
+            if request {
+                return self.print_live(
+                    &self
+                        .client
+                        .request_with_headers(subject, headers, payload)
+                        .await?,
+                    "",
+                );
+            }
+            self.client
+                .publish_with_headers(subject, headers, payload)
+                .await?;
+            self.round_trip().await
+        })
+        .await
+    }
+
+    pub(super) async fn subscribe(
+        &self,
+        Sub {
+            subject,
+            queue,
+            count,
+            ..
+        }: Sub,
+    ) -> Result<()> {
+        ensure!(
+            subject::is_valid_filter(subject.as_bytes()),
+            "{subject:?} is not a subject"
+        );
+        self.unless_refused(async {
+            let mut messages = match queue {
+                Some(queue) => self.client.queue_subscribe(subject.clone(), queue).await?,
+                None => self.client.subscribe(subject.clone()).await?,
+            };
+            self.round_trip().await?;
+            eprintln!("subscribed to {}", tame::text(&subject));
+            for _ in 0..count.unwrap_or(u64::MAX) {
+                let message = messages.next().await.context("the connection was closed")?;
+                self.print_live(&message, &format!("{}: ", message.subject))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Fails as soon as the server sends an error, such as a permissions violation.
+    pub(super) async fn unless_refused(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
+        let mut refusal = self.refusal.clone();
+        tokio::select! {
+            biased;
+            Ok(text) = refusal.wait_for(|text| !text.is_empty()) => Err(anyhow!(tame::text(&text))),
+            outcome = work => outcome,
+        }
+    }
+
+    /// Waits until the server has processed all earlier commands. The library's `flush` does not, but draining a subscription
+    /// sends a PING, and its PONG shows in the statistics.
+    async fn round_trip(&self) -> Result<()> {
+        let received = || self.client.statistics().in_bytes.load(Ordering::Relaxed);
+        let before = received();
+        self.client.subscribe(ROUND_TRIP).await?.drain().await?;
+        let answered = async {
+            let mut is_answered = false;
+            while !is_answered {
+                is_answered = received() != before;
+                // The last pause lets an error reach `unless_refused`.
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(self.timeout, answered)
+            .await
+            .context("the server did not respond")
+    }
+
+    fn print_live(&self, message: &Message, prefix: &str) -> Result<()> {
+        let headers = message.headers.iter().flat_map(HeaderMap::iter);
+        let headers: Map<_, _> = headers
+            .map(|(name, values)| (name.to_string(), values.iter().map(HeaderValue::as_str).collect()))
+            .collect();
+        let fields = json!({"subject": message.subject.as_str(), "reply": message.reply.as_deref(), "headers": headers});
+        self.print_line(prefix, fields, Some(&message.payload))
+    }
+
+    /// Prints one line: the payload after `prefix`, or as JSON with `fields`.
+    pub(super) fn print_line(&self, prefix: &str, mut fields: Value, payload: Option<&[u8]>) -> Result<()> {
+        let line = if self.as_json {
+            put_bytes(&mut fields, "payload", payload);
+            tame::json(&fields.to_string())
+        } else {
+            tame::text(&format!(
+                "{prefix}{}",
+                String::from_utf8_lossy(payload.unwrap_or(b"(null)"))
+            ))
+        };
+        Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+    }
+}
+
+/// A refusal of this subscription is harmless, and ends a round trip too.
+pub(super) const ROUND_TRIP: &str = "_INBOX.round-trip";
+
+/// Sets the field `name` to text, or `name_base64` to binary data.
+pub(super) fn put_bytes(fields: &mut Value, name: &str, bytes: Option<&[u8]>) {
+    match bytes.map(str::from_utf8).transpose() {
+        Ok(text) => fields[name] = text.into(),
+        Err(_) => fields[format!("{name}_base64")] = bytes.map(|bytes| BASE64_STANDARD.encode(bytes)).into(),
+    }
+}

@@ -1,0 +1,114 @@
+//! Produced and consumed messages by topic or exchange, for metrics with a bounded number of labels.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use crossbeam::utils::CachePadded;
+use foldhash::HashMap;
+
+const MAX_NAMES: usize = 1000;
+/// Collects the counts of names beyond the limit.
+const OTHER: &[u8] = b"(other)";
+/// At the limit, a name that has been unused for this long gives up its place.
+const IDLE: Duration = Duration::from_secs(3600);
+const SHARDS: usize = 16;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    pub produced: u64,
+    pub consumed: u64,
+}
+
+type ByName<T> = Mutex<HashMap<Box<[u8]>, T>>;
+
+/// Threads count in separate shards. Lock order: `names`, then a shard.
+#[derive(Default)]
+pub struct Counters {
+    /// Each name's totals at the last snapshot, and when they last changed.
+    names: ByName<(Totals, Instant)>,
+    shards: [CachePadded<ByName<Totals>>; SHARDS],
+}
+
+impl Counters {
+    pub fn produced(&self, name: impl AsRef<[u8]>, messages: u64) {
+        self.update(name.as_ref(), |totals| totals.produced += messages);
+    }
+
+    pub fn consumed(&self, name: impl AsRef<[u8]>, messages: u64) {
+        self.update(name.as_ref(), |totals| totals.consumed += messages);
+    }
+
+    fn update(&self, name: &[u8], add: impl FnOnce(&mut Totals)) {
+        static NEXT: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static SHARD: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS);
+        let shard = &self.shards[SHARD.with(|shard| *shard)];
+        if let Some(totals) = lock(shard).get_mut(name) {
+            return add(totals);
+        }
+        let mut names = lock(&self.names);
+        if names.len() < MAX_NAMES {
+            names.insert(name.into(), (Totals::default(), Instant::now()));
+        }
+        let name = if names.contains_key(name) { name } else { OTHER };
+        add(lock(shard).entry(name.into()).or_default());
+    }
+
+    pub fn snapshot(&self, now: Instant) -> BTreeMap<String, Totals> {
+        let mut names = lock(&self.names);
+        let mut sums = BTreeMap::<String, Totals>::new();
+        for shard in &self.shards {
+            for (name, totals) in lock(shard).iter() {
+                let sum = sums.entry(String::from_utf8_lossy(name).into()).or_default();
+                sum.produced += totals.produced;
+                sum.consumed += totals.consumed;
+            }
+        }
+        let is_full = names.len() >= MAX_NAMES;
+        names.retain(|name, (seen, changed)| {
+            if let Some(sum) = sums.get(&*String::from_utf8_lossy(name))
+                && *sum != *seen
+            {
+                (*seen, *changed) = (*sum, now);
+            }
+            !is_full || now.saturating_duration_since(*changed) < IDLE
+        });
+        if is_full && names.len() < MAX_NAMES {
+            for shard in &self.shards {
+                lock(shard).retain(|name, _| **name == *OTHER || names.contains_key(name));
+            }
+        }
+        sums
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_bounded_and_idle_ones_make_room() {
+        let (counters, now) = (Counters::default(), Instant::now());
+        (0..MAX_NAMES + 5).for_each(|name| counters.produced(name.to_string(), 1));
+        let sums = counters.snapshot(now);
+        assert_eq!((sums.len(), sums["(other)"].produced), (MAX_NAMES + 1, 5));
+
+        std::thread::scope(|scope| drop(scope.spawn(|| counters.consumed("7", 2))));
+        counters.snapshot(now + IDLE);
+        counters.produced("new", 1);
+        let sums = counters.snapshot(now + IDLE);
+        assert_eq!(Vec::from_iter(sums.keys()), ["(other)", "7", "new"]);
+        assert_eq!(
+            sums["7"],
+            Totals {
+                produced: 1,
+                consumed: 2
+            }
+        );
+    }
+}

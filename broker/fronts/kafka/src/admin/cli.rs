@@ -1,0 +1,209 @@
+//! The requests of `mainstem topic`, over NATS. They need the same permissions as through Kafka's protocol.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use mainstem_core::auth::Principal;
+use mainstem_front::desk::{self, Asked, Desk};
+use mainstem_rpc::http::{Cursor, Record};
+use mainstem_topics::error::{Refused, describe};
+use mainstem_topics::records::{BEGINNING, END};
+use mainstem_topics::{Scope, Topic, TopicSpec, settings};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use wire_kafka::{Entry, ErrorCode};
+
+use crate::front::Front;
+
+const FETCH_BYTES: usize = 256 << 10;
+/// The source of a setting that the topic overrides.
+const TOPIC_SOURCE: i8 = 1;
+
+pub(crate) struct TopicApi(pub(crate) Weak<Front>);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Request {
+    topic: String,
+    partitions: Option<i32>,
+    replicas: Option<i16>,
+    config: Vec<(String, Option<String>)>,
+    key: Option<String>,
+    /// In base64.
+    value: String,
+    headers: Vec<(String, String)>,
+    /// Partitions and offsets.
+    cursors: Vec<(i32, i64)>,
+}
+
+impl desk::Clerk for TopicApi {
+    const PREFIX: &'static str = "$JS.API.TOPIC.";
+    const VERBS: &'static [&'static str] =
+        &["LIST", "INFO", "CREATE", "UPDATE", "DELETE", "PRODUCE", "FETCH"];
+    const ASKS_ALL: bool = false;
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// [`Scope`] checks each operation.
+    fn permits(_: &Principal, _verb: &str, _body: &[u8]) -> bool {
+        true
+    }
+
+    async fn answer(&self, _: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
+        Some(respond(&*self.0.upgrade()?, asked).await)
+    }
+}
+
+async fn respond(front: &Front, asked: &Asked) -> Result<Value, String> {
+    let topics = front
+        .store()
+        .filter(|_| asked.is_from_client)
+        .ok_or("connect directly to a node that has streams")?;
+    let principal = asked.principal.clone().or_else(|| {
+        let account = front.node.accounts.get(asked.account)?;
+        match &asked.user {
+            Some(user) => front.access.owner(user, &account, None),
+            // An anonymous client, or one with the shared token.
+            None => Some(Principal::service("topic", account, None)),
+        }
+    });
+    let (principal, request): (_, Request) =
+        (principal.ok_or("permission denied")?, desk::read(&asked.body)?);
+    let (scope, name) = (topics.scope(&principal), &*request.topic);
+    let outcome = async {
+        match asked.verb {
+            "LIST" => {
+                let row = |topic: Topic| json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
+                return Ok(scope.topics().into_iter().map(row).collect());
+            }
+            "INFO" => return info(scope, &scope.open_topic(name, false).await?).await,
+            "FETCH" => return fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await,
+            "PRODUCE" => {
+                let creates = front.config.load().auto_create;
+                return produce(
+                    scope,
+                    &scope.open_topic(name, creates).await?,
+                    &request,
+                    topics.now_ms(),
+                )
+                .await;
+            }
+            "CREATE" => {
+                scope
+                    .create_topic(
+                        &TopicSpec {
+                            name,
+                            partitions: request.partitions,
+                            replicas: request.replicas,
+                            settings: request.config.clone(),
+                        },
+                        false,
+                    )
+                    .await?;
+            }
+            "UPDATE" => {
+                for validate_only in [true, false] {
+                    scope
+                        .configure_topic(name, request.config.clone(), false, validate_only)
+                        .await?;
+                    if let Some(partitions) = request.partitions {
+                        scope.grow_topic(name, partitions, validate_only).await?;
+                    }
+                }
+            }
+            _ => scope.delete_topic(name).await?,
+        }
+        Ok(json!({"topic": name}))
+    };
+    outcome.await.map_err(describe)
+}
+
+async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> Result<i64, Refused> {
+    scope
+        .offset(&topic.name, partition, which)
+        .await
+        .map_err(|error| (error, String::new()))
+}
+
+async fn info(scope: Scope<'_>, topic: &Topic) -> Result<Value, Refused> {
+    let mut partitions = Vec::new();
+    for partition in 0..topic.partitions as i32 {
+        let (start, end) = (
+            offset(scope, topic, partition, BEGINNING).await?,
+            offset(scope, topic, partition, END).await?,
+        );
+        partitions.push(json!({"partition": partition, "start": start, "end": end}));
+    }
+    let overrides = settings::show(&topic.config, 0)
+        .into_iter()
+        .filter(|setting| setting.source == TOPIC_SOURCE);
+    let config: Value = overrides
+        .map(|setting| json!({"setting": setting.name, "value": setting.value}))
+        .collect();
+    Ok(json!({"topic": topic.name, "partitions": partitions, "config": config}))
+}
+
+async fn produce(
+    scope: Scope<'_>,
+    topic: &Topic,
+    request: &Request,
+    timestamp_ms: i64,
+) -> Result<Value, Refused> {
+    let value = BASE64_STANDARD
+        .decode(&request.value)
+        .map_err(|_| (ErrorCode::INVALID_REQUEST, "the value is not base64".to_owned()))?;
+    let headers = Vec::from_iter(
+        request
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), Some(value.as_bytes()))),
+    );
+    let entry = Entry {
+        timestamp_ms,
+        key: request.key.as_deref().map(str::as_bytes),
+        value: Some(&value),
+        headers: &headers,
+    };
+    let produced = scope
+        .produce(topic, &[(None, entry)])
+        .await
+        .stored()
+        .await
+        .pop()
+        .transpose()?
+        .unwrap_or_default();
+    Ok(json!({"partition": produced.partition, "offset": produced.offset}))
+}
+
+async fn fetch(scope: Scope<'_>, topic: &Topic, cursors: &[(i32, i64)]) -> Result<Value, Refused> {
+    let cursors = Vec::from_iter(cursors.iter().map(|&(partition, offset)| Cursor {
+        topic: topic.name.clone(),
+        partition,
+        offset,
+    }));
+    let mut fetched = Vec::new();
+    for (found, cursor) in scope.read(&cursors, FETCH_BYTES).await.into_iter().zip(&cursors) {
+        let next = match ErrorCode(found.error as i16) {
+            ErrorCode::NONE | ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
+                found.next_offset
+            }
+            ErrorCode::OFFSET_OUT_OF_RANGE => offset(scope, topic, cursor.partition, BEGINNING).await?,
+            error => return Err((error, String::new())),
+        };
+        fetched.push(json!({"next": next, "records": found.records.iter().map(to_json).collect::<Value>()}));
+    }
+    Ok(json!({"partitions": topic.partitions, "fetched": fetched}))
+}
+
+fn to_json(record: &Record) -> Value {
+    let base64 = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| BASE64_STANDARD.encode(bytes));
+    let mut headers = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for header in &record.headers {
+        headers
+            .entry(String::from_utf8_lossy(&header.name))
+            .or_default()
+            .push(header.value.as_deref().map(String::from_utf8_lossy));
+    }
+    json!({"offset": record.offset, "timestamp_ms": record.timestamp_ms, "key": base64(&record.key), "value": base64(&record.value), "headers": headers})
+}
