@@ -13,6 +13,7 @@ use crate::client::mqtt::args::Trace;
 use crate::config::{self, Setting, Sources};
 use crate::doctor::Doctor;
 use crate::exit::{Exit, Failure};
+use crate::fixtures::Fixtures;
 use crate::manual;
 use crate::users::User;
 
@@ -25,6 +26,7 @@ pub enum Action {
     /// `mainstem stream` and `mainstem kv`.
     Client(Box<client::Command>),
     Doctor(Doctor),
+    Fixtures(Fixtures),
     /// `mainstem man`.
     Man(manual::Man),
     User(User),
@@ -75,6 +77,10 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("definitions", matches)) => of_client(matches, client::Command::Definitions),
         Some(("bridge", matches)) => of_client(matches, client::Command::Bridge),
         Some(("kafka", matches)) => of_client(matches, client::Command::Kafka),
+        Some(("pub", matches)) => of_client(matches, client::Command::Pub),
+        Some(("sub", matches)) => of_client(matches, client::Command::Sub),
+        Some(("topic", matches)) => of_client(matches, client::Command::Topic),
+        Some(("fixtures", matches)) => read(matches).map(Action::Fixtures),
         Some(("doctor", matches)) => read(matches).map(Action::Doctor),
         Some(("completions", matches)) => {
             read(matches).map(|args: manual::Completions| Action::Print(args.script(command())))
@@ -114,6 +120,22 @@ pub fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(serve_command())
+        .subcommand(explained::<client::pubsub::Pub>(
+            "pub",
+            "Publish a message, or send a request",
+        ))
+        .subcommand(explained::<client::pubsub::Sub>(
+            "sub",
+            "Print the live messages of a subject",
+        ))
+        .subcommand(explained::<client::topic::Topic>(
+            "topic",
+            "Manage Kafka topics, and produce and consume records",
+        ))
+        .subcommand(explained::<Fixtures>(
+            "fixtures",
+            "Check or preview fixture files, without a broker",
+        ))
         .subcommand(explained::<BenchArgs>(
             "bench",
             "Benchmark a NATS, MQTT, AMQP or Kafka broker",
@@ -153,7 +175,7 @@ pub fn command() -> Command {
         ))
         .subcommand(explained::<client::args::Bridge>(
             "bridge",
-            "Show the status of MQTT bridges",
+            "Show the status of MQTT bridges, or convert Mosquitto's",
         ))
         .subcommand(explained::<client::kafka::Kafka>(
             "kafka",
@@ -260,7 +282,7 @@ fn serve(matches: &ArgMatches) -> Result<Serve, Failure> {
                 "--set: {pair:?} is not a valid setting; allowed: KEY=VALUE"
             )));
         };
-        if !settables.iter().any(|settable| settable.key == key) {
+        if !settables.iter().any(|settable| settable.key == key) && config::aliases::resolve(key).is_none() {
             let near = config::nearest_key(key).map(|near| format!("did you mean {near:?}?"));
             let hint = near.unwrap_or_else(|| "`mainstem help config` lists all keys".to_owned());
             return Err(usage(format!("--set: {key}: unknown key; {hint}")));

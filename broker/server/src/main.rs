@@ -4,6 +4,7 @@ mod checksums;
 mod cli;
 mod config;
 mod doctor;
+mod fixtures;
 mod logging;
 mod manual;
 mod nats_server;
@@ -51,6 +52,7 @@ fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
         Action::Client(command) => client::run(*command, start::recover::order).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
+        Action::Fixtures(args) => fixtures::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),
         Action::User(args) => users::run(&args).map(Into::into),
         Action::NatsServer(args) => nats_server(&args),

@@ -12,6 +12,7 @@ use front_stomp::config::StompConfig;
 use mainstem_admin::config::AdminConfig;
 use mainstem_bridge::config::BridgeConfig;
 use mainstem_core::config::{AuthConfig, CoreLimits};
+use mainstem_http::{Api, HttpConfig};
 use mainstem_net::config::TlsConfig;
 use mainstem_transport::Login;
 
@@ -25,8 +26,11 @@ pub struct Options {
     pub stomp: StompConfig,
     pub amqp: AmqpConfig,
     pub kafka: KafkaConfig,
+    /// In the order of [`Api::ALL`].
+    pub http: [HttpConfig; 3],
     /// Bridges to other MQTT brokers.
     pub bridges: Vec<BridgeConfig>,
+    pub fixtures: FixturesOptions,
     pub auth: AuthConfig,
     pub admin: AdminConfig,
     pub limits: CoreLimits,
@@ -52,6 +56,12 @@ pub struct Options {
     pub cluster: ClusterOptions,
     /// Things to tell the operator at start (directives that were read and have no effect yet).
     pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FixturesOptions {
+    pub dir: Option<PathBuf>,
+    pub user: Option<String>,
 }
 
 /// Whose manners the process has.
@@ -308,7 +318,9 @@ impl Default for Options {
             stomp: StompConfig::default(),
             amqp: AmqpConfig::default(),
             kafka: KafkaConfig::default(),
+            http: Api::ALL.map(HttpConfig::new),
             bridges: Vec::new(),
+            fixtures: FixturesOptions::default(),
             auth: AuthConfig::default(),
             admin: AdminConfig::default(),
             limits: CoreLimits::default(),

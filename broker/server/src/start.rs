@@ -9,7 +9,9 @@ mod cluster;
 mod damage;
 mod error;
 mod files;
+mod fixtures;
 mod fronts;
+mod http;
 mod identity;
 mod members;
 mod memory;
@@ -28,6 +30,7 @@ mod stop;
 mod store_metrics;
 mod streams;
 mod systemd;
+mod traffic_metrics;
 mod urls;
 
 use std::process::ExitCode;
@@ -104,6 +107,7 @@ struct Broker {
     serving: Serving,
     others: Others,
     bridges: Arc<Bridges>,
+    fixtures: Option<mainstem_fixtures::Fixtures>,
     admin: mainstem_admin::Serving,
     /// What monitoring shows over TLS.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
@@ -209,7 +213,7 @@ impl Broker {
         let streams = streams::start(&options, &front, &others, cluster.as_ref()).await?;
         let guest = match &streams {
             Some(_) => None,
-            None => streams::hand_over(cluster.as_ref(), &front, &others),
+            None => streams::hand_over(&options, cluster.as_ref(), &front, &others),
         };
         let bound = early.map_or_else(bind, Ok)?;
         let is_public = access.users().admits_anonymous();
@@ -243,13 +247,14 @@ impl Broker {
             cluster.run(&options.cluster, &serving.front, streams).await;
         }
         bridges::set(&bridges, &options).await;
-        readiness.serve(streams.as_ref().map(|running| Arc::clone(&running.streams)));
+
         let mut broker = Self {
             options,
             open_files,
             serving,
             others,
             bridges,
+            fixtures: None,
             admin,
             admin_tls,
             stop_admin,
@@ -262,6 +267,13 @@ impl Broker {
             cluster,
             readiness,
         };
+        broker.update_fixtures().await;
+        broker.readiness.serve(
+            broker
+                .streams
+                .as_ref()
+                .map(|running| Arc::clone(&running.streams)),
+        );
         broker.files = files::write(&broker.options, &broker.listening())?;
         announce::exposure(&broker);
         announce::ready();

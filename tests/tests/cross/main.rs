@@ -3,6 +3,7 @@
 mod brokers;
 mod budget;
 mod filters;
+mod fixtures;
 mod headers;
 mod jetstream;
 mod limits;

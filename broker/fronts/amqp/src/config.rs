@@ -34,11 +34,14 @@ pub struct AmqpConfig {
     /// How long a client may take from its first byte until its connection is open.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
+    /// The server loads the fixtures there.
+    pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
 impl Default for AmqpConfig {
     fn default() -> Self {
         Self {
+            fixtures_dir: None,
             enabled: true,
             host: None,
             port: None,

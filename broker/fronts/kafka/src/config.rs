@@ -33,16 +33,27 @@ pub struct KafkaConfig {
     pub max_transaction_ms: u64,
     /// A member of a group of KIP-848 that is silent for so long is gone.
     pub session_timeout_ms: u64,
+    /// Bounds of the session timeout that a classic group member asks for.
+    pub min_session_ms: u64,
+    pub max_session_ms: u64,
+    /// Default retention of new topics; 0: unlimited.
+    pub retention_ms: u64,
+    pub retention_bytes: u64,
+    /// How long unused committed offsets are kept; 0: forever.
+    pub offsets_retention_ms: u64,
     /// How long a client may take to log in.
     pub connect_timeout_ms: u64,
     /// A connection on which nothing is asked for so long is closed.
     pub idle_timeout_ms: u64,
     pub write_deadline_ms: u64,
+    /// The server loads the fixtures there.
+    pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
 impl Default for KafkaConfig {
     fn default() -> Self {
         Self {
+            fixtures_dir: None,
             enabled: true,
             host: None,
             port: None,
@@ -55,6 +66,11 @@ impl Default for KafkaConfig {
             idle_timeout_ms: 600_000,
             max_transaction_ms: 900_000,
             session_timeout_ms: 45_000,
+            min_session_ms: 6000,
+            max_session_ms: 1_800_000,
+            retention_ms: 0,
+            retention_bytes: 0,
+            offsets_retention_ms: 0,
             max_fetch_bytes: 8 << 20,
             auto_create: true,
             partitions: 1,
@@ -71,6 +87,11 @@ impl KafkaConfig {
             partitions: self.partitions,
             max_transaction_ms: self.max_transaction_ms,
             session_timeout_ms: self.session_timeout_ms,
+            min_session_ms: self.min_session_ms,
+            max_session_ms: self.max_session_ms,
+            retention_ms: self.retention_ms,
+            retention_bytes: self.retention_bytes,
+            offsets_retention_ms: self.offsets_retention_ms,
         }
     }
 }

@@ -47,6 +47,8 @@ pub struct NatsConfig {
     pub no_advertise: bool,
     /// What of messages stands in the log, where it has every protocol line.
     pub trace: TraceConfig,
+    /// The server loads the fixtures there.
+    pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
 /// What of messages is logged with their protocol lines.
@@ -72,6 +74,7 @@ impl NatsConfig {
 impl Default for NatsConfig {
     fn default() -> Self {
         Self {
+            fixtures_dir: None,
             listen: ListenAddr {
                 host: "0.0.0.0".into(),
                 port: 4222,

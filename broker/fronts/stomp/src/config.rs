@@ -30,11 +30,14 @@ pub struct StompConfig {
     /// How long a client may take from its first byte to the end of CONNECT.
     pub connect_timeout_ms: u64,
     pub write_deadline_ms: u64,
+    /// The server loads the fixtures there.
+    pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
 impl Default for StompConfig {
     fn default() -> Self {
         Self {
+            fixtures_dir: None,
             enabled: true,
             host: None,
             port: None,

@@ -30,7 +30,7 @@ pub fn check(options: &Options) -> Result<(), StartError> {
         let folder = streams::folder(options);
         may_make(&folder).map_err(|source| not_writable("the data directory", &folder, source))?;
     }
-    Ok(())
+    super::fixtures::check(options)
 }
 
 fn not_writable(what: &str, path: &Path, source: io::Error) -> StartError {

@@ -29,6 +29,8 @@ pub enum StartError {
     Store { source: StorageError, advice: String },
     #[error("cannot start streams: {0}")]
     Streams(String),
+    #[error("{0}")]
+    Fixtures(String),
     /// A node of a cluster has lost something of what it held, and must not take part with the rest.
     #[error("{folder} is damaged: {what}", folder = .folder.display())]
     Damaged { what: String, folder: PathBuf },
@@ -43,7 +45,7 @@ impl StartError {
             Self::Front(front_nats::StartError::Listen { source, .. })
             | Self::Ports(ports::StartError::Listen { source, .. })
             | Self::ListenForNodes { source, .. } => Exit::of_bind(source),
-            Self::Front(_) | Self::Ports(_) | Self::Tls(_) => Exit::Config,
+            Self::Front(_) | Self::Ports(_) | Self::Tls(_) | Self::Fixtures(_) => Exit::Config,
             Self::Admin(_) => Exit::Unavailable,
             Self::File { .. } => Exit::CannotCreate,
             Self::Threads(_) => Exit::OsError,

@@ -8,16 +8,23 @@ use mainstem_admin::Registry;
 use mainstem_core::Worker;
 use mainstem_front::ports::StartError;
 use mainstem_front::serving::{Renewed, Serving};
+use mainstem_http::Api;
+use mainstem_inproc::Clients;
 use tokio::sync::Semaphore;
 
+use super::traffic_metrics::TrafficMetrics;
 use super::{TELLING, announce};
 use crate::options::Options;
 
 pub(super) struct Others {
+    pub(super) clients: Arc<Clients>,
     pub(super) mqtt: Serving<front_mqtt::Front>,
     pub(super) stomp: Serving<front_stomp::Front>,
     pub(super) amqp: Serving<front_amqp::Front>,
     pub(super) kafka: Serving<front_kafka::Front>,
+    pub(super) fixture_stats: Arc<mainstem_fixtures::Stats>,
+    /// In the order of [`Api::ALL`].
+    pub(super) http: [Serving<mainstem_http::Front>; 3],
 }
 
 /// New configurations of all of them, whose certificates are loaded.
@@ -26,22 +33,51 @@ pub(super) struct AllRenewed {
     stomp: Renewed<front_stomp::Front>,
     amqp: Renewed<front_amqp::Front>,
     kafka: Renewed<front_kafka::Front>,
+    http: Vec<Renewed<mainstem_http::Front>>,
 }
 
 impl Others {
     /// They share workers and users with the front of NATS.
-    pub(super) fn new(options: &Options, nats: &Front) -> Self {
+    pub(super) fn new(options: &Options, nats: &Arc<Front>) -> Self {
         let node = || Arc::clone(&nats.node);
         let access = || Arc::clone(&nats.access);
         let mqtt = front_mqtt::Front::new(node(), options.mqtt.clone(), access());
         let stomp = front_stomp::Front::new(node(), options.stomp.clone(), access());
         let amqp = front_amqp::Front::new(node(), options.amqp.clone(), access());
+        let (mqtt, stomp, amqp) = (Serving::new(mqtt), Serving::new(stomp), Serving::new(amqp));
+        let fronts = (
+            Arc::clone(&mqtt.front),
+            Arc::clone(&amqp.front),
+            Arc::clone(&stomp.front),
+            Arc::clone(nats),
+        );
+        let clients = Arc::new(Clients {
+            node: node(),
+            access: access(),
+            mqtt: Box::new(move |client| fronts.0.connect_embedded(client)),
+            amqp: Box::new(move |client| fronts.1.connect_embedded(client)),
+            stomp: Box::new(move |client| fronts.2.connect_embedded(client)),
+            nats_max_payload: Box::new(move || fronts.3.config.load().max_payload_bytes),
+            streams: None.into(),
+            router: None.into(),
+            guest: None.into(),
+        });
+        let http = options
+            .http
+            .clone()
+            .map(|config| Serving::new(mainstem_http::Front::new(node(), config, access())));
+        http[Api::Gateway as usize]
+            .front
+            .mount(front_http::app(Arc::clone(&clients)));
         let kafka = front_kafka::Front::new(node(), options.kafka.clone(), access());
         Self {
-            mqtt: Serving::new(mqtt),
-            stomp: Serving::new(stomp),
-            amqp: Serving::new(amqp),
+            clients,
+            mqtt,
+            stomp,
+            amqp,
             kafka: Serving::new(kafka),
+            fixture_stats: Arc::default(),
+            http,
         }
     }
 
@@ -58,6 +94,11 @@ impl Others {
         // Without streams there would be no topics.
         if options.streams.enabled {
             self.kafka.bind(&options.kafka, is_public, places)?;
+        }
+        for (http, config) in self.http.iter_mut().zip(&options.http) {
+            if options.streams.enabled || config.api == Api::Gateway {
+                http.bind(config, is_public, places)?;
+            }
         }
         Ok(())
     }
@@ -81,9 +122,18 @@ impl Others {
             system_account: nats.system_account.clone(),
         };
         front_mqtt::register(registry, &self.mqtt.front, operator.clone());
+        registry.metrics(Arc::new(mainstem_http::Metrics(self.http_fronts().into())));
+        registry.metrics(Arc::new(TrafficMetrics {
+            node: Arc::clone(&nats.node),
+            fixtures: Arc::clone(&self.fixture_stats),
+        }));
         front_stomp::register(registry, &self.stomp.front);
         front_amqp::register(registry, &self.amqp.front, operator.clone());
         front_kafka::register(registry, &self.kafka.front, &nats.node, operator);
+    }
+
+    pub(super) fn http_fronts(&self) -> [Arc<mainstem_http::Front>; 3] {
+        self.http.each_ref().map(|http| Arc::clone(&http.front))
     }
 
     pub(super) fn open(&mut self) {
@@ -91,6 +141,9 @@ impl Others {
         announce::clients_of("STOMP", self.stomp.open());
         announce::clients_of("AMQP", self.amqp.open());
         announce::clients_of("Kafka", self.kafka.open());
+        for (http, api) in self.http.iter_mut().zip(Api::ALL) {
+            announce::clients_of(api.label(), http.open());
+        }
     }
 
     pub(super) fn renew(&self, options: &Options) -> Result<AllRenewed, StartError> {
@@ -99,6 +152,12 @@ impl Others {
             stomp: self.stomp.renew(&options.stomp)?,
             amqp: self.amqp.renew(&options.amqp)?,
             kafka: self.kafka.renew(&options.kafka)?,
+            http: self
+                .http
+                .iter()
+                .zip(&options.http)
+                .map(|(http, config)| http.renew(config))
+                .collect::<Result<_, _>>()?,
         })
     }
 
@@ -107,6 +166,9 @@ impl Others {
         self.stomp.reload(renewed.stomp).await;
         self.amqp.reload(renewed.amqp).await;
         self.kafka.reload(renewed.kafka).await;
+        for (http, renewed) in self.http.iter().zip(renewed.http) {
+            http.reload(renewed).await;
+        }
     }
 
     /// Moves listeners without a configured host to where a restart would put them.
@@ -115,10 +177,16 @@ impl Others {
         self.stomp.rebind(&options.stomp, loopback).await;
         self.amqp.rebind(&options.amqp, loopback).await;
         self.kafka.rebind(&options.kafka, loopback).await;
+        for (http, config) in self.http.iter_mut().zip(&options.http) {
+            http.rebind(config, loopback).await;
+        }
     }
 
     /// Their clients are told to go, and come back elsewhere by themselves: they have no word for "soon".
     pub(super) async fn drain(&mut self) {
+        for http in &mut self.http {
+            http.drain(TELLING).await;
+        }
         self.mqtt.drain(TELLING).await;
         self.stomp.drain(TELLING).await;
         self.amqp.drain(TELLING).await;

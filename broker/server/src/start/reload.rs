@@ -67,6 +67,7 @@ impl Broker {
             tracing::error!("cannot reconfigure logging: {error}");
         }
         self.options = new;
+        self.update_fixtures().await;
         Ok(())
     }
 
@@ -80,6 +81,7 @@ impl Broker {
             }
             (None, false) => return,
             (Some(running), false) => {
+                self.stop_fixtures().await;
                 // Whoever waits longer than that is told nothing.
                 let _ = timeout(TELLING, running.streams.end_requests()).await;
                 self.shown.set(None);
@@ -108,6 +110,7 @@ impl Broker {
             stomp: self.others.stomp.listening(),
             amqp: self.others.amqp.listening(),
             kafka: self.others.kafka.listening(),
+            http: self.others.http.each_ref().map(|http| http.listening()),
             monitoring: self.admin.addr,
             cluster: self.cluster.as_ref().map(|cluster| cluster.bound),
         }
@@ -179,6 +182,15 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     };
     if kafka(old) != kafka(new) {
         fixed.keep("the Kafka port", &old.kafka, &mut new.kafka);
+    }
+    for (old, new) in old.http.iter().zip(&mut new.http) {
+        let mut address = (new.enabled, new.host.take(), new.port);
+        fixed.keep(
+            "an HTTP port",
+            &(old.enabled, old.host.clone(), old.port),
+            &mut address,
+        );
+        (new.enabled, new.host, new.port) = address;
     }
     fixed.keep("the monitoring port", &old.admin, &mut new.admin);
     // Other nodes know this one by its name, and streams are placed by tags.

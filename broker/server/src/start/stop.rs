@@ -60,6 +60,7 @@ impl Broker {
         let began = Instant::now();
         let timeout = Duration::from_millis(self.options.drain_timeout_ms);
         systemd::stopping(timeout);
+        self.stop_fixtures().await;
         self.bridges.stop().await;
         self.leave_groups(timeout / 2).await;
         self.hide();
@@ -76,6 +77,7 @@ impl Broker {
         let whole = Duration::from_millis(config.lame_duck_duration_ms);
         systemd::stopping(whole);
         let grace = Duration::from_millis(config.lame_duck_grace_ms);
+        self.stop_fixtures().await;
         self.bridges.stop().await;
         self.leave_groups(whole / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
@@ -104,6 +106,7 @@ impl Broker {
 
     pub(super) async fn stop(mut self) {
         tracing::info!("Initiating Shutdown...");
+        self.stop_fixtures().await;
         self.bridges.stop().await;
         self.serving.stop_accepting().await;
         self.others.drain().await;

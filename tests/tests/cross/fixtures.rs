@@ -1,0 +1,311 @@
+//! Fixtures, and the commands `pub`, `sub` and `topic`.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::protocols::{Amqp, Client, Message, Nats, Property, Protocol, retry};
+use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::{binaries, watch};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::brokers::{ADMIN, Brokers, user};
+
+/// It may use only the subjects and topics below `open`.
+const GUEST: &str = "guest";
+
+struct Setup {
+    brokers: Brokers,
+    directory: TempDir,
+}
+
+impl Setup {
+    fn start(nodes: usize, owner: Option<&str>, fixture: &str) -> Result<Self> {
+        let (directory, mut guest) = (tempfile::tempdir()?, user(GUEST));
+        std::fs::write(directory.path().join("a.yaml"), fixture)?;
+        guest["permissions"] = json!({"publish": {"allow": ["open.>", "$JS.API.TOPIC.>"]}, "subscribe": {"allow": ["open.>", "_INBOX.>"]}});
+        let config = json!({"auth": {"users": [user(ADMIN), guest]}, "fixtures": {"user": owner}, "kafka": {"fixtures_dir": directory.path()}});
+        Ok(Self {
+            brokers: Brokers::start(nodes, &config)?,
+            directory,
+        })
+    }
+
+    fn write(&self, fixture: &str) -> Result<()> {
+        Ok(std::fs::write(self.directory.path().join("a.yaml"), fixture)?)
+    }
+
+    fn run(&self, node: usize, user: &str, command: &str) -> Result<String> {
+        mainstem(&format!(
+            "{command} --server nats://{user}:{user}@{}",
+            self.brokers.endpoint(node, user).address(Protocol::Nats)
+        ))
+    }
+
+    /// Waits until a topic or stream has exactly these numbers.
+    fn expect(&self, node: usize, topic: &str, expected: impl IntoIterator<Item = u64>) -> Result<()> {
+        let expected = Vec::from_iter(expected);
+        retry(PATIENCE, || {
+            let lines = self.run(node, ADMIN, &format!("topic consume {topic} --no-follow"))?;
+            let found: Vec<u64> = lines
+                .lines()
+                .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
+                .collect();
+            ensure!(
+                found == expected,
+                "{topic} has {found:?}\n{}",
+                self.brokers.server(node).log()
+            );
+            Ok(())
+        })
+    }
+
+    fn await_metric(&self, sample: &str) -> Result<()> {
+        retry(PATIENCE, || {
+            watch::text(self.brokers.server(0), "/metrics")?
+                .lines()
+                .any(|line| line.ends_with(sample))
+                .then_some(())
+                .with_context(|| format!("no {sample}"))
+        })
+    }
+}
+
+fn mainstem(command: &str) -> Result<String> {
+    let output = Command::new(binaries::broker()?.canonicalize()?)
+        .args(command.split(' '))
+        .output()?;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[test]
+fn every_protocol_sends_keys_headers_and_properties() -> Result<()> {
+    let entries = ["nats: in.a", "mqtt: in/b, retain: true", "amqp: shop", "stomp: /exchange/shop/k1", "kafka: orders"]
+        .map(|to| format!("  - {{ {to}, key: 'k{{{{ seq }}}}', headers: {{ h: é }}, properties: {{ correlation_id: c }}, body: {{ n: '{{{{ seq }}}}' }} }}\n"));
+    let declarations = "topics: [{ name: orders, partitions: 2, config: { mainstem.to: in.c } }]
+queues: [{ name: all }]
+exchanges: [{ name: shop, type: direct }]
+bindings: [{ exchange: shop, queue: all, key: k1 }, { exchange: amq.topic, queue: all, key: in.* }]";
+    let setup = Setup::start(
+        1,
+        None,
+        &format!("{declarations}\nmessages:\n{}", entries.concat()),
+    )?;
+    let endpoint = setup.brokers.endpoint(0, ADMIN);
+    let (mut amqp, mut mqtt) = (Amqp::connect(&endpoint)?, endpoint.connect(Protocol::Mqtt)?);
+    amqp.consume("all")?;
+    for _ in entries {
+        let message = amqp.receive()?;
+        assert_eq!(
+            (&*message.body, message.get(Property::CorrelationId).as_deref()),
+            (r#"{"n":1}"#, Some("c"))
+        );
+        assert!(message.headers.contains(&("h".into(), "é".into())), "{message:?}");
+        assert_eq!(message.get(Property::Key).unwrap_or(message.subject), "k1");
+    }
+    mqtt.subscribe("in.b")?;
+    assert_eq!(mqtt.receive()?.body, r#"{"n":1}"#);
+    for verb in ["produced", "consumed"] {
+        setup.await_metric(&format!(
+            r#"exchange_{verb}_total{{account="$G",exchange="shop"}} 2"#
+        ))?;
+        setup.await_metric(&format!(r#"topic_{verb}_total{{account="$G",topic="orders"}} 1"#))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn bodies_are_encoded_through_the_registry() -> Result<()> {
+    let setup = Setup::start(
+        1,
+        None,
+        r#"
+schemas:
+  - { subject: avro, schema: { type: record, name: A, fields: [{ name: n, type: int }] } }
+  - { subject: proto, type: protobuf, schema: 'syntax = "proto3"; message A { int32 n = 1; }' }
+messages:
+  - { kafka: t, schema: avro, body: { n: "{{ seq + 2 }}" } }
+  - { kafka: t, schema: proto, body: { n: "{{ seq + 2 }}" } }"#,
+    )?;
+    setup.brokers.server(0).await_log("fixture has sent all")?;
+    let records = setup.run(0, ADMIN, "topic consume t --no-follow --json")?;
+    let payloads = records
+        .lines()
+        .map(|line| Ok(line.parse::<Value>()?["payload"].take()))
+        .collect::<Result<Vec<_>>>()?;
+    assert_eq!(payloads, ["\0\0\0\0\x01\x06", "\0\0\0\0\x02\0\x08\x03"]);
+    Ok(())
+}
+
+#[test]
+fn requests_of_every_protocol_get_canned_replies() -> Result<()> {
+    let setup = Setup::start(1, None, "replies:
+  - { mqtt: ask/+, when: request.body.n > 1, body: '{{ request.tokens[1] }} {{ request.body.n }}', delay: 10ms }
+  - { mqtt: ask/+, body: other }
+  - { amqp: rpc, body: '{{ request.body | upper }}' }")?;
+    for protocol in Protocol::LIVE {
+        let mut client = setup.brokers.endpoint(0, ADMIN).connect(protocol)?;
+        let inbox = client.inbox()?;
+        let request = |body| {
+            Message::new(body)
+                .with(Property::ReplyTo, &inbox)
+                .with(Property::CorrelationId, "7")
+        };
+        client.publish("ask.me", &request("fails the template"))?;
+        for (body, expected) in [(r#"{"n": 2}"#, "me 2"), (r#"{"n": 1}"#, "other")] {
+            client.publish("ask.me", &request(body))?;
+            let reply = client.receive()?;
+            assert_eq!(
+                (&*reply.body, reply.get(Property::CorrelationId).as_deref()),
+                (expected, Some("7")),
+                "{protocol}"
+            );
+        }
+        if protocol == Protocol::Amqp || protocol == Protocol::Stomp {
+            client.send(
+                if protocol == Protocol::Amqp {
+                    "rpc"
+                } else {
+                    "/queue/rpc"
+                },
+                &request("queued"),
+            )?;
+            let reply = client.receive()?;
+            assert_eq!(
+                (&*reply.body, reply.get(Property::CorrelationId).as_deref()),
+                ("QUEUED", Some("7")),
+                "{protocol}"
+            );
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
+    let version = |n: u64| {
+        format!(
+            "topics: [{{ name: t }}]\nmessages: [{{ kafka: t, body: {n} }}]\nreplies: [{{ nats: version, body: {n} }}]"
+        )
+    };
+    let mut setup = Setup::start(1, None, &version(1))?;
+    setup.expect(0, "t", [1])?;
+    setup.write("mesages: []")?;
+    setup
+        .brokers
+        .server(0)
+        .await_log("a.yaml:1:1: mesages: unknown key")?;
+    setup.write("messages: [{ nats: a, body: '{{ ([[1] * 9999999] * 9999999) | string }}' }]")?;
+    setup
+        .brokers
+        .server(0)
+        .await_log("messages[0].body: the template was stopped")?;
+    assert_eq!(setup.run(0, ADMIN, "pub --request version ?")?, "1\n");
+    setup.write(&version(2))?;
+    setup.expect(0, "t", [1, 2])?;
+    setup.brokers.crash()?;
+    retry(PATIENCE, || setup.run(0, ADMIN, "pub --request version ?"))?;
+    setup.write(&version(3))?;
+    setup.expect(0, "t", [1, 2, 3])?;
+    std::fs::remove_file(setup.directory.path().join("a.yaml"))?;
+    retry(PATIENCE, || {
+        setup
+            .run(0, ADMIN, "pub --request version ?")
+            .err()
+            .context("it still replies")
+    })
+    .map(drop)
+}
+
+#[test]
+fn a_cluster_runs_a_file_once_and_fails_over() -> Result<()> {
+    const MESSAGES: u64 = 30;
+    let setup = Setup::start(3, None, "")?;
+    let others = [
+        "nats: nats",
+        "mqtt: mqtt",
+        "amqp: amq.topic, key: amqp",
+        "stomp: /topic/stomp",
+    ]
+    .map(|to| format!("  - {{ {to}, after: order, body: '{{{{ order.body }}}}' }}\n"));
+    let streams =
+        Protocol::LIVE.map(|protocol| json!({"name": protocol.name(), "subjects": protocol.name()}));
+    let mut watcher = Nats::connect(&setup.brokers.endpoint(0, ADMIN))?;
+    watcher.subscribe("mqtt")?;
+    setup.write(&format!("streams: {}\nreplies: [{{ nats: ping }}]\nmessages:\n  - {{ name: order, kafka: kafka, rate: 12, count: {MESSAGES}, body: '{{{{ seq }}}}' }}\n{}", json!(streams), others.concat()))?;
+    watcher.receive()?;
+    let has_run = |node: &usize| {
+        setup
+            .brokers
+            .server(*node)
+            .log()
+            .contains("fixture runs on this node")
+    };
+    let first = retry(PATIENCE, || (0..3).find(has_run).context("no node runs it"))?;
+    setup.brokers.server(first).signal(Signal::KILL)?;
+
+    let second = retry(PATIENCE, || {
+        (0..3)
+            .filter(has_run)
+            .find(|node| *node != first)
+            .context("no node took over")
+    })?;
+    setup.brokers.server(second).await_log("fixture has sent all")?;
+    setup.run(second, ADMIN, "pub --request ping ?")?;
+    Protocol::ALL
+        .iter()
+        .try_for_each(|protocol| setup.expect(second, protocol.name(), 1..=MESSAGES))
+}
+
+#[test]
+fn fixtures_and_commands_have_only_their_users_permissions() -> Result<()> {
+    let setup = Setup::start(1, Some(GUEST), "streams: [{ name: S, subjects: secret }]
+queues: [{ name: secret }]
+messages: [{ nats: secret }, { mqtt: secret }, { amqp: amq.topic, key: secret }, { stomp: /topic/secret }, { kafka: secret }, { kafka: open.t, body: 1 }]")?;
+    setup.expect(0, "open.t", [1])?;
+    setup.await_metric(r#"{file="a.yaml",result="failed"} 5"#)?;
+    assert!(!setup.run(0, ADMIN, "stream ls --json")?.contains("secret"));
+
+    setup.run(0, ADMIN, "topic produce secret 1")?;
+    for command in [
+        "pub secret x",
+        "sub secret",
+        "topic consume secret",
+        "topic produce secret x",
+        "topic rm open.t -f",
+        "topic create open.spy --config mainstem.from=secret",
+    ] {
+        let error = setup.run(0, GUEST, command).err().context(command)?.to_string();
+        assert!(error.to_lowercase().contains("permission"), "{command}: {error}");
+    }
+    setup.run(0, ADMIN, "topic edit open.t --config mainstem.from=open.in")?;
+    setup.run(0, GUEST, "pub open.in 2")?;
+    setup.expect(0, "open.t", [1, 2])?;
+    setup.run(0, ADMIN, "topic rm open.t -f")?;
+    assert_eq!(setup.run(0, GUEST, "topic ls --json")?, "[]\n");
+    Ok(())
+}
+
+#[test]
+fn mockforge_keys_are_aliases() -> Result<()> {
+    let print = |[a, b, c, d]: [&str; 4]| {
+        mainstem(&format!(
+            "serve --print-config --set kafka.{a}=false --set kafka.{b}=7 --set mqtt.{c}=8 --set amqp.{d}=9"
+        ))
+    };
+    assert_eq!(
+        print([
+            "auto_create_topics",
+            "default_partitions",
+            "keep_alive_secs",
+            "heartbeat_interval"
+        ])?,
+        print(["auto_create", "partitions", "max_keep_alive", "heartbeat"])?
+    );
+    Ok(())
+}
