@@ -1,4 +1,4 @@
-"""Tests `make cluster`, compose.yaml and the examples in the manual.
+"""Tests `make cluster`, `make demo`, compose.yaml and the examples in the manual.
 
     MAINSTEM_CLIENTS=DIRECTORY python3 tests/manual MAINSTEM [CASE...]
 
@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import clusters
+import demo
 import pages
 import shell
 
@@ -22,6 +23,9 @@ CASES = {
     "local_cluster_serves_five_protocols": clusters.local,
     "compose_serves_five_protocols": clusters.compose,
     "getting_started_commands_run": lambda: pages.run("docs/getting-started.md"),
+    "demo_order_crosses_five_protocols": demo.order,
+    "fixtures_commands_run": lambda: pages.run("docs/fixtures.md"),
+    "http_commands_run": lambda: pages.run("docs/http.md"),
     "readme_commands_run": lambda: pages.run("README.md"),
     "configuration_examples_are_valid": pages.check_configurations,
 }
