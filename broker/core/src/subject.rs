@@ -73,6 +73,20 @@ pub fn is_reserved(subject: &[u8]) -> bool {
             || split_at_queue(subject).is_some_and(|(_, rest)| rest.starts_with(b".topic.")))
 }
 
+/// Subjects between servers, which no client publishes to.
+pub fn is_between_servers(subject: &[u8]) -> bool {
+    subject.starts_with(b"_GR_.") || subject.starts_with(b"$GNR.") || subject.starts_with(b"$NRG.")
+}
+
+/// Reply subjects that only servers make up: they would let a client forge answers and acknowledgements.
+pub fn is_reserved_reply(reply: &[u8]) -> bool {
+    [&b"_R_."[..], b"$JS.ACK.", b"_GR_."]
+        .iter()
+        .any(|prefix| reply.len() > prefix.len() && reply.starts_with(prefix))
+        || reply == b"_R_."
+        || is_reserved(reply)
+}
+
 /// Whether the subject is a client's inbox, including those with a prefix such as `_INBOX_alice`.
 pub fn is_inbox(subject: &[u8]) -> bool {
     subject.starts_with(b"_INBOX")

@@ -1,6 +1,7 @@
 //! From a front's listeners to its workers, and out again.
 
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -77,10 +78,18 @@ impl Accepting {
 
 /// Gives a connection to the worker with the fewest, which serves it until it ends.
 pub fn hand_over<S: Session>(front: &Arc<S::Front>, accepted: Accepted<S::Greeting>) {
+    on_worker::<S>(front, move |local| Connection::start(local, accepted));
+}
+
+/// Counts a new connection, and calls `start` on its worker.
+pub(crate) fn on_worker<S: Session>(
+    front: &Arc<S::Front>,
+    start: impl FnOnce(&Rc<Local<S>>) + Send + 'static,
+) {
     front.open().one_more();
     let (front, node) = (Arc::clone(front), front.node());
     node.call(node.assign(), move |worker| match Local::<S>::current() {
-        Some(local) => Connection::start(&local, accepted),
+        Some(local) => start(&local),
         None => {
             worker.node().release(worker.index());
             front.open().one_less();

@@ -7,6 +7,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -21,6 +22,7 @@ use tokio::time::Sleep;
 
 use self::read::Input;
 use self::write::Io;
+use crate::embedded::Embedded;
 use crate::local::{Local, Pair};
 use crate::session::{Close, Ended, Front, Hearing, Session};
 
@@ -41,6 +43,7 @@ pub struct Facts {
     pub ws: Option<Box<WsInfo>>,
     /// TLS began with the first byte, before any greeting.
     pub tls_first: bool,
+    pub embedded: Option<Arc<Embedded>>,
 }
 
 /// The front's half of a connection; the core's half is a [`Conn`].
@@ -73,10 +76,6 @@ impl<S: Session> Connection<S> {
     pub fn start(local: &Rc<Local<S>>, accepted: Accepted<S::Greeting>) {
         let node = local.front.node();
         let greeting = accepted.state;
-        let id = greeting
-            .as_ref()
-            .and_then(S::greeted_id)
-            .unwrap_or_else(|| node.next_conn_id());
         let greeted = greeting.is_some();
         let transport = match Transport::new(accepted.stream, accepted.layers, accepted.place) {
             Ok(transport) => transport,
@@ -95,17 +94,33 @@ impl<S: Session> Connection<S> {
             tls_first: accepted.tls.is_some() && !greeted && accepted.ws.is_none(),
             tls: accepted.tls.map(Box::new),
             ws: accepted.ws.map(Box::new),
+            embedded: None,
         };
+        Self::serve(local, transport, facts, greeting, accepted.early);
+    }
+
+    pub(crate) fn serve(
+        local: &Rc<Local<S>>,
+        transport: Transport,
+        facts: Facts,
+        greeting: Option<S::Greeting>,
+        early: Vec<u8>,
+    ) {
+        let (node, now, greeted) = (local.front.node(), facts.start, greeting.is_some());
+        let id = greeting
+            .as_ref()
+            .and_then(S::greeted_id)
+            .unwrap_or_else(|| node.next_conn_id());
         let connection = Rc::new(Self {
             local: Rc::clone(local),
             conn: OnceCell::new(),
             session: RefCell::new(S::new(&local.front, greeting)),
             facts,
             transport: RefCell::new(transport),
-            input: RefCell::new(if accepted.early.is_empty() {
+            input: RefCell::new(if early.is_empty() {
                 Input::Empty
             } else {
-                Input::Small(accepted.early)
+                Input::Small(early)
             }),
             charge: RefCell::new(node.budget.charge()),
             has_rest: Cell::new(false),

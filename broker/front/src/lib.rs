@@ -8,6 +8,7 @@ pub mod accept;
 
 mod connection;
 pub mod desk;
+pub mod embedded;
 mod local;
 pub mod login;
 pub mod ports;

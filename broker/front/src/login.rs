@@ -22,6 +22,8 @@ pub struct Endpoint<'a> {
     pub tls: Option<&'a TlsInfo>,
     /// As in [`Credentials`].
     pub refuses_anonymous: bool,
+    /// The principal of an [embedded](crate::embedded) client, which needs no credentials.
+    pub embedded: Option<&'a Principal>,
 }
 
 impl<'a> Ports<'a> {
@@ -34,8 +36,12 @@ impl<'a> Ports<'a> {
                 config: websocket.tls.as_ref(),
                 tls,
                 refuses_anonymous: false,
+                embedded: None,
             },
-            None => self.tcp_endpoint(types[0], facts.peer, tls),
+            None => Endpoint {
+                embedded: facts.embedded.as_ref().map(|embedded| &embedded.principal),
+                ..self.tcp_endpoint(types[0], facts.peer, tls)
+            },
         }
     }
 
@@ -52,6 +58,7 @@ impl<'a> Ports<'a> {
             config: self.tls,
             tls,
             refuses_anonymous,
+            embedded: None,
         }
     }
 }
@@ -64,7 +71,10 @@ impl Endpoint<'_> {
 
     /// As [`Access::authenticate`], with the client certificate and the listener's rules.
     pub fn authenticate(&self, access: &Arc<Access>, label: &str, shown: Credentials<'_>) -> Login {
-        access.authenticate(label, &self.complete(&access.users(), shown))
+        match self.embedded {
+            Some(principal) => Login::Done(access.renew(principal)),
+            None => access.authenticate(label, &self.complete(&access.users(), shown)),
+        }
     }
 
     /// As [`Access::implicit`].

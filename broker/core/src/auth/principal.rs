@@ -98,8 +98,18 @@ impl Principal {
             true => Ok(Connected {
                 principal: self,
                 is_counted: true,
+                is_exempt: false,
             }),
             false => Err(AuthError::ConnectionLimit),
+        }
+    }
+
+    /// A connection within this process, to which the account's limit does not apply.
+    pub fn connect_exempt(self) -> Connected {
+        Connected {
+            principal: self,
+            is_counted: false,
+            is_exempt: true,
         }
     }
 
@@ -159,7 +169,10 @@ impl Principal {
     pub fn may_read_stored(&self, subject: &[u8]) -> bool {
         let resource = subject::split_at_queue(subject).map_or(subject, |(queue, _)| queue);
         if subject::is_reserved(resource) {
-            self.has_full_access()
+            // These wrap clients' messages, and full access does not cover their `$` subjects.
+            let wrappers: [&[u8]; 3] = [b"$MAINSTEM.undeliverable.", b"$MQTT.msgs.$", b"$MQTT.rmsgs.$"];
+            let is_wrapped = wrappers.iter().any(|prefix| subject.starts_with(prefix));
+            self.has_full_access() && (!is_wrapped || self.may_receive_all(b">", Reach::All))
         } else if resource.starts_with(b"$QUEUE.") && !self.may_receive(resource) {
             false
         } else {
@@ -219,6 +232,7 @@ impl Principal {
 pub struct Connected {
     pub(super) principal: Principal,
     pub(super) is_counted: bool,
+    pub(super) is_exempt: bool,
 }
 
 impl Deref for Connected {

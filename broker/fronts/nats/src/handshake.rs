@@ -72,6 +72,7 @@ pub(crate) fn endpoint<'a>(config: &'a NatsConfig, facts: &'a Facts) -> Endpoint
         _ => ("STANDARD", config.tls.as_ref()),
     };
     Endpoint {
+        embedded: None,
         connection_type,
         config,
         tls: facts.tls.as_deref(),

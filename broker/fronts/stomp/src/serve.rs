@@ -6,8 +6,10 @@ use std::time::Duration;
 use mainstem_core::auth::AuthError;
 use mainstem_front::Pair;
 use mainstem_front::accept::{close_all, gone, open_pairs};
+use mainstem_front::embedded::{self, Embedded};
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
+use mainstem_net::Pipe;
 
 use crate::config::{DEFAULT_PORT, StompConfig};
 use crate::connection::dispatch::Session;
@@ -28,6 +30,13 @@ pub(crate) fn ports(config: &StompConfig) -> Ports<'_> {
         tls: config.tls.as_ref(),
         websocket: config.websocket.as_ref(),
         subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
+    }
+}
+
+impl Front {
+    /// Connects a client in this process.
+    pub fn connect_embedded(self: &Arc<Self>, client: Arc<Embedded>) -> Pipe {
+        embedded::connect::<Session>(self, client)
     }
 }
 

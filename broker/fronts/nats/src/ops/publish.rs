@@ -3,24 +3,11 @@
 use std::rc::Rc;
 
 use mainstem_core::Conn;
+pub(crate) use mainstem_core::subject::{is_between_servers as is_reserved, is_reserved_reply};
 
 use crate::connection::Connection;
 use crate::quote::quote;
 use crate::session::send_error;
-
-/// Subjects between servers, which no client publishes to.
-pub(crate) fn is_reserved(subject: &[u8]) -> bool {
-    subject.starts_with(b"_GR_.") || subject.starts_with(b"$GNR.") || subject.starts_with(b"$NRG.")
-}
-
-/// Reply subjects that only servers make up: they would let a client forge answers and acknowledgements.
-pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
-    [&b"_R_."[..], b"$JS.ACK.", b"_GR_."]
-        .iter()
-        .any(|prefix| reply.len() > prefix.len() && reply.starts_with(prefix))
-        || reply == b"_R_."
-        || mainstem_core::subject::is_reserved(reply)
-}
 
 /// Tells the client that it may not publish to `subject`.
 pub(crate) fn forbidden(connection: &Connection, conn: &Rc<Conn>, subject: &[u8]) {

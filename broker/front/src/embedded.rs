@@ -1,0 +1,76 @@
+//! Connections of clients in this process, which act for a principal that is already authenticated.
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Instant, SystemTime};
+
+use mainstem_core::auth::{AuthError, Connected, Principal};
+use mainstem_net::{Pipe, Transport};
+
+use crate::{Connection, Facts, Session};
+
+/// What such a client tells its frontend outside the protocol.
+pub struct Embedded {
+    pub principal: Principal,
+    /// An MQTT session keeps its stored expiry interval.
+    pub keeps_expiry: bool,
+    message_id: Mutex<Vec<u8>>,
+}
+
+impl Embedded {
+    pub fn new(principal: &Principal) -> Self {
+        Self {
+            principal: principal.clone(),
+            keeps_expiry: false,
+            message_id: Mutex::default(),
+        }
+    }
+
+    /// Destinations deduplicate the following publishes by `id`, unless it is empty. No publish may be in flight.
+    pub fn set_message_id(&self, id: &[u8]) {
+        *self.message_id.lock().unwrap_or_else(PoisonError::into_inner) = id.to_vec();
+    }
+}
+
+impl Facts {
+    /// As [`Principal::connect`]. An embedded client's own connection, if it has one, is counted instead of this one.
+    ///
+    /// # Errors
+    /// The account is at its limit.
+    pub fn connect(&self, principal: Principal) -> Result<Connected, AuthError> {
+        match self.embedded {
+            Some(_) => Ok(principal.connect_exempt()),
+            None => principal.connect(),
+        }
+    }
+
+    /// See [`Embedded::set_message_id`]; empty for other clients.
+    #[inline]
+    pub fn message_id(&self) -> Vec<u8> {
+        self.embedded.as_ref().map_or_else(Vec::new, |embedded| {
+            embedded
+                .message_id
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+        })
+    }
+}
+
+/// Connects to a frontend, whether or not it has a listener.
+pub fn connect<S: Session>(front: &Arc<S::Front>, embedded: Arc<Embedded>) -> Pipe {
+    let [client, server] = Pipe::pair();
+    let facts = Facts {
+        peer: (Ipv4Addr::LOCALHOST, 0).into(),
+        start: Instant::now(),
+        started_at: SystemTime::now(),
+        tls: None,
+        ws: None,
+        tls_first: false,
+        embedded: Some(embedded),
+    };
+    crate::accept::on_worker::<S>(front, move |local| {
+        Connection::serve(local, Transport::of_pipe(server), facts, None, Vec::new());
+    });
+    client
+}

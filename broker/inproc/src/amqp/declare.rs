@@ -1,0 +1,176 @@
+//! Declaring and deleting queues, exchanges and bindings.
+
+use serde_json::{Map, Value};
+use wire_amqp::{
+    ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, QueueBind, QueueDeclare, QueueDelete,
+    QueueUnbind, Table,
+};
+
+use super::{Client, short, table};
+use crate::Result;
+
+#[derive(Clone, Debug, Default)]
+pub struct Queue {
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub arguments: Map<String, Value>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Exchange {
+    pub kind: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub internal: bool,
+    pub arguments: Map<String, Value>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Binding<'a> {
+    pub source: &'a str,
+    pub destination: &'a str,
+    pub to_exchange: bool,
+    pub key: &'a str,
+    pub arguments: &'a Map<String, Value>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    pub messages: u32,
+    pub consumers: u32,
+}
+
+impl Client {
+    pub async fn declare_queue(&mut self, name: &str, queue: &Queue) -> Result<Counts> {
+        self.queue(name, queue, false).await
+    }
+
+    /// The counts of a queue that must exist.
+    pub async fn inspect_queue(&mut self, name: &str) -> Result<Counts> {
+        self.queue(name, &Queue::default(), true).await
+    }
+
+    async fn queue(&mut self, name: &str, queue: &Queue, passive: bool) -> Result<Counts> {
+        let arguments = table(&queue.arguments)?;
+        self.call(
+            QueueDeclare {
+                ticket: 0,
+                queue: short(name)?,
+                passive,
+                durable: queue.durable,
+                exclusive: false,
+                auto_delete: queue.auto_delete,
+                no_wait: false,
+                arguments: Table::new(&arguments)?,
+            }
+            .into(),
+        )
+        .await?;
+        Ok(self.state.counts)
+    }
+
+    pub async fn delete_queue(&mut self, name: &str, if_unused: bool, if_empty: bool) -> Result<()> {
+        self.call(
+            QueueDelete {
+                ticket: 0,
+                queue: short(name)?,
+                if_unused,
+                if_empty,
+                no_wait: false,
+            }
+            .into(),
+        )
+        .await
+    }
+
+    pub async fn declare_exchange(&mut self, name: &str, exchange: &Exchange) -> Result<()> {
+        let Exchange {
+            durable,
+            auto_delete,
+            internal,
+            ..
+        } = *exchange;
+        let arguments = table(&exchange.arguments)?;
+        self.call(
+            ExchangeDeclare {
+                ticket: 0,
+                exchange: short(name)?,
+                kind: short(&exchange.kind)?,
+                passive: false,
+                durable,
+                auto_delete,
+                internal,
+                no_wait: false,
+                arguments: Table::new(&arguments)?,
+            }
+            .into(),
+        )
+        .await
+    }
+
+    pub async fn delete_exchange(&mut self, name: &str, if_unused: bool) -> Result<()> {
+        self.call(
+            ExchangeDelete {
+                ticket: 0,
+                exchange: short(name)?,
+                if_unused,
+                no_wait: false,
+            }
+            .into(),
+        )
+        .await
+    }
+
+    pub async fn bind(&mut self, binding: &Binding<'_>) -> Result<()> {
+        self.set_binding(binding, true).await
+    }
+
+    /// Adds or removes a binding.
+    pub async fn set_binding(&mut self, binding: &Binding<'_>, exists: bool) -> Result<()> {
+        let (source, destination, routing_key) = (
+            short(binding.source)?,
+            short(binding.destination)?,
+            short(binding.key)?,
+        );
+        let encoded = table(binding.arguments)?;
+        let (ticket, no_wait, arguments) = (0, false, Table::new(&encoded)?);
+        self.call(match (binding.to_exchange, exists) {
+            (true, true) => ExchangeBind {
+                ticket,
+                destination,
+                source,
+                routing_key,
+                no_wait,
+                arguments,
+            }
+            .into(),
+            (true, false) => ExchangeUnbind {
+                ticket,
+                destination,
+                source,
+                routing_key,
+                no_wait,
+                arguments,
+            }
+            .into(),
+            (false, true) => QueueBind {
+                ticket,
+                queue: destination,
+                exchange: source,
+                routing_key,
+                no_wait,
+                arguments,
+            }
+            .into(),
+            (false, false) => QueueUnbind {
+                ticket,
+                queue: destination,
+                exchange: source,
+                routing_key,
+                arguments,
+            }
+            .into(),
+        })
+        .await
+    }
+}

@@ -1,0 +1,200 @@
+//! Received messages, and the bounded buffer in which they wait.
+
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use crate::lock;
+
+const BUFFER_BYTES: usize = 8 << 20;
+/// While the process holds more than [`PROCESS_BYTES`] of received messages, buffers shrink to this.
+const SMALL_BUFFER_BYTES: usize = 16 << 10;
+const PROCESS_BYTES: usize = 256 << 20;
+
+/// Above this, no live message is buffered.
+const MAX_PROCESS_BYTES: usize = 2 * PROCESS_BYTES;
+
+static HELD_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The size of all received messages that the process still holds.
+pub fn held_bytes() -> usize {
+    HELD_BYTES.load(Relaxed)
+}
+
+/// How many bytes of messages one buffer may hold now.
+pub fn buffer_limit() -> usize {
+    if held_bytes() > PROCESS_BYTES {
+        SMALL_BUFFER_BYTES
+    } else {
+        BUFFER_BYTES
+    }
+}
+
+pub type Headers = Vec<(String, String)>;
+
+#[derive(Clone, Debug, Default)]
+pub struct Message {
+    /// The subject, topic, routing key or destination.
+    pub address: String,
+    /// The subject whose permissions apply; `None` for a queue's message.
+    pub subject: Option<Vec<u8>>,
+    pub reply: Option<String>,
+    pub headers: Headers,
+    /// The protocol's own fields.
+    pub properties: Map<String, Value>,
+    pub payload: Bytes,
+    /// Set if the message must be settled.
+    pub tag: Option<u64>,
+    /// Its position in a stream.
+    pub sequence: Option<u64>,
+    pub redelivered: bool,
+    pub(crate) charge: Charge,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Ack,
+    Requeue,
+    /// Never deliver it again. A queue dead-letters it.
+    Reject,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Charge(usize);
+
+impl Charge {
+    fn new(bytes: usize) -> Self {
+        HELD_BYTES.fetch_add(bytes, Relaxed);
+        Self(bytes)
+    }
+}
+
+impl Clone for Charge {
+    fn clone(&self) -> Self {
+        Self::new(self.0)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        HELD_BYTES.fetch_sub(self.0, Relaxed);
+    }
+}
+
+impl Message {
+    /// Approximate memory use.
+    pub fn bytes(&self) -> usize {
+        let headers: usize = self
+            .headers
+            .iter()
+            .map(|(name, value)| 64 + name.len() + value.len())
+            .sum();
+        let properties: usize = self
+            .properties
+            .values()
+            .map(|value| 128 + value.as_str().map_or(0, str::len))
+            .sum();
+        size_of::<Self>() + 2 * self.address.len() + headers + properties + self.payload.len()
+    }
+
+    /// Counts it against the process's limit until it is dropped.
+    pub(crate) fn charge(&mut self) {
+        self.charge = Charge::new(self.bytes());
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: Option<impl Into<Value>>) {
+        self.properties
+            .extend(value.map(|value| (name.to_owned(), value.into())));
+    }
+}
+
+/// A client's unread messages. When it is full, live messages are dropped; the client's window bounds the others.
+#[derive(Default)]
+pub struct Inbox(Mutex<Unread>);
+
+#[derive(Default)]
+struct Unread {
+    messages: VecDeque<Message>,
+    bytes: usize,
+    stored_bytes: usize,
+    has_gap: bool,
+}
+
+fn stored_bytes(message: &Message) -> usize {
+    message.tag.or(message.sequence).map_or(0, |_| message.charge.0)
+}
+
+impl Inbox {
+    pub(crate) fn push(&self, mut message: Message) {
+        message.charge();
+        let mut unread = lock(&self.0);
+        if stored_bytes(&message) == 0 && (unread.bytes >= buffer_limit() || held_bytes() > MAX_PROCESS_BYTES)
+        {
+            unread.has_gap = true;
+            return;
+        }
+        unread.bytes += message.charge.0;
+        unread.stored_bytes += stored_bytes(&message);
+        unread.messages.push_back(message);
+    }
+
+    pub fn pop(&self) -> Option<Message> {
+        self.pop_if(|_| true)
+    }
+
+    pub fn pop_if(&self, is_wanted: impl FnOnce(&Message) -> bool) -> Option<Message> {
+        let mut unread = lock(&self.0);
+        unread.messages.front().filter(|next| is_wanted(next))?;
+        let message = unread.messages.pop_front()?;
+        unread.bytes -= message.charge.0;
+        unread.stored_bytes -= stored_bytes(&message);
+        if unread.messages.is_empty() {
+            unread.messages = VecDeque::new();
+        }
+        Some(message)
+    }
+
+    pub fn count(&self) -> usize {
+        lock(&self.0).messages.len()
+    }
+
+    /// Whether the client should stop receiving until some messages are read.
+    pub fn is_full(&self) -> bool {
+        lock(&self.0).stored_bytes >= buffer_limit()
+    }
+
+    pub(crate) fn note_gap(&self) {
+        lock(&self.0).has_gap = true;
+    }
+
+    /// Whether messages were missed since the last call.
+    pub fn take_gap(&self) -> bool {
+        std::mem::take(&mut lock(&self.0).has_gap)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_inbox_drops_only_live_messages() {
+        let (inbox, payload) = (Inbox::default(), Bytes::from(vec![0; BUFFER_BYTES]));
+        for tag in [None, None, Some(1)] {
+            inbox.push(Message {
+                payload: payload.clone(),
+                tag,
+                ..Message::default()
+            });
+        }
+        assert!(inbox.is_full() && inbox.take_gap() && !inbox.take_gap());
+        assert_eq!(
+            std::iter::from_fn(|| Some(inbox.pop()?.tag)).collect::<Vec<_>>(),
+            [None, Some(1)]
+        );
+        assert!(!inbox.is_full());
+    }
+}

@@ -1,0 +1,135 @@
+//! The client's connection on a worker.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use mainstem_core::{BufferPool, ConnIo, Cut, Encoder, Entry, Outbound, Picked, Run};
+use mainstem_message::{nats, reply};
+use serde_json::Value;
+use tokio::sync::{Notify, oneshot};
+
+use crate::{Inbox, Message, lock, text};
+
+// The first bytes of subscription IDs.
+pub(super) const LIVE: u8 = b'l';
+pub(super) const PULL: u8 = b'p';
+pub(super) const RESPONSE: u8 = b'r';
+
+pub(super) const NO_RESPONDERS: &str = "503";
+
+/// What the worker shares with the client.
+#[derive(Default)]
+pub(super) struct Shared {
+    pub(super) inbox: Inbox,
+    pub(super) arrived: Notify,
+    /// By reply subject.
+    pub(super) requests: Mutex<HashMap<Vec<u8>, Request>>,
+}
+
+pub(super) struct Request {
+    pub(super) response: oneshot::Sender<Message>,
+    /// Subscribers see the reply subject of a JetStream publish too, and their responses are ignored.
+    pub(super) expects_pub_ack: bool,
+}
+
+/// The code and description of a status message.
+pub(super) fn status(message: &Message) -> Option<&str> {
+    message.properties.get("status")?.as_str()
+}
+
+pub(super) struct Io(pub(super) Arc<Shared>);
+
+impl Io {
+    fn respond(&self, to: &[u8], message: Message) {
+        let is_pub_ack = || {
+            status(&message).is_some()
+                || serde_json::from_slice::<Value>(&message.payload).is_ok_and(|ack| {
+                    ack["seq"].is_u64() && ack["stream"].is_string() || ack["error"]["err_code"].is_u64()
+                })
+        };
+        let mut requests = lock(&self.0.requests);
+        if requests
+            .get(to)
+            .is_some_and(|request| !request.expects_pub_ack || is_pub_ack())
+            && let Some(request) = requests.remove(to)
+        {
+            let _ = request.response.send(message);
+        }
+    }
+
+    fn deliver(&self, message: Message) {
+        self.0.inbox.push(message);
+        self.0.arrived.notify_one();
+    }
+}
+
+impl ConnIo for Io {
+    fn pick(&self, run: &Run<'_>, id: &[u8], _own: bool, _out: &mut Vec<u8>) -> Picked {
+        for entry in run.entries {
+            let message = decode(run, entry);
+            match id {
+                [RESPONSE, .., b'*'] => self.respond(run.subject, message),
+                // A stored message arrives under its own subject.
+                [RESPONSE, inbox @ ..] => self.respond(inbox, message),
+                [PULL, ..] => self.deliver(Message {
+                    sequence: Some(0),
+                    ..message
+                }),
+                _ => self.deliver(message),
+            }
+        }
+        Picked::Written(run.entries.len())
+    }
+
+    fn no_responders(&self, _subject: &[u8], reply: &[u8]) {
+        let mut message = Message::default();
+        message.set("status", Some(NO_RESPONDERS));
+        self.respond(reply, message);
+    }
+
+    // `pick` takes every message, so the core never buffers any for this connection.
+    fn flush(&self, _: &mut Outbound, _: &mut BufferPool) {}
+
+    fn cut(&self, _: Cut) {}
+}
+
+pub(super) struct NoFrames;
+
+impl Encoder for NoFrames {
+    fn run(&self, _: &mut Vec<u8>, _: &Run<'_>, _: &[u8]) {}
+
+    fn head(&self, _: &mut Vec<u8>, _: &Run<'_>, _: &Entry, _: &[u8]) -> usize {
+        0
+    }
+
+    fn tail(&self) -> &'static [u8] {
+        b""
+    }
+}
+
+fn decode(run: &Run<'_>, entry: &Entry) -> Message {
+    let ((block, payload), to) = (
+        run.body(entry).split_at(entry.header_len as usize),
+        run.reply(entry),
+    );
+    let headers = nats::decode(block);
+    let mut message = Message {
+        address: text(run.subject),
+        subject: Some(run.subject.to_vec()),
+        reply: (!to.is_empty()).then(|| text(reply::correlate(block, to).as_deref().unwrap_or(to))),
+        headers: mainstem_record::headers::lines(&headers)
+            .map(|(name, value)| (text(name), text(value)))
+            .collect(),
+        payload: Bytes::copy_from_slice(payload),
+        ..Message::default()
+    };
+    message.set(
+        "status",
+        headers
+            .strip_prefix(b"NATS/1.0 ")
+            .and_then(|rest| rest.split(|byte| *byte == b'\r').next())
+            .map(text),
+    );
+    message
+}

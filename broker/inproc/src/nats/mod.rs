@@ -1,0 +1,330 @@
+//! A NATS client. It reaches JetStream through the API subjects, under its principal's permissions.
+
+mod conn;
+mod publish;
+mod pull;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use mainstem_core::auth::Principal;
+use mainstem_core::{Conn, Worker, subject};
+use serde_json::Value;
+use tokio::sync::{oneshot, watch};
+
+use self::conn::{Io, LIVE, NO_RESPONDERS, NoFrames, RESPONSE, Request, Shared, status};
+pub use self::publish::{Pending, Publish, Receipt};
+pub use self::pull::{Pull, Start};
+use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length, lock};
+
+/// JetStream does not answer when an outcome is unknown.
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_SUBJECT_BYTES: usize = 2048;
+
+pub struct Client {
+    clients: Arc<Clients>,
+    principal: Principal,
+    seat: Seat,
+    shared: Arc<Shared>,
+    reloads: watch::Receiver<()>,
+    /// The filters and queue groups that must stay permitted.
+    filters: Vec<(String, Option<String>)>,
+    inbox_prefix: String,
+    last_inbox: AtomicU64,
+}
+
+/// Where a connection lives.
+#[derive(Clone)]
+struct Seat {
+    node: Arc<mainstem_core::Node>,
+    worker: usize,
+    conn: u64,
+}
+
+impl Seat {
+    fn call(&self, call: impl FnOnce(&Worker, &Rc<Conn>) + Send + 'static) {
+        let conn = self.conn;
+        self.node.call(self.worker, move |worker| {
+            if let Some(conn) = worker.conn(conn) {
+                call(worker, &conn);
+            }
+        });
+    }
+
+    fn unsubscribe(&self, id: Vec<u8>) {
+        self.call(move |worker, conn| {
+            conn.subscription(&id)
+                .iter()
+                .for_each(|found| worker.unsubscribe(found))
+        });
+    }
+}
+
+/// A request in flight.
+struct Response {
+    seat: Seat,
+    shared: Arc<Shared>,
+    inbox: String,
+    receiver: oneshot::Receiver<Message>,
+}
+
+impl Response {
+    async fn wait(mut self, timeout: Duration) -> Result<Message> {
+        Ok(tokio::time::timeout(timeout, &mut self.receiver).await??)
+    }
+}
+
+impl Drop for Response {
+    fn drop(&mut self) {
+        lock(&self.shared.requests).remove(self.inbox.as_bytes());
+        self.seat.unsubscribe(subscription_id(RESPONSE, &self.inbox));
+    }
+}
+
+impl Client {
+    pub fn connect(clients: &Arc<Clients>, principal: &Principal) -> Self {
+        let (node, reloads) = (&clients.node, clients.access.reloads());
+        let principal = clients
+            .access
+            .renew(principal)
+            .unwrap_or_else(|_| Principal::unauthenticated(Arc::clone(principal.account())));
+        let (seat, shared) = (
+            Seat {
+                node: Arc::clone(node),
+                worker: node.assign(),
+                conn: node.next_conn_id(),
+            },
+            Arc::default(),
+        );
+        let (id, io, rights) = (seat.conn, Io(Arc::clone(&shared)), principal.clone());
+        node.call(seat.worker, move |worker| {
+            let conn = Conn::new(id, rights.account().id, &NoFrames, Box::new(io));
+            conn.set_picks(true);
+            worker.add(&conn);
+            worker.set_principal(&conn, &rights);
+        });
+        let inbox_prefix = format!("_INBOX.{:032x}", rand::random::<u128>());
+        Self {
+            clients: Arc::clone(clients),
+            principal,
+            seat,
+            shared,
+            reloads,
+            filters: Vec::new(),
+            inbox_prefix,
+            last_inbox: AtomicU64::new(0),
+        }
+    }
+
+    pub async fn subscribe(&mut self, filter: &str, queue: Option<&str>) -> Result<()> {
+        self.subscribe_up_to(filter, queue, 0).await
+    }
+
+    /// A subscription that ends after `limit` messages, unless that is 0.
+    pub async fn subscribe_up_to(&mut self, filter: &str, queue: Option<&str>, limit: u64) -> Result<()> {
+        self.require(filter, queue)?;
+        let (id, filter, queue) = (
+            subscription_id(LIVE, filter),
+            filter.to_owned(),
+            queue.map(str::to_owned),
+        );
+        self.on_worker(move |worker, conn| {
+            worker.subscribe(conn, filter.as_bytes(), queue.as_deref().map(str::as_bytes), &id)?;
+            conn.subscription(&id)
+                .iter()
+                .for_each(|subscription| subscription.set_max(limit));
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn unsubscribe_all(&self) -> Result<()> {
+        self.on_worker(|worker, conn| {
+            worker.unsubscribe_all(conn);
+            Ok(())
+        })
+        .await
+    }
+
+    pub fn inbox(&self) -> &Inbox {
+        &self.shared.inbox
+    }
+
+    /// Cancel safe.
+    pub async fn next(&mut self) -> Result<Arc<Message>> {
+        loop {
+            match self.inbox().pop() {
+                Some(message) => return Ok(Arc::new(message)),
+                None => self.receive().await?,
+            }
+        }
+    }
+
+    /// Waits for a delivery, or applies a reload of the users. Cancel safe.
+    pub async fn receive(&mut self) -> Result<()> {
+        tokio::select! {
+            biased;
+            Ok(()) = self.reloads.changed() => {}
+            () = self.shared.arrived.notified() => return Ok(()),
+        }
+        self.principal = self.clients.access.renew(&self.principal)?;
+        let principal = self.principal.clone();
+        self.seat.call(move |worker, conn| {
+            let is_affected = principal.is_restricted() || conn.restricted_principal().is_some();
+            worker.set_principal(conn, &principal);
+            if is_affected {
+                worker.invalidate_routes();
+            }
+        });
+        std::mem::take(&mut self.filters)
+            .iter()
+            .try_for_each(|(filter, queue)| self.require(filter, queue.as_deref()))
+    }
+
+    /// Fails with [`Kind::NotFound`] if there is no responder.
+    pub async fn request(&self, message: &Publish<'_>, timeout: Duration) -> Result<Arc<Message>> {
+        // The broker's own APIs return stored messages.
+        if message.subject.starts_with('$') && !self.principal.may_receive(self.new_inbox().as_bytes()) {
+            return Err(Kind::Forbidden.with("permission denied to subscribe to \"_INBOX.>\""));
+        }
+        let response = self.begin_request(message, false).await?.wait(timeout).await?;
+        match status(&response) {
+            Some(NO_RESPONDERS) => {
+                Err(Kind::NotFound.with(format!("no responders on {:?}", message.subject)))
+            }
+            _ => Ok(Arc::new(response)),
+        }
+    }
+
+    /// Calls `$JS.API.<operation>`. A null body is sent as an empty one.
+    pub async fn api(&self, operation: &str, body: &Value) -> Result<Value> {
+        let payload = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let request = Publish {
+            subject: &format!("$JS.API.{operation}"),
+            payload: payload.as_bytes(),
+            ..Publish::default()
+        };
+        parse_response(
+            &self
+                .begin_request(&request, false)
+                .await?
+                .wait(API_TIMEOUT)
+                .await?,
+        )
+    }
+
+    async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<Response> {
+        let (inbox, (response, receiver)) = (self.new_inbox(), oneshot::channel());
+        lock(&self.shared.requests).insert(
+            inbox.clone().into_bytes(),
+            Request {
+                response,
+                expects_pub_ack,
+            },
+        );
+        let response = Response {
+            seat: self.seat.clone(),
+            shared: Arc::clone(&self.shared),
+            inbox,
+            receiver,
+        };
+        // One subscription serves all publishes, unless deny rules could filter it.
+        let filter = if expects_pub_ack && !self.principal.is_restricted() {
+            format!("{}.*", self.inbox_prefix)
+        } else {
+            response.inbox.clone()
+        };
+        self.listen(RESPONSE, filter).await?;
+        self.send(&Publish {
+            reply: &response.inbox,
+            ..*message
+        })
+        .await?;
+        Ok(response)
+    }
+
+    fn new_inbox(&self) -> String {
+        format!("{}.{}", self.inbox_prefix, self.last_inbox.fetch_add(1, Relaxed))
+    }
+
+    async fn listen(&self, kind: u8, inbox: String) -> Result<()> {
+        self.on_worker(move |worker, conn| {
+            Ok(worker.subscribe_internal(conn, inbox.as_bytes(), None, &subscription_id(kind, &inbox))?)
+        })
+        .await
+    }
+
+    /// Checks a filter now, and again after each reload.
+    fn require(&mut self, filter: &str, queue: Option<&str>) -> Result<()> {
+        queue.into_iter().chain([filter]).try_for_each(check_filter)?;
+        if !self
+            .principal
+            .may_subscribe(filter.as_bytes(), queue.map(str::as_bytes))
+        {
+            return Err(Kind::Forbidden.with(format!("permission denied to subscribe to {filter:?}")));
+        }
+        self.filters.push((filter.to_owned(), queue.map(str::to_owned)));
+        Ok(())
+    }
+
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Worker, &Rc<Conn>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, result) = oneshot::channel();
+        self.seat.call(move |worker, conn| {
+            let result = call(worker, conn);
+            // The caller's next message may go through another worker, and must not overtake this one.
+            worker.finish_batch();
+            let _ = sender.send(result);
+        });
+        result.await?
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.seat.call(Worker::detach);
+    }
+}
+
+fn subscription_id(kind: u8, filter: &str) -> Vec<u8> {
+    [&[kind], filter.as_bytes()].concat()
+}
+
+fn check_filter(filter: &str) -> Result<()> {
+    check_length("the subject", filter.len(), MAX_SUBJECT_BYTES)?;
+    match subject::is_valid_filter(filter.as_bytes()) && !filter.contains('\0') {
+        true => Ok(()),
+        false => Err(Kind::Invalid.with(format!("invalid subject or queue group {filter:?}"))),
+    }
+}
+
+fn parse_response(response: &Message) -> Result<Value> {
+    if status(response).is_some() {
+        return Err(Kind::Unavailable.with("JetStream is disabled or temporarily unavailable"));
+    }
+    let body: Value = serde_json::from_slice(&response.payload).map_err(Error::malformed)?;
+    let Some(error) = body.get("error") else {
+        return Ok(body);
+    };
+    let kind = match (
+        error["code"].as_u64(),
+        error["err_code"].as_u64().unwrap_or_default(),
+    ) {
+        (_, 10054 | 10097) => Kind::TooLarge,
+        (_, 10002 | 10023 | 10026..=10028 | 10047 | 10077 | 10167) => Kind::Limit,
+        (_, 10013 | 10058 | 10060 | 10065 | 10070 | 10071 | 10148) => Kind::Conflict,
+        (Some(403), _) => Kind::Forbidden,
+        (Some(404), _) => Kind::NotFound,
+        (Some(503), _) => Kind::Unavailable,
+        _ => Kind::Invalid,
+    };
+    Err(kind.with(error["description"].as_str().unwrap_or("JetStream error")))
+}

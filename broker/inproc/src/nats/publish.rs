@@ -1,0 +1,210 @@
+//! Publishing, with or without a confirmation.
+
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use mainstem_core::{Publisher, subject};
+use mainstem_message::reply::Correlated;
+use mainstem_message::{nats, with_reply};
+use mainstem_routing::{Message, Sender, publish_live};
+
+use super::{API_TIMEOUT, Client, check_filter, parse_response};
+use crate::{Error, Kind, Result, in_time, text};
+
+const STALL_CHECK: Duration = Duration::from_millis(1);
+
+#[derive(Clone, Copy, Default)]
+pub struct Publish<'a> {
+    pub subject: &'a str,
+    /// Empty for none.
+    pub reply: &'a str,
+    pub headers: &'a [(String, String)],
+    pub payload: &'a [u8],
+    /// Unless it is empty, each destination stores one message with this ID.
+    pub id: &'a str,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Receipt {
+    /// The stream that captures the subject, and the message's sequence there.
+    pub position: Option<(String, u64)>,
+    pub duplicate: bool,
+}
+
+pub type Pending = BoxFuture<'static, Result<Receipt>>;
+
+fn denied(subject: &[u8]) -> Error {
+    Kind::Forbidden.with(format!("permission denied to publish to {:?}", text(subject)))
+}
+
+impl Client {
+    /// A core publish: durable destinations get it, but nothing is confirmed.
+    pub async fn send(&self, message: &Publish<'_>) -> Result<()> {
+        let (subject, block) = self.encode(message)?;
+        let (buffer, reply_len) = (
+            [message.reply.as_bytes(), &block, message.payload].concat(),
+            message.reply.len(),
+        );
+        let mut is_stalled = self
+            .on_worker(move |worker, conn| {
+                let (reply, body) = buffer.split_at(reply_len);
+                Publisher::new(worker, conn, &buffer, None)
+                    .publish(&subject, reply, block.len(), body)
+                    .map_err(|_| denied(&subject))?;
+                Ok(worker.is_stalled(conn))
+            })
+            .await?;
+        in_time(async {
+            while is_stalled {
+                tokio::time::sleep(STALL_CHECK).await;
+                is_stalled = self.on_worker(|worker, conn| Ok(worker.is_stalled(conn))).await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Publishes in order. The result completes when every durable destination has committed the message.
+    pub async fn publish(&self, message: &Publish<'_>) -> Result<Pending> {
+        let (subject, block) = self.encode(message)?;
+        let account = &self.principal.account().name;
+        let routes = self
+            .clients
+            .router
+            .load_full()
+            .map(|router| router.routes(account));
+        match &routes {
+            Some(routes) if !routes.is_captured(&subject) => routes.ready_with_streams().await?,
+            None if self
+                .clients
+                .guest
+                .load()
+                .as_ref()
+                .is_some_and(|guest| !guest.is_live_only(account)) =>
+            {
+                return Err(Kind::Unavailable.with("cannot confirm the message: use a node that has streams"));
+            }
+            _ => {}
+        }
+        if message.reply.is_empty()
+            && routes
+                .as_ref()
+                .is_some_and(|routes| routes.sends_pub_ack(&subject))
+        {
+            return self.publish_to_stream(message).await;
+        }
+        let headers = with_reply(&block, message.reply.as_bytes()).into_owned();
+        let (payload, id) = (message.payload.to_vec(), message.id.to_owned());
+        let outcome = self
+            .on_worker(move |worker, conn| {
+                let sender = Sender::new(worker, conn, routes.as_ref());
+                let message = Message {
+                    subject: &subject,
+                    headers: &headers,
+                    payload: &payload,
+                    id: id.as_bytes(),
+                    at_least_once: true,
+                    ..Message::default()
+                };
+                Ok(publish_live(sender, &message)
+                    .map_err(|_| denied(&subject))?
+                    .store_awaited(sender, &message))
+            })
+            .await?;
+        Ok(Box::pin(in_time(async move {
+            let duplicate = match outcome {
+                Some(outcome) => outcome.await??.duplicate,
+                None => false,
+            };
+            Ok(Receipt {
+                position: None,
+                duplicate,
+            })
+        })))
+    }
+
+    /// A JetStream publish, so that the stream applies the `Nats-*` headers.
+    async fn publish_to_stream(&self, message: &Publish<'_>) -> Result<Pending> {
+        let mut headers = message.headers.to_vec();
+        if !message.id.is_empty() {
+            headers.push(("Nats-Msg-Id".to_owned(), message.id.to_owned()));
+        }
+        let response = self
+            .begin_request(
+                &Publish {
+                    headers: &headers,
+                    ..*message
+                },
+                true,
+            )
+            .await?;
+        Ok(Box::pin(async move {
+            let ack = parse_response(&response.wait(API_TIMEOUT).await?)?;
+            Ok(Receipt {
+                position: ack["stream"].as_str().map(str::to_owned).zip(ack["seq"].as_u64()),
+                duplicate: ack["duplicate"] == true,
+            })
+        }))
+    }
+
+    /// The real subject and the header block.
+    fn encode(&self, message: &Publish<'_>) -> Result<(Vec<u8>, Vec<u8>)> {
+        for name in [message.subject]
+            .into_iter()
+            .chain(Some(message.reply).filter(|reply| !reply.is_empty()))
+        {
+            check_filter(name)?;
+            // An API subject may end in a filter.
+            if !subject::is_literal(name.as_bytes()) && !name.starts_with("$JS.") {
+                return Err(Kind::Invalid.with(format!("cannot publish to the wildcard {name:?}")));
+            }
+        }
+        let correlated = Correlated::of_subject(message.subject.as_bytes());
+        let subject = correlated
+            .as_ref()
+            .map_or(message.subject.as_bytes(), |correlated| &correlated.subject);
+        if subject::is_between_servers(subject) || subject::is_reserved_reply(message.reply.as_bytes()) {
+            return Err(denied(subject));
+        }
+        let mut block = header_block(message.headers)?;
+        let (bytes, limit) = (
+            block.len() + message.payload.len(),
+            self.principal
+                .max_payload()
+                .min((self.clients.nats_max_payload)()),
+        );
+        if bytes > limit {
+            return Err(Kind::TooLarge.with(format!(
+                "message size {bytes} exceeds max_payload of {limit} bytes"
+            )));
+        }
+        if nats::needs_encoding(&block) {
+            block = if subject.starts_with(b"$QUEUE.") {
+                nats::encode_for_queue(&block)
+            } else {
+                nats::encode(&block)
+            };
+        }
+        if let Some(correlated) = &correlated {
+            block = correlated.apply(&block);
+        }
+        Ok((subject.to_vec(), block))
+    }
+}
+
+fn header_block(headers: &[(String, String)]) -> Result<Vec<u8>> {
+    if headers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut block = "NATS/1.0\r\n".to_owned();
+    for (name, value) in headers {
+        if name.is_empty()
+            || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':')
+            || value.contains(['\r', '\n'])
+        {
+            return Err(Kind::Invalid.with(format!("invalid NATS header {name:?}: a name is printable ASCII without a colon, and a value is one line")));
+        }
+        block.extend([name, ": ", value, "\r\n"]);
+    }
+    Ok((block + "\r\n").into_bytes())
+}

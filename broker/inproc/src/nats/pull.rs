@@ -1,0 +1,462 @@
+//! Reading a stream through a JetStream pull consumer: a durable one, or a temporary one for a replay.
+//!
+//! A request either takes what is there or waits for a single message. So a reader that has enough leaves no request behind,
+//! whose deliveries would be stuck until their ack wait.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use super::conn::{PULL, status};
+use super::{Client, Publish, check_filter};
+use crate::{Error, Inbox, Kind, Message, Result, Verdict, buffer_limit, in_time};
+
+const EXPIRES: Duration = Duration::from_secs(10);
+/// After this much more, a request counts as lost.
+const GRACE: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(250);
+const ACK_TIMEOUT: Duration = Duration::from_secs(2);
+const INACTIVE_NS: u64 = 60_000_000_000;
+
+/// Where a new consumer starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    All,
+    New,
+    Last,
+    LastPerSubject,
+    Sequence(u64),
+    /// In RFC 3339.
+    Time(String),
+}
+
+pub struct Pull {
+    client: Client,
+    pub inbox: Inbox,
+    /// For a replay, the stream sequence before its first message.
+    pub position: Option<u64>,
+    /// `STREAM.CONSUMER`
+    consumer: String,
+    limits: Limits,
+    /// The subject that deliveries come to, unless paused.
+    reply: Option<String>,
+    request: Option<Request>,
+    /// The last request found nothing more.
+    is_drained: bool,
+    delivered: u64,
+    /// Acknowledgement subjects, by stream sequence.
+    unsettled: HashMap<u64, String>,
+}
+
+struct Limits {
+    batch: u64,
+    bytes: u64,
+    expires: Duration,
+    ack_wait: Option<Duration>,
+}
+
+struct Request {
+    remaining: u64,
+    waits: bool,
+    deadline: Instant,
+}
+
+impl Client {
+    /// Deletes a durable consumer of the stream that captures `filter`, or of the named one.
+    pub async fn delete_durable(&mut self, filter: &str, stream: Option<&str>, durable: &str) -> Result<()> {
+        let (durable, stream) = (check_name(durable)?, self.stream_of(filter, stream).await?);
+        self.api(&format!("CONSUMER.DELETE.{stream}.{durable}"), &Value::Null)
+            .await
+            .map(drop)
+    }
+
+    async fn stream_of(&mut self, filter: &str, named: Option<&str>) -> Result<String> {
+        self.require(filter, None)?;
+        if let Some(stream) = named {
+            return check_name(stream).map(str::to_owned);
+        }
+        let found = self.api("STREAM.NAMES", &json!({ "subject": filter })).await?;
+        let names = found["streams"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        match names
+            .filter(|name| filter.starts_with('$') || !name.starts_with('$'))
+            .collect::<Vec<_>>()[..]
+        {
+            [] => Err(Kind::NotFound.with(format!("no stream captures {filter:?}"))),
+            [stream] => Ok(stream.to_owned()),
+            _ => Err(Kind::Conflict.with(format!("several streams capture {filter:?}: name one"))),
+        }
+    }
+}
+
+impl Pull {
+    /// Uses the durable consumer if it exists, and otherwise creates a consumer.
+    pub async fn open(
+        mut client: Client,
+        filter: &str,
+        stream: Option<&str>,
+        durable: Option<&str>,
+        start: &Start,
+    ) -> Result<Self> {
+        let name = durable
+            .map(check_name)
+            .transpose()?
+            .map_or_else(|| format!("replay-{:016x}", rand::random::<u64>()), str::to_owned);
+        let stream = client.stream_of(filter, stream).await?;
+        let consumer = format!("{stream}.{name}");
+        let existing = match durable {
+            Some(_) => match client
+                .api(&format!("CONSUMER.INFO.{consumer}"), &Value::Null)
+                .await
+            {
+                Err(error) if error.kind == Kind::NotFound => None,
+                info => Some(info?),
+            },
+            None => None,
+        };
+        let info = match existing {
+            Some(info) => info,
+            None => {
+                let request = json!({ "stream_name": stream, "config": config(&name, filter, durable.is_some(), start) });
+                client
+                    .api(&format!("CONSUMER.CREATE.{consumer}.{filter}"), &request)
+                    .await?
+            }
+        };
+        let config = &info["config"];
+        check_usable(&client, &stream, config, filter)?;
+        let limit = |name: &str| {
+            config[name]
+                .as_u64()
+                .filter(|limit| *limit > 0)
+                .unwrap_or(u64::MAX)
+        };
+        let limits = Limits {
+            batch: limit("max_batch"),
+            bytes: limit("max_bytes"),
+            expires: EXPIRES.min(Duration::from_nanos(limit("max_expires"))),
+            ack_wait: (config["ack_policy"] != "none").then(|| Duration::from_nanos(limit("ack_wait"))),
+        };
+        let (inbox, position) = (
+            Inbox::default(),
+            info["delivered"]["stream_seq"]
+                .as_u64()
+                .filter(|_| durable.is_none()),
+        );
+        if matches!(start, Start::Sequence(first) if position >= Some(*first)) {
+            inbox.note_gap();
+        }
+        Ok(Self {
+            client,
+            inbox,
+            position,
+            consumer,
+            limits,
+            reply: None,
+            request: None,
+            is_drained: false,
+            delivered: 0,
+            unsettled: HashMap::new(),
+        })
+    }
+
+    /// Asks for up to `count` messages, unless a request is in flight. Without `may_wait`, only for those that are there.
+    pub async fn demand(&mut self, count: usize, may_wait: bool) -> Result<()> {
+        if self.request.is_some() || count == 0 || (self.is_drained && !may_wait) {
+            return Ok(());
+        }
+        if self.reply.is_none() {
+            let inbox = self.client.new_inbox();
+            self.client.listen(PULL, inbox.clone()).await?;
+            self.reply = Some(inbox);
+        }
+        let (waits, limits) = (self.is_drained, &self.limits);
+        let remaining = if waits { 1 } else { limits.batch.min(count as u64) };
+        let (body, timeout) = match waits {
+            true => (
+                json!({ "batch": 1, "expires": limits.expires.as_nanos() as u64 }),
+                limits.expires + GRACE,
+            ),
+            false => (
+                json!({ "batch": remaining, "no_wait": true, "max_bytes": limits.bytes.min(buffer_limit() as u64) }),
+                GRACE,
+            ),
+        };
+        self.request = Some(Request {
+            remaining,
+            waits,
+            deadline: Instant::now() + timeout,
+        });
+        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.consumer);
+        self.client
+            .send(&Publish {
+                subject: &subject,
+                reply: self.reply.as_deref().unwrap_or_default(),
+                payload: body.to_string().as_bytes(),
+                ..Publish::default()
+            })
+            .await
+    }
+
+    /// Completes or withdraws the request in flight.
+    pub async fn pause(&mut self) -> Result<()> {
+        while self.request.as_ref().is_some_and(|request| !request.waits) {
+            self.receive().await?;
+        }
+        self.client.unsubscribe_all().await?;
+        while let Some(message) = self.client.inbox().pop() {
+            self.handle(message)?;
+        }
+        (self.reply, self.request, self.is_drained) = (None, None, false);
+        Ok(())
+    }
+
+    /// Handles one delivery or status. Cancel safe.
+    pub async fn receive(&mut self) -> Result<()> {
+        if let Some(message) = self.client.inbox().pop() {
+            return self.handle(message);
+        }
+        let Some(request) = &self.request else {
+            return self.client.receive().await;
+        };
+        let is_delay = request.remaining == 0;
+        match timeout_at(request.deadline, self.client.receive()).await {
+            Ok(received) => return received,
+            Err(_) if self.position.is_some() && !is_delay => return Err(interrupted()),
+            Err(_) => self.request = None,
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, mut message: Message) -> Result<()> {
+        let Some((ack, [deliveries, sequence, delivered, timestamp_ns])) = message
+            .reply
+            .take()
+            .and_then(|ack| numbers(&ack).map(|numbers| (ack, numbers)))
+        else {
+            return status(&message).map_or(Ok(()), |status| self.end_request(status));
+        };
+        // A replay has no acknowledgements, so nothing would repeat a lost delivery.
+        if self.position.is_some() && delivered != self.delivered + 1 {
+            return Err(interrupted());
+        }
+        (self.delivered, self.is_drained) = (delivered, false);
+        self.request.take_if(|request| {
+            request.remaining = request.remaining.saturating_sub(1);
+            request.remaining == 0
+        });
+        if self.limits.ack_wait.is_some() {
+            // A new leader may repeat a message that the reader still holds.
+            if self.unsettled.insert(sequence, ack).is_some() {
+                return Ok(());
+            }
+            message.tag = Some(sequence);
+        }
+        message.set("stream", self.consumer.split('.').next());
+        message.set("sequence", Some(sequence));
+        message.set("timestamp_ms", Some(timestamp_ns / 1_000_000));
+        self.inbox.push(Message {
+            sequence: Some(sequence),
+            redelivered: deliveries > 1,
+            ..message
+        });
+        Ok(())
+    }
+
+    fn end_request(&mut self, status: &str) -> Result<()> {
+        self.is_drained = true;
+        self.request = match status.split_once(' ').unwrap_or((status, "")) {
+            ("404" | "408", _) | ("409", "Batch Completed" | "Message Size Exceeds MaxBytes") => None,
+            ("409", "Leadership Change" | "Server Shutdown") if self.position.is_some() => {
+                return Err(interrupted());
+            }
+            ("409", "Leadership Change" | "Server Shutdown" | "Exceeded MaxWaiting") => Some(Request {
+                remaining: 0,
+                waits: true,
+                deadline: Instant::now() + RETRY,
+            }),
+            ("409", "Consumer Deleted") => return Err(Kind::NotFound.with("the consumer was deleted")),
+            ("403", why) => return Err(Kind::Forbidden.with(why)),
+            ("503", _) => return Err(interrupted()),
+            (_, why) => return Err(Kind::Conflict.with(why)),
+        };
+        Ok(())
+    }
+
+    /// Returns when the consumer has committed the verdicts.
+    pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
+        let acks: Vec<_> = verdicts
+            .iter()
+            .filter_map(|(tag, verdict)| Some((self.unsettled.remove(tag)?, *verdict)))
+            .collect();
+        let confirmations: Vec<_> = acks
+            .iter()
+            .map(|(subject, verdict)| self.acknowledge(subject, *verdict))
+            .collect();
+        in_time(try_join_all(confirmations)).await.map(drop)
+    }
+
+    async fn acknowledge(&self, subject: &str, verdict: Verdict) -> Result<()> {
+        let payload = match verdict {
+            Verdict::Ack => "+ACK",
+            Verdict::Requeue => "-NAK",
+            Verdict::Reject => "+TERM",
+        };
+        let ack = Publish {
+            subject,
+            payload: payload.as_bytes(),
+            ..Publish::default()
+        };
+        loop {
+            // A leader that fails takes the acknowledgement with it.
+            if let Ok(response) = self
+                .client
+                .begin_request(&ack, false)
+                .await?
+                .wait(ACK_TIMEOUT)
+                .await
+            {
+                return status(&response).map_or(Ok(()), |_| Err(interrupted()));
+            }
+        }
+    }
+
+    /// How often to call [`keep_unsettled`](Self::keep_unsettled); `None` if there is no need.
+    pub fn progress_interval(&self) -> Option<Duration> {
+        self.limits
+            .ack_wait
+            .filter(|_| !self.unsettled.is_empty())
+            .map(|wait| (wait / 3).clamp(RETRY, EXPIRES))
+    }
+
+    /// Restarts the ack wait of all unsettled messages.
+    pub async fn keep_unsettled(&self) -> Result<()> {
+        for subject in self.unsettled.values() {
+            self.client
+                .send(&Publish {
+                    subject,
+                    payload: b"+WPI",
+                    ..Publish::default()
+                })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Requeues unsettled messages, and deletes a temporary consumer. If that fails, both time out.
+    pub async fn close(&mut self) {
+        let _ = self.pause().await;
+        for subject in std::mem::take(&mut self.unsettled).values() {
+            let _ = self
+                .client
+                .send(&Publish {
+                    subject,
+                    payload: b"-NAK",
+                    ..Publish::default()
+                })
+                .await;
+        }
+        if self.position.is_some() {
+            let _ = self
+                .client
+                .api(&format!("CONSUMER.DELETE.{}", self.consumer), &Value::Null)
+                .await;
+        }
+    }
+}
+
+fn interrupted() -> Error {
+    Kind::Unavailable.with("the consumer is unavailable or its leader changed: read again")
+}
+
+fn check_name(name: &str) -> Result<&str> {
+    match check_filter(name).is_err() || name.contains(['.', '*', '>']) {
+        true => Err(Kind::Invalid.with(format!("invalid stream or consumer name {name:?}"))),
+        false => Ok(name),
+    }
+}
+
+/// A consumer that somebody else created must deliver nothing outside `filter`, and settle messages one by one.
+fn check_usable(client: &Client, stream: &str, config: &Value, filter: &str) -> Result<()> {
+    let listed = config["filter_subjects"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .chain([&config["filter_subject"]]);
+    let mut filters: Vec<Box<str>> = listed
+        .filter_map(Value::as_str)
+        .filter(|filter| !filter.is_empty())
+        .map(Box::from)
+        .collect();
+    if filters.is_empty() {
+        let stream = client
+            .clients
+            .streams
+            .load()
+            .as_ref()
+            .and_then(|streams| streams.config(&client.principal.account().name, stream));
+        filters = stream
+            .map(|stream| stream.subjects.clone())
+            .filter(|subjects| !subjects.is_empty())
+            .unwrap_or_else(|| vec![">".into()]);
+    }
+    if !filters
+        .iter()
+        .all(|other| mainstem_core::subject::is_subset(other.as_bytes(), filter.as_bytes()))
+    {
+        return Err(Kind::Conflict.with(format!(
+            "the consumer reads {filters:?}, which {filter:?} does not cover"
+        )));
+    }
+    match config["ack_policy"] == "all" {
+        true => Err(Kind::Conflict.with("the consumer's ack policy must be explicit or none")),
+        false => Ok(()),
+    }
+}
+
+fn config(name: &str, filter: &str, is_durable: bool, start: &Start) -> Value {
+    let mut config = match is_durable {
+        true => json!({ "durable_name": name, "filter_subject": filter, "ack_policy": "explicit" }),
+        false => {
+            json!({ "name": name, "filter_subject": filter, "ack_policy": "none", "inactive_threshold": INACTIVE_NS })
+        }
+    };
+    let policy = match start {
+        Start::All => "all",
+        Start::New => "new",
+        Start::Last => "last",
+        Start::LastPerSubject => "last_per_subject",
+        Start::Sequence(sequence) => {
+            config["opt_start_seq"] = json!(sequence);
+            "by_start_sequence"
+        }
+        Start::Time(time) => {
+            config["opt_start_time"] = json!(time);
+            "by_start_time"
+        }
+    };
+    config["deliver_policy"] = policy.into();
+    config
+}
+
+/// The delivery count, stream sequence, consumer sequence and timestamp in an acknowledgement subject.
+fn numbers(ack: &str) -> Option<[u64; 4]> {
+    let tokens: Vec<_> = ack.strip_prefix("$JS.ACK.")?.split('.').collect();
+    // The long form starts with a domain and an account.
+    let mut numbers = tokens
+        .iter()
+        .skip(if tokens.len() > 7 { 4 } else { 2 })
+        .map(|token| token.parse().ok());
+    Some([
+        numbers.next()??,
+        numbers.next()??,
+        numbers.next()??,
+        numbers.next()??,
+    ])
+}
