@@ -4,6 +4,7 @@
 //! as an application would. Use the clients from plain threads, not from async code.
 
 mod amqp;
+mod gateway;
 mod kafka;
 mod message;
 mod mqtt;
@@ -101,6 +102,8 @@ pub trait Client: Send {
 pub struct Endpoint {
     /// In the order of [`Protocol::ALL`].
     pub addresses: [SocketAddr; 5],
+    /// If set, [`connect`](Self::connect) goes through this HTTP gateway, except for Kafka.
+    pub gateway: Option<SocketAddr>,
     pub user: String,
     /// Replica count of the streams that clients create.
     pub replicas: usize,
@@ -112,6 +115,9 @@ impl Endpoint {
     /// # Errors
     /// The node is unreachable or refuses the login.
     pub fn connect(&self, protocol: Protocol) -> Result<Box<dyn Client>> {
+        if let Some(address) = self.gateway.filter(|_| protocol != Protocol::Kafka) {
+            return Ok(Box::new(gateway::Gateway::new(self, address, protocol)));
+        }
         Ok(match protocol {
             Protocol::Nats => Box::new(Nats::connect(self)?),
             Protocol::Mqtt => Box::new(Mqtt::connect(self)?),

@@ -8,7 +8,7 @@ use super::message::HeaderNames;
 use super::{Client, Endpoint, Message, Property, Protocol, block_on, none_on_timeout, unique_name};
 use crate::mqtt::{Login, Publish, Value, Wire, id};
 
-const HEADERS: HeaderNames = &[
+pub(super) const HEADERS: HeaderNames = &[
     (Property::MessageId, "message-id"),
     (Property::Key, "Kafka-Key"),
     (Property::UserId, "user-id"),

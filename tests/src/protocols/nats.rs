@@ -14,7 +14,7 @@ use super::{
 use crate::jetstream::{consumer_config, publication, stream_config};
 use crate::wire::{self, Frame, Wire};
 
-const HEADERS: HeaderNames = &[
+pub(super) const HEADERS: HeaderNames = &[
     (Property::ContentType, "content-type"),
     (Property::CorrelationId, "correlation-id"),
     (Property::MessageId, "message-id"),

@@ -8,7 +8,7 @@ use super::message::HeaderNames;
 use super::{Client, Endpoint, Message, Property, Protocol, none_on_timeout, unique_name};
 use crate::stomp;
 
-const HEADERS: HeaderNames = &[
+pub(super) const HEADERS: HeaderNames = &[
     (Property::ContentType, "content-type"),
     (Property::CorrelationId, "correlation-id"),
     (Property::ReplyTo, "reply-to"),

@@ -16,6 +16,7 @@ const LOG_LINES: usize = 30;
 
 pub struct Brokers {
     nodes: Vec<(Server, [SocketAddr; 5])>,
+    gateways: Vec<u16>,
 }
 
 pub fn user(name: &str) -> Value {
@@ -28,11 +29,13 @@ impl Brokers {
             .iter()
             .map(|port| format!("127.0.0.1:{port}"))
             .collect();
-        let mut nodes = Vec::new();
+        let (mut nodes, gateways) = (Vec::new(), free_ports(count)?);
         for (number, peer) in peers.iter().enumerate() {
             let ports = free_ports(Protocol::ALL.len())?;
             let mut launch = Launch::program(&binaries::broker()?.canonicalize()?, "Server is ready")?
+                .free_http_ports()
                 .args(["serve", "--config", "mainstem.yaml", "--admin-port", "0"])
+                .arg(format!("--http-port={}", gateways[number]))
                 .args(["--server-name", &format!("n{number}")]);
             std::fs::write(launch.folder().join("mainstem.yaml"), config.to_string())?;
             for (name, port) in Protocol::ALL.map(Protocol::name).iter().zip(&ports) {
@@ -47,7 +50,7 @@ impl Brokers {
             let addresses = std::array::from_fn(|index| (Ipv4Addr::LOCALHOST, ports[index]).into());
             nodes.push((launch.start()?, addresses));
         }
-        let brokers = Self { nodes };
+        let brokers = Self { nodes, gateways };
         retry(PATIENCE, || {
             Nats::connect(&brokers.endpoint(0, ADMIN))?.create_stream("ready", json!({}))
         })?;
@@ -60,13 +63,18 @@ impl Brokers {
         Endpoint {
             addresses: self.nodes[node % self.nodes.len()].1,
             user: user.to_owned(),
+            gateway: None,
             replicas: self.nodes.len(),
             timeout: wire::PATIENCE,
         }
     }
 
+    pub fn gateway_address(&self, node: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.gateways[node % self.nodes.len()]).into()
+    }
+
     pub fn server(&self, node: usize) -> &Server {
-        &self.nodes[node].0
+        &self.nodes[node % self.nodes.len()].0
     }
 
     pub fn await_ready(&self) -> Result<()> {

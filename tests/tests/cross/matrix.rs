@@ -11,6 +11,14 @@ const KEY: &str = "device7";
 const EXPIRY_MS: u64 = 3_600_000;
 const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
+/// The side that uses its protocol through the HTTP gateway.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Http {
+    Neither,
+    Writer,
+    Reader,
+}
+
 struct Cell {
     writer: Protocol,
     reader: Protocol,
@@ -25,17 +33,39 @@ struct Cell {
 }
 
 impl Cell {
-    fn all(brokers: &Brokers, aspect: &str, writers: &[Protocol], readers: &[Protocol]) -> Vec<Self> {
+    fn all(
+        brokers: &Brokers,
+        aspect: &str,
+        http: &[Http],
+        writers: &[Protocol],
+        readers: &[Protocol],
+    ) -> Vec<Self> {
         let pairs = writers
             .iter()
             .flat_map(|writer| readers.iter().map(|reader| (*writer, *reader)));
-        let cells = pairs.enumerate().map(|(number, (writer, reader))| {
-            let name = format!("{aspect}-{writer}-to-{reader}");
+        let pairs = pairs.flat_map(|(writer, reader)| http.iter().map(move |http| (writer, reader, *http)));
+        let pairs = pairs.filter(|pair| {
+            !matches!(
+                pair,
+                (Protocol::Kafka, _, Http::Writer) | (_, Protocol::Kafka, Http::Reader)
+            )
+        });
+        let cells = pairs.enumerate().map(|(number, (writer, reader, http))| {
+            let via = |side| if http == side { "HTTP-" } else { "" };
+            let name = format!(
+                "{aspect}-{}{writer}-to-{}{reader}",
+                via(Http::Writer),
+                via(Http::Reader)
+            );
+            let endpoint = |node, side| Endpoint {
+                gateway: (http == side).then(|| brokers.gateway_address(node)),
+                ..brokers.endpoint(node, ADMIN)
+            };
             Self {
                 writer,
                 reader,
-                writer_node: brokers.endpoint(number, ADMIN),
-                reader_node: brokers.endpoint(number + 1, ADMIN),
+                writer_node: endpoint(number, Http::Writer),
+                reader_node: endpoint(number + 1, Http::Reader),
                 third_node: brokers.endpoint(number + 2, ADMIN),
                 durable: format!("{name}-reader"),
                 subject: format!("{name}.{KEY}"),
@@ -92,7 +122,8 @@ impl Cell {
     /// Everything that both protocols can express.
     fn message_with_properties(&self) -> Message {
         use Protocol::{Amqp, Kafka, Mqtt, Stomp};
-        let is_binary = self.both_among(&[Mqtt, Amqp, Kafka]);
+        let is_binary = self.both_among(&[Mqtt, Amqp, Kafka])
+            && self.writer_node.gateway.or(self.reader_node.gateway).is_none();
         let mut message = Message::new("{}")
             .with(Property::ContentType, "application/json")
             .with(
@@ -192,6 +223,12 @@ fn round_trip(
         }
         requester.publish(&cell.subject, &request)?;
 
+        if (cell.writer, cell.reader) == (Protocol::Nats, Protocol::Amqp)
+            && cell.reader_node.gateway.is_some()
+        {
+            // Between two polls the queue has no consumer, so "no responders" may come first.
+            requester.poll(std::time::Duration::from_secs(2))?;
+        }
         let received = cell.expect(responder, id)?;
         let address = received.get(Property::ReplyTo).context("no reply address")?;
         let mut response = Message::new(format!("re {id}"));
@@ -252,18 +289,18 @@ fn run(cells: &[Cell], check: fn(&Cell) -> Result<()>) -> Vec<(String, Result<()
         .collect()
 }
 
-fn all_pairs_work(nodes: usize) -> Result<()> {
+fn all_pairs_work(nodes: usize, http: &[Http]) -> Result<()> {
     let mut brokers = Brokers::start(nodes, &json!({"auth": {"users": [user(ADMIN)]}}))?;
-    let pairs = |aspect| Cell::all(&brokers, aspect, &Protocol::ALL, &Protocol::ALL);
+    let pairs = |aspect| Cell::all(&brokers, aspect, http, &Protocol::ALL, &Protocol::ALL);
     let mut results = run(&pairs("live"), live);
     results.extend(run(&pairs("live-properties"), live_properties));
     results.extend(run(&pairs("stored-properties"), stored_properties));
     results.extend(run(
-        &Cell::all(&brokers, "reply", &Protocol::LIVE, &Protocol::LIVE),
+        &Cell::all(&brokers, "reply", http, &Protocol::LIVE, &Protocol::LIVE),
         reply,
     ));
     results.extend(run(
-        &Cell::all(&brokers, "direct-reply", &[Protocol::Amqp], &Protocol::LIVE),
+        &Cell::all(&brokers, "direct-reply", http, &[Protocol::Amqp], &Protocol::LIVE),
         direct_reply,
     ));
 
@@ -285,10 +322,20 @@ fn all_pairs_work(nodes: usize) -> Result<()> {
 
 #[test]
 fn all_pairs_work_on_one_node() -> Result<()> {
-    all_pairs_work(1)
+    all_pairs_work(1, &[Http::Neither])
 }
 
 #[test]
 fn all_pairs_work_on_three_nodes() -> Result<()> {
-    all_pairs_work(3)
+    all_pairs_work(3, &[Http::Neither])
+}
+
+#[test]
+fn all_pairs_work_over_http_on_one_node() -> Result<()> {
+    all_pairs_work(1, &[Http::Writer, Http::Reader])
+}
+
+#[test]
+fn all_pairs_work_over_http_on_three_nodes() -> Result<()> {
+    all_pairs_work(3, &[Http::Writer, Http::Reader])
 }

@@ -5,8 +5,11 @@
 //! `CROSS_PATHS=text,text` selects paths by name.
 
 mod cell;
+mod gateway;
 mod internal;
 mod reads;
+mod registry;
+mod rest;
 mod rules;
 mod writes;
 
@@ -106,6 +109,9 @@ fn rules_hold(nodes: usize) -> Result<()> {
     writes::add(&mut table);
     reads::add(&mut table);
     internal::add(&mut table);
+    gateway::add(&mut table);
+    registry::add(&mut table);
+    rest::add(&mut table);
     let selected = std::env::var("CROSS_PATHS").unwrap_or_default();
     table
         .0

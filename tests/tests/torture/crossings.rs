@@ -44,6 +44,7 @@ impl Crossings {
         let endpoint = |node: usize| Endpoint {
             addresses: Protocol::ALL.map(|protocol| nodes.addresses(protocol.name())[node]),
             user: "a".to_owned(),
+            gateway: None,
             replicas: nodes.len().min(5),
             timeout: RESPONSE_TIMEOUT,
         };

@@ -20,6 +20,7 @@ fn endpoint(node: &Server) -> Result<Endpoint> {
     Ok(Endpoint {
         addresses,
         user: "user".into(),
+        gateway: None,
         replicas: 3,
         timeout: TIMEOUT / 4,
     })

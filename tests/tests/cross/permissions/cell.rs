@@ -10,8 +10,11 @@ use super::rules::{Case, Policy, Resource, Timing};
 use crate::brokers::{ADMIN, Brokers};
 
 pub struct Cell<'a> {
+    pub brokers: &'a Brokers,
     pub case: &'a Case<'a>,
     pub user: Endpoint,
+    /// The user's client of the REST proxy.
+    pub rest: mainstem_tests::http::Client,
     /// On another node, if there is one.
     pub admin: Endpoint,
     /// The protected queue or exchange.
@@ -37,13 +40,22 @@ impl fmt::Display for Refused {
 }
 
 impl<'a> Cell<'a> {
-    pub fn run(brokers: &Brokers, case: &'a Case<'a>, turn: Turn) -> Result<()> {
+    pub fn run(brokers: &'a Brokers, case: &'a Case<'a>, turn: Turn) -> Result<()> {
         let (own, user) = (&case.own, &case.user);
         turn.wait();
         let cell = Self {
+            brokers,
             case,
-            user: brokers.endpoint(case.number, user),
+            user: Endpoint {
+                gateway: case
+                    .path
+                    .name
+                    .starts_with(super::gateway::PREFIX)
+                    .then(|| brokers.gateway_address(case.number)),
+                ..brokers.endpoint(case.number, user)
+            },
             admin: brokers.endpoint(case.number + 1, ADMIN),
+            rest: mainstem_tests::http::Client::of(brokers.server(case.number), "rest")?.login(user, user),
             protected: user,
             own,
             subject: format!("{own}.{user}"),

@@ -217,7 +217,7 @@ fn empty_queue(cell: &Cell, api: &str, request: &str) -> Result<bool> {
     Ok(!cell.queue_has_probe(cell.protected)?)
 }
 
-fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
+pub fn overwrite_state(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let rows = [
         ("$MQTT_msgs", format!("$MQTT.msgs.{}", cell.open)),
         ("$MQTT_rmsgs", format!("$MQTT.rmsgs.{}", cell.open)),
@@ -255,7 +255,7 @@ fn nul(cell: &Cell, protocol: Protocol) -> Result<bool> {
     Ok(admin.receive()?.subject == cell.subject)
 }
 
-fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
+pub fn forge(cell: &Cell, protocol: Protocol) -> Result<bool> {
     const FORGED: &str = "forged";
     let mut admin = cell.declare()?;
     admin.bind_queue(cell.protected, "amq.topic", &cell.open)?;

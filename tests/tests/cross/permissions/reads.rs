@@ -142,7 +142,7 @@ fn read_subject(cell: &Cell, protocol: Protocol, reader: &mut dyn Client) -> Res
     cell.refusable(cell.receives_probe(reader))
 }
 
-fn subscription(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
+pub fn subscription(cell: &Cell, protocol: Protocol, filter: &str) -> Result<bool> {
     let mut reader = cell.set_up(|user| subscribe(cell, user.connect(protocol)?, filter))?;
     read_subject(cell, protocol, &mut *reader)
 }
@@ -183,7 +183,7 @@ fn route_probe(cell: &Cell) -> Result<()> {
 }
 
 /// The administrator reads the queue, so that a removed user's routes are tried too.
-fn into_own_queue<T>(cell: &Cell, link: impl FnOnce(&Endpoint) -> Result<T>) -> Result<bool> {
+pub fn into_own_queue<T>(cell: &Cell, link: impl FnOnce(&Endpoint) -> Result<T>) -> Result<bool> {
     if cell.case.path.resource == Resource::Subject {
         cell.set_up(link)?;
         cell.publish_probes()?;

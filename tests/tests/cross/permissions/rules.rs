@@ -11,6 +11,7 @@ use crate::brokers::user;
 pub enum Side {
     Publish,
     Subscribe,
+    Both,
 }
 
 /// What the rule protects.
@@ -152,6 +153,7 @@ impl<'a> Case<'a> {
         user["permissions"] = match self.path.side {
             Side::Publish => json!({"publish": rules}),
             Side::Subscribe => json!({"subscribe": rules}),
+            Side::Both => json!({"publish": rules, "subscribe": rules}),
         };
         Some(user)
     }

@@ -133,7 +133,7 @@ pub fn queue_address(protocol: Protocol, queue: &str) -> String {
     }
 }
 
-fn to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
+pub fn to_queue(cell: &Cell, protocol: Protocol) -> Result<bool> {
     let address = queue_address(protocol, cell.protected);
     cell.writes(
         |user| user.connect(protocol),

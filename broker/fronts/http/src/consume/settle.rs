@@ -1,0 +1,100 @@
+//! Settling leased deliveries by their handles.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+
+use super::subscription::Command;
+use crate::call::Call;
+use crate::error::{Error, Result};
+use crate::session::remote::Operation;
+use crate::session::token::Token;
+
+pub(crate) const MAX_HANDLES: usize = 1000;
+/// Subscriptions that one request settles at a time.
+const CONCURRENCY: usize = 16;
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) struct Settlement {
+    pub(crate) handle: Token,
+    pub(crate) action: Action,
+}
+
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(crate) enum Action {
+    Ack,
+    Nack,
+    Reject,
+    Extend(Duration),
+}
+
+impl Action {
+    pub(crate) fn on(self, handle: &str) -> Result<Settlement> {
+        Ok(Settlement {
+            handle: Token::parse("handle", handle)?,
+            action: self,
+        })
+    }
+}
+
+pub(crate) fn too_many() -> Error {
+    Error::invalid(format!(
+        "a request or transaction settles at most {MAX_HANDLES} handles"
+    ))
+}
+
+/// Settles all that it can. The error lists the rest.
+pub(crate) async fn anywhere(call: &Call, settlements: Vec<Settlement>) -> Result<()> {
+    if settlements.len() > MAX_HANDLES {
+        return Err(too_many());
+    }
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for settlement in settlements {
+        groups
+            .entry((settlement.handle.node, settlement.handle.id))
+            .or_default()
+            .push(settlement);
+    }
+    let mut outcomes = stream::iter(groups)
+        .map(|((node, id), group)| async move {
+            (
+                handles(&group),
+                Operation::Settle(id, group).run::<Vec<Token>>(call, node).await,
+            )
+        })
+        .buffer_unordered(CONCURRENCY);
+    let (mut failed, mut reason) = (
+        Vec::new(),
+        Error::not_found("a handle is unknown, already settled, or its lease has ended"),
+    );
+    while let Some((all, outcome)) = outcomes.next().await {
+        let unsettled = outcome.unwrap_or_else(|error| {
+            reason = error;
+            all
+        });
+        failed.extend(unsettled.iter().map(Token::to_string));
+    }
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(Error { failed, ..reason })
+    }
+}
+
+/// Returns the handles that are not leased to the caller.
+pub(crate) async fn here(call: &Call, id: u64, settlements: Vec<Settlement>) -> Result<Vec<Token>> {
+    let all = handles(&settlements);
+    match call.gateway.subscriptions.get(call.principal(), id) {
+        Some(subscription) => subscription
+            .ask(|reply| Command::Settle(settlements, reply))
+            .await
+            .unwrap_or(Ok(all)),
+        None => Ok(all),
+    }
+}
+
+fn handles(settlements: &[Settlement]) -> Vec<Token> {
+    settlements.iter().map(|settlement| settlement.handle).collect()
+}

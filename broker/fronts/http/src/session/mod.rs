@@ -1,0 +1,6 @@
+//! State that outlives a request. It stays on the node that created it, and other nodes forward to that one.
+
+pub(crate) mod registry;
+pub(crate) mod remote;
+pub(crate) mod token;
+pub(crate) mod transaction;

@@ -1,0 +1,40 @@
+//! The names of subscriptions, transactions and deliveries.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+
+/// Knowing one grants nothing: the [registry](super::registry) also compares the user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(crate) struct Token {
+    pub(crate) node: u64,
+    /// Random, so that it names nothing after a restart.
+    pub(crate) id: u64,
+    /// A delivery of a subscription, counted from 1.
+    pub(crate) number: u64,
+}
+
+impl Token {
+    pub(crate) fn parse(what: &str, text: &str) -> Result<Self> {
+        let parts: Option<Vec<_>> = text
+            .splitn(3, '-')
+            .map(|part| u64::from_str_radix(part, 16).ok())
+            .collect();
+        match parts.as_deref() {
+            Some(&[node, id, number]) => Ok(Self { node, id, number }),
+            _ => Err(Error::invalid(format!("invalid {what} {text:?}"))),
+        }
+    }
+
+    pub(crate) fn at(self, number: u64) -> Self {
+        Self { number, ..self }
+    }
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:x}-{:016x}-{:x}", self.node, self.id, self.number)
+    }
+}

@@ -1,0 +1,66 @@
+//! Paths to the schemas of a topic.
+
+use anyhow::Result;
+use mainstem_tests::http::Client;
+use mainstem_tests::protocols::{Endpoint, Nats};
+use serde_json::{Value, json};
+
+use super::cell::Cell;
+use super::rules::Policy::{Checked, FullAccess};
+use super::rules::{Resource, Side};
+use super::{Table, reads, writes};
+
+/// Producers read schemas too, so only rules on both sides hide one.
+const READ: (Side, Resource) = (Side::Both, Resource::Subject);
+
+pub fn add(table: &mut Table) {
+    for (method, path, target, policy) in [
+        ("POST", "/subjects/SUBJECT/versions", writes::SUBJECT, Checked),
+        ("DELETE", "/subjects/SUBJECT", writes::SUBJECT, Checked),
+        ("PUT", "/config/SUBJECT", writes::SUBJECT, Checked),
+        ("PUT", "/mode", writes::SUBJECT, FullAccess),
+        ("GET", "/subjects/SUBJECT/versions/1", READ, Checked),
+        ("GET", "/schemas/ids/ID", READ, Checked),
+        ("GET", "/schemas?subjectPrefix=SUBJECT", READ, Checked),
+    ] {
+        table.add(format!("registry {method} {path}"), target, policy, move |cell| {
+            let id = register_probe(cell)?.to_string();
+            let path = path
+                .replace("SUBJECT", &format!("{}-value", cell.subject))
+                .replace("ID", &id);
+            let body = json!({"schema": "\"long\"", "compatibility": "NONE", "mode": "READWRITE"});
+            let response = cell
+                .set_up(|user| client(cell, user, 0))?
+                .json(method, &path, &body)?
+                .ok();
+            match method {
+                "GET" => cell.reveals_probe(response),
+                _ => cell.refusable(response).map(|_| true),
+            }
+        });
+    }
+    table.add(
+        "registry stream through JetStream",
+        reads::SUBJECT,
+        FullAccess,
+        |cell| {
+            let request = json!({"last_by_subj": format!("$MAINSTEM.schemas.id-{}", register_probe(cell)?)});
+            let response = cell
+                .set_up(Nats::connect)?
+                .call("STREAM.MSG.GET.$MAINSTEM_schemas", &request);
+            cell.refusable(response).map(|_| true)
+        },
+    );
+}
+
+fn client(cell: &Cell, endpoint: &Endpoint, node: usize) -> Result<Client> {
+    let server = cell.brokers.server((cell.case.number + node) % endpoint.replicas);
+    Ok(Client::of(server, "registry")?.login(&endpoint.user, &endpoint.user))
+}
+
+/// Returns the schema's ID.
+fn register_probe(cell: &Cell) -> Result<Value> {
+    let body = json!({"schema": json!({"type": "int", "note": cell.probe.body}).to_string()});
+    let path = format!("/subjects/{}-value/versions", cell.subject);
+    Ok(client(cell, &cell.admin, 1)?.json("POST", &path, &body)?.ok()?["id"].take())
+}

@@ -1,0 +1,211 @@
+//! The gateway. In a cluster, each request goes to the next node, as behind a load balancer.
+
+#[allow(dead_code, reason = "shared with the cross-protocol tests")]
+#[path = "../cross/brokers.rs"]
+mod brokers;
+mod failures;
+mod guards;
+mod protocols;
+mod reads;
+
+use std::cell::Cell;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::http::{Client, Connection, Response};
+use mainstem_tests::protocols::{Client as _, Endpoint, Nats};
+use serde_json::{Value, json};
+
+use self::brokers::{ADMIN, Brokers, in_parallel, user};
+
+struct Site<'a> {
+    brokers: &'a Brokers,
+    next: Cell<usize>,
+}
+
+impl<'a> Site<'a> {
+    fn new(brokers: &'a Brokers) -> Self {
+        Self {
+            brokers,
+            next: Cell::new(0),
+        }
+    }
+
+    fn client(&self) -> Client {
+        Client::new(
+            self.brokers
+                .gateway_address(self.next.replace(self.next.get() + 1)),
+        )
+        .login(ADMIN, ADMIN)
+    }
+
+    fn native(&self) -> Endpoint {
+        self.brokers.endpoint(1, ADMIN)
+    }
+
+    /// `request` is a method and a path below `/v1/`.
+    fn ok(&self, request: &str, body: impl AsRef<[u8]>) -> Result<Value> {
+        send(&self.client(), request, body)?
+            .ok()
+            .context(request.to_owned())
+    }
+
+    fn fails(&self, status: u16, request: &str, body: impl AsRef<[u8]>) -> Result<()> {
+        let response = send(&self.client(), request, body)?;
+        ensure!(
+            response.status == status && response.json()?["status"] == status,
+            "{request}: {} {}",
+            response.status,
+            response.text()
+        );
+        Ok(())
+    }
+
+    /// Reads exactly these payloads, and returns their messages.
+    fn expect(&self, path: &str, payloads: &[&str]) -> Result<Vec<Value>> {
+        let mut messages = Vec::new();
+        loop {
+            let batch = self.ok(
+                &format!("GET {path}&wait={}", if payloads.is_empty() { 0 } else { 20 }),
+                "",
+            )?;
+            messages.extend(batch["messages"].as_array().context("no messages")?.clone());
+            if messages.len() >= payloads.len() || batch["messages"][0].is_null() {
+                break;
+            }
+        }
+        ensure!(
+            messages
+                .iter()
+                .map(|message| text(&message["data"]))
+                .eq(payloads.iter().copied()),
+            "{path}: expected {payloads:?}, got {messages:?}"
+        );
+        Ok(messages)
+    }
+
+    /// Creates a durable destination in each protocol, and returns the paths to publish to and to read from.
+    fn destinations(&self, name: &str) -> Result<[(String, String); 4]> {
+        Nats::connect(&self.native())?.prepare(name)?;
+        self.ok(
+            &format!("PUT mqtt/sessions/{name}"),
+            json!({ "subscriptions": { format!("mqtt/{name}"): 1 } }).to_string(),
+        )?;
+        self.ok(&format!("PUT amqp/queues/{name}"), "")?;
+        Ok([
+            (format!("nats/{name}.a"), format!("nats/{name}.a?durable=reader")),
+            (
+                format!("mqtt/topics/mqtt/{name}"),
+                format!("mqtt/sessions/{name}?"),
+            ),
+            (format!("amqp/queues/{name}"), format!("amqp/queues/{name}?")),
+            (
+                format!("stomp/queue/stomp-{name}"),
+                format!("stomp/queue/stomp-{name}?"),
+            ),
+        ])
+    }
+
+    fn events(&self, path: &str, last_id: &str) -> Result<Events> {
+        let events = Events::open(&self.client(), path, last_id)?;
+        self.brokers.propagate_interest()?;
+        Ok(events)
+    }
+}
+
+fn send(client: &Client, request: &str, body: impl AsRef<[u8]>) -> Result<Response> {
+    let (method, path) = request.split_once(' ').context("no method")?;
+    client.send(method, &format!("/v1/{path}"), body.as_ref())
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+struct Events {
+    connection: Connection,
+    buffer: String,
+    id: String,
+}
+
+impl Events {
+    fn open(client: &Client, path: &str, last_id: &str) -> Result<Self> {
+        let mut connection = client
+            .with("accept", "text/event-stream")
+            .with("last-event-id", last_id)
+            .open("GET", &format!("/v1/{path}"), b"")?;
+        let head = connection.head()?;
+        ensure!(
+            head.header("content-type") == Some("text/event-stream"),
+            "{path}: {head:?}"
+        );
+        let mut events = Self {
+            connection,
+            buffer: String::new(),
+            id: String::new(),
+        };
+        events.next()?;
+        Ok(events)
+    }
+
+    /// The type and the data of the next event.
+    fn next(&mut self) -> Result<(String, Value)> {
+        let (mut kind, mut data) = (String::new(), Value::Null);
+        loop {
+            let Some(end) = self.buffer.find('\n') else {
+                self.buffer += str::from_utf8(&self.connection.chunk()?.context("the stream ended")?)?;
+                continue;
+            };
+            match self.buffer.drain(..=end).as_str().trim_end().split_once(": ") {
+                Some(("id", id)) => self.id = id.to_owned(),
+                Some(("event", name)) => kind = name.to_owned(),
+                Some(("data", json)) => data = serde_json::from_str(json)?,
+                None => return Ok((kind, data)),
+                _ => {}
+            }
+        }
+    }
+
+    fn expect(&mut self, payload: &str) -> Result<Value> {
+        let (kind, message) = self.next()?;
+        ensure!(
+            message["data"] == payload,
+            "expected {payload:?}, got {kind} {message}"
+        );
+        Ok(message)
+    }
+}
+
+type Scenario = (&'static str, fn(&Site) -> Result<()>);
+
+fn start(nodes: usize) -> Result<Brokers> {
+    let stranger = json!({ "name": "stranger", "password": "stranger", "account": "other" });
+    Brokers::start(
+        nodes,
+        &json!({ "auth": { "accounts": [{ "name": "other" }], "users": [user(ADMIN), user("colleague"), stranger] } }),
+    )
+}
+
+fn all_scenarios_pass(nodes: usize) -> Result<()> {
+    let (brokers, scenarios) = (
+        start(nodes)?,
+        [protocols::SCENARIOS, reads::SCENARIOS, guards::SCENARIOS].concat(),
+    );
+    let results = in_parallel(&scenarios, |(_, run)| run(&Site::new(&brokers)));
+    brokers.report(
+        scenarios
+            .iter()
+            .map(|(name, _)| (*name).to_owned())
+            .zip(results)
+            .collect(),
+    )
+}
+
+#[test]
+fn works_on_one_node() -> Result<()> {
+    all_scenarios_pass(1)
+}
+
+#[test]
+fn works_on_three_nodes() -> Result<()> {
+    all_scenarios_pass(3)
+}

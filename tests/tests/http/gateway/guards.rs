@@ -1,0 +1,158 @@
+//! Bad input, and clients that misbehave.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::http::Client;
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::PATIENCE;
+use serde_json::json;
+
+use super::brokers::{ADMIN, Brokers, user};
+use super::{Events, Scenario, Site, send, text};
+
+pub const SCENARIOS: &[Scenario] = &[("bad input", bad_input), ("OpenAPI", document)];
+
+fn bad_input(site: &Site) -> Result<()> {
+    let (deep, large, long) = (
+        "[".repeat(10_000),
+        "x".repeat(5 << 20),
+        format!("PUT amqp/queues/{}", "q".repeat(256)),
+    );
+    for (status, request, body) in [
+        (400, "POST acks", "{"),
+        (400, "POST acks", &deep),
+        (413, "POST acks", &large),
+        (422, "POST acks", r#"{"acks":[]}"#),
+        (400, "POST acks/x", ""),
+        (404, "POST acks/99-1-1", ""),
+        (404, "PUT stomp/commit?transaction=99-1-0", ""),
+        (400, "GET nats/a?durabel=d", ""),
+        (400, "GET nats/a?max=0", ""),
+        (400, "GET nats/a?wait=1y", ""),
+        (400, "GET nats/a?after=x", ""),
+        (400, "POST nats/a.*", ""),
+        (400, "POST nats/a%0D%0Ab", ""),
+        (400, "POST nats/a?header=n:1%0D%0Am:2", ""),
+        (403, "POST nats/$MQTT.sess.a", ""),
+        (413, "POST nats/a", &large),
+        (413, "POST mqtt/topics/a", &large),
+        (413, "POST stomp/topic/a", &large),
+        (400, "POST mqtt/topics/a/+", ""),
+        (400, "POST mqtt/topics/a?qos=3", ""),
+        (400, "GET mqtt/topics/%23/a", ""),
+        (400, &long, ""),
+        (400, "PUT amqp/exchanges/e", r#"{"type":"odd"}"#),
+        (
+            400,
+            "PUT amqp/queues/q",
+            r#"{"arguments":{"x-message-ttl":"soon"}}"#,
+        ),
+        (404, "POST amqp/queues/missing", ""),
+        (404, "GET stomp/amq/queue/missing", ""),
+        (400, "POST stomp/nowhere/a", ""),
+        (400, "POST stomp/topic/a%00", ""),
+        (400, "GET stomp/topic/a?selector=(", ""),
+        (404, "GET nothing", ""),
+        (405, "PATCH nats/a", ""),
+    ] {
+        site.fails(status, request, body)?;
+    }
+    assert_eq!(
+        send(&site.client().with("content-type", "text/xml"), "POST acks", "{}")?.status,
+        415
+    );
+    assert_eq!(
+        send(&site.client().with("accept", "text/xml"), "GET nats/a", "")?.status,
+        406
+    );
+    assert_eq!(
+        send(&site.client().login(ADMIN, "wrong"), "GET nats/a", "")?.status,
+        401
+    );
+    assert_eq!(site.client().open("HEAD", "/v1/nats/a", b"")?.head()?.status, 405);
+    Ok(())
+}
+
+fn document(site: &Site) -> Result<()> {
+    let response = Client::new(site.client().address).get("/openapi.json")?;
+    let document = response.ok()?;
+    assert_eq!(
+        document["paths"]["/v1/nats/{subject}"]["put"]["operationId"],
+        "nats_request"
+    );
+    for reference in response
+        .text()
+        .split(r##""$ref":"#"##)
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next())
+    {
+        ensure!(document.pointer(reference).is_some(), "{reference} is missing");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_foreign_page_can_neither_publish_nor_consume() -> Result<()> {
+    let brokers = Brokers::start(1, &json!({}))?;
+    let (site, anonymous) = (Site::new(&brokers), Client::new(brokers.gateway_address(0)));
+    send(&anonymous, "POST stomp/queue/q", "1")?.ok()?;
+    for (name, value) in [
+        ("origin", "https://other.example"),
+        ("sec-fetch-site", "cross-site"),
+        ("host", "other.example"),
+    ] {
+        for request in ["POST stomp/queue/q", "GET stomp/queue/q?ack=auto"] {
+            assert_eq!(
+                send(&anonymous.with(name, value), request, "")?.json()?["status"],
+                403,
+                "{name}"
+            );
+        }
+    }
+    site.expect("stomp/queue/q?", &["1"]).map(drop)
+}
+
+#[test]
+fn an_unread_subscription_is_bounded_and_then_expires() -> Result<()> {
+    let brokers = Brokers::start(1, &json!({ "http": { "write_deadline": "200ms" } }))?;
+    let site = Site::new(&brokers);
+    let kept = site.ok("GET nats/flood?wait=0&keep=1m", "")?;
+    let _never_read = site.events("nats/stalled?also=flood&keep=100ms", "")?;
+    for _ in 0..30 {
+        site.ok("POST nats/flood", "x".repeat(1_000_000))?;
+    }
+    assert_eq!(
+        site.ok(
+            &format!("GET nats/flood?max=1&after={}", text(&kept["cursor"])),
+            ""
+        )?["gap"],
+        true
+    );
+    retry(PATIENCE, || site.fails(404, "PUT nats/stalled?timeout=100ms", ""))
+}
+
+#[test]
+fn a_reload_applies_to_buffered_messages_and_open_streams() -> Result<()> {
+    let config = |deny: &str| {
+        let reader = json!({ "name": "reader", "password": "reader", "permissions": { "subscribe": { "deny": [deny] } } });
+        json!({ "auth": { "users": [user(ADMIN), reader] } })
+    };
+    let brokers = Brokers::start(1, &config("unrelated"))?;
+    let site = Site::new(&brokers);
+    let reader = site.client().login("reader", "reader");
+    let kept = send(&reader, "GET nats/a.*?wait=0&keep=1m", "")?.ok()?;
+    let (mut literal, mut wildcard) = (
+        Events::open(&reader, "nats/a.secret", "")?,
+        Events::open(&reader, "nats/a.*", "")?,
+    );
+    let start = wildcard.id.clone();
+    site.ok("POST nats/a.secret", "secret")?;
+    literal.expect("secret")?;
+    wildcard.expect("secret")?;
+    brokers.reload(&config("a.secret"))?;
+    assert_eq!(literal.next()?.1["status"], 403);
+    site.ok("POST nats/a.open", "open")?;
+    for cursor in [text(&kept["cursor"]), &start] {
+        Events::open(&reader, "nats/a.*", cursor)?.expect("open")?;
+    }
+    Ok(())
+}
