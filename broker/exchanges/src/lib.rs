@@ -74,6 +74,7 @@ pub struct Exchanges {
 
 #[derive(Debug)]
 struct Exchange {
+    name: Box<str>,
     bindings: Bindings,
     /// It need not exist.
     alternate: Option<Box<str>>,
@@ -100,7 +101,14 @@ impl Exchanges {
             Kind::ConsistentHash(on) => Bindings::ConsistentHash(on, Ring::default()),
         };
         let alternate = alternate.map(Into::into);
-        self.exchanges.insert(number, Exchange { bindings, alternate });
+        self.exchanges.insert(
+            number,
+            Exchange {
+                name: name.into(),
+                bindings,
+                alternate,
+            },
+        );
         self.numbers.insert(name.into(), number);
     }
 
@@ -173,15 +181,17 @@ impl Exchanges {
 
     /// The queues that get a message, in ascending order and each once; `None`: there is no such exchange.
     pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
-        self.route_via(exchange, message, |_| ())
+        self.route_via(exchange, message, |_| (), |_| None)
     }
 
     /// Like [`route`](Self::route), and calls `visit` with the number of each exchange on the way.
+    /// `fallback` names the alternate of an exchange that has none of its own.
     pub fn route_via(
         &self,
         exchange: &str,
         message: &Message<'_>,
         mut visit: impl FnMut(u64),
+        fallback: impl Fn(&str) -> Option<Box<str>>,
     ) -> Option<Vec<u64>> {
         let first = *self.numbers.get(exchange)?;
         let mut queues = Vec::new();
@@ -195,10 +205,10 @@ impl Exchanges {
             visit(number);
             exchange.bindings.find(message, &mut found);
             if found.is_empty() {
-                let alternate = exchange
-                    .alternate
-                    .as_ref()
-                    .and_then(|name| self.numbers.get(name));
+                let alternate = match &exchange.alternate {
+                    Some(name) => self.numbers.get(name),
+                    None => fallback(&exchange.name).and_then(|name| self.numbers.get(&name)),
+                };
                 found.extend(alternate.map(|number| Target::Exchange(*number)));
             }
             for target in found.drain(..) {

@@ -43,7 +43,9 @@ impl Death {
             queue: queue.into(),
             time,
             exchange: exchange.into(),
-            routing_keys: vec![String::from_utf8_lossy(&key).into()],
+            routing_keys: std::iter::once(String::from_utf8_lossy(&key).into())
+                .chain(routing::more_keys(headers, false))
+                .collect(),
             original_expiration: routing::ttl_ms(headers).map(|ttl_ms| ttl_ms.to_string().into()),
         }
     }
@@ -94,7 +96,7 @@ impl Deaths {
                 is_history(line.name) && !(has_first && line.name.starts_with(FIRST.as_bytes()));
             is_replaced || routing::is_ttl(line) || line.is_trusted(EXCHANGE) || line.is_trusted(ROUTING_KEY)
         });
-        if !exchange.is_empty() {
+        if !exchange.is_empty() || routing::more_keys(headers, true).next().is_some() {
             writer.property(EXCHANGE, exchange);
             writer.property(ROUTING_KEY, key);
         }

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use crate::block::{self, Tag, Writer};
 use crate::reply;
 use crate::table::{
-    DELAY, DUE, EXCHANGE, EXPIRATION, KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO, ROUTING_KEY,
-    VIA,
+    BCC, CC, DELAY, DUE, EXCHANGE, EXPIRATION, KEY, MQTT_EXPIRY, MQTT_QOS, OFFSET, PRIORITY, REPLY_TO,
+    ROUTING_KEY, VIA,
 };
 
 /// Marks a message that MQTT sessions receive from their stream, at QoS 1 or 2.
@@ -53,6 +53,22 @@ pub fn route(block: &[u8]) -> Option<(String, Vec<u8>)> {
     Some((exchange, last(ROUTING_KEY).unwrap_or_default().into_owned()))
 }
 
+/// Replaces the further routing keys that a queue keeps with a message (format 5).
+pub fn with_more_keys(block: &[u8], cc: &[Box<[u8]>], bcc: &[Box<[u8]>]) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| line.is_trusted(CC) || line.is_trusted(BCC));
+    for (name, keys) in [(CC, cc), (BCC, bcc)] {
+        keys.iter().for_each(|key| writer.property(name, key));
+    }
+    writer.finish()
+}
+
+/// The keys from [`with_more_keys`].
+pub fn more_keys(block: &[u8], with_bcc: bool) -> impl Iterator<Item = Box<str>> {
+    block::lines(block)
+        .filter(move |line| (line.is(CC) || with_bcc && line.is(BCC)) && line.tag() == Tag::Property)
+        .map(|line| String::from_utf8_lossy(&line.decode().value).into())
+}
+
 /// Records the reply subject of a core NATS request, for a copy that is stored.
 pub fn with_reply<'a>(block: &'a [u8], reply: &[u8]) -> Cow<'a, [u8]> {
     if reply.is_empty() || reply::native(block).is_some() {
@@ -64,6 +80,19 @@ pub fn with_reply<'a>(block: &'a [u8], reply: &[u8]) -> Cow<'a, [u8]> {
     let mut writer = Writer::without(block, |_| false);
     writer.property(REPLY_TO, reply::to_destination(&subject));
     writer.finish().into()
+}
+
+/// Sets user headers, replacing any that the publisher sent under these names.
+pub fn with_user_headers(block: &[u8], headers: &[(&str, &str)]) -> Vec<u8> {
+    let mut writer = Writer::without(block, |line| {
+        headers
+            .iter()
+            .any(|(name, _)| line.name.eq_ignore_ascii_case(name.as_bytes()))
+    });
+    for (name, value) in headers {
+        writer.user(name.as_bytes(), value.as_bytes());
+    }
+    writer.finish()
 }
 
 /// Sets the Kafka record key.

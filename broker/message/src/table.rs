@@ -28,6 +28,9 @@ pub(crate) const MQTT_PUBLISHER: &str = "MQTT-Publisher";
 
 pub(crate) const EXCHANGE: &str = "AMQP-Exchange";
 pub(crate) const ROUTING_KEY: &str = "AMQP-Routing-Key";
+/// Further routing keys, one line for each, for dead-lettering and delays.
+pub(crate) const CC: &str = "AMQP-CC";
+pub(crate) const BCC: &str = "AMQP-BCC";
 /// The encoded AMQP properties in base64, if the other lines do not reproduce them exactly.
 pub(crate) const AMQP_PROPERTIES: &str = "AMQP-Properties";
 /// When a delayed message is due, in milliseconds since the Unix epoch.
@@ -124,7 +127,8 @@ pub(crate) fn common(block: &[u8]) -> Vec<Header<'_>> {
         if let Some(common) = header.to_common() {
             *header = common;
         }
-        let is_private = header.name.starts_with(b"MQTT-") || header.is(AMQP_PROPERTIES);
+        let is_private =
+            header.name.starts_with(b"MQTT-") || is_among(&[AMQP_PROPERTIES, CC, BCC], &header.name);
         !(header.name.is_empty() || is_private && header.tag.is_trusted())
     });
     headers

@@ -91,7 +91,8 @@ const COUNT: Kind = Kind::Integer(0, i64::MAX, "a number of at least 0");
 const SIZE: Kind = Kind::Integer(1, i64::MAX, "a number of at least 1");
 
 /// All arguments, in the order of their names. Those by which RabbitMQ chooses how a queue is kept change nothing.
-const KNOWN: [(&str, Kind); 24] = [
+const KNOWN: [(&str, Kind); 25] = [
+    (CONSUMER_TIMEOUT, SIZE),
     (DEAD_LETTER_EXCHANGE, Kind::Text),
     (DEAD_LETTER_ROUTING_KEY, Kind::Text),
     (
@@ -102,7 +103,7 @@ const KNOWN: [(&str, Kind); 24] = [
         ),
     ),
     (
-        "x-delivery-limit",
+        DELIVERY_LIMIT,
         Kind::Integer(-1, u32::MAX as i64, "a number of at least 0, or -1 for none"),
     ),
     (
@@ -155,6 +156,8 @@ pub(crate) const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
 pub(crate) const DEAD_LETTER_ROUTING_KEY: &str = "x-dead-letter-routing-key";
 /// New messages are refused, and go where dead letters go.
 pub(crate) const REFUSED_TO_DLX: &str = "reject-publish-dlx";
+pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+pub(crate) const DELIVERY_LIMIT: &str = "x-delivery-limit";
 pub(crate) const MAX_AGE: &str = "x-max-age";
 pub(crate) const QUEUE_TYPE: &str = "x-queue-type";
 pub(crate) const QUORUM: &str = "quorum";
@@ -163,7 +166,7 @@ const STREAM: &str = "stream";
 /// What a queue of the type `stream` can not be told, as nobody takes anything out of it.
 const NOT_OF_STREAMS: [&str; 9] = [
     DEAD_LETTER_EXCHANGE,
-    "x-delivery-limit",
+    DELIVERY_LIMIT,
     "x-expires",
     "x-max-length",
     MAX_PRIORITY,
@@ -195,7 +198,7 @@ impl Kind {
         let read = match self {
             Self::Text | Self::OneOf(..) | Self::Interval => None,
             Self::Integer(..) => text.parse().ok().map(Value::Integer),
-            Self::Boolean => text.parse().ok().map(Value::Boolean),
+            Self::Boolean => text.to_ascii_lowercase().parse().ok().map(Value::Boolean),
         };
         read.unwrap_or_else(|| Value::Text(text.into()))
     }
@@ -215,39 +218,21 @@ impl Kind {
 pub struct Arguments(BTreeMap<&'static str, Value>);
 
 impl Arguments {
+    /// Clients may send other arguments too, which have no effect.
+    pub fn is_known(name: &str) -> bool {
+        known(name).is_some()
+    }
+
     /// Takes arguments with their types.
     ///
     /// # Errors
     /// One of them is unknown or wrong.
     pub fn new<N: AsRef<str>>(given: impl IntoIterator<Item = (N, Value)>) -> Result<Self, ArgumentError> {
-        let mut arguments = Self::default();
-        for (name, value) in given {
-            let unknown = || ArgumentError::Unknown(name.as_ref().into());
-            let &(name, kind) = known(name.as_ref()).ok_or_else(unknown)?;
-            if !kind.takes(&value) {
-                let (received, wanted) = (value, kind.wanted());
-                return Err(ArgumentError::Invalid {
-                    name,
-                    received,
-                    wanted,
-                });
-            }
-            arguments.0.insert(name, value);
-        }
+        let arguments = Self::partial(given)?;
         let has = |name| arguments.0.contains_key(name);
         if has(DEAD_LETTER_ROUTING_KEY) && !has(DEAD_LETTER_EXCHANGE) {
             let (name, needed) = (DEAD_LETTER_ROUTING_KEY, DEAD_LETTER_EXCHANGE);
             return Err(ArgumentError::Alone { name, needed });
-        }
-        if let Some(key) = arguments
-            .text(DEAD_LETTER_ROUTING_KEY)
-            .filter(|key| key.len() > wire_amqp::MAX_SHORT_BYTES)
-        {
-            return Err(ArgumentError::Invalid {
-                name: DEAD_LETTER_ROUTING_KEY,
-                received: Value::Text(key),
-                wanted: "a routing key of at most 255 bytes",
-            });
         }
         let is_stream = arguments.is_stream();
         if has(MAX_AGE) && !is_stream {
@@ -269,6 +254,37 @@ impl Arguments {
                 wanted: "a number of at least 1 (required when x-overflow rejects publishes)",
             }),
         }
+    }
+
+    /// Checks each argument, but not their combination.
+    pub(crate) fn partial<N: AsRef<str>>(
+        given: impl IntoIterator<Item = (N, Value)>,
+    ) -> Result<Self, ArgumentError> {
+        let mut arguments = Self::default();
+        for (name, value) in given {
+            let unknown = || ArgumentError::Unknown(name.as_ref().into());
+            let &(name, kind) = known(name.as_ref()).ok_or_else(unknown)?;
+            if !kind.takes(&value) {
+                let (received, wanted) = (value, kind.wanted());
+                return Err(ArgumentError::Invalid {
+                    name,
+                    received,
+                    wanted,
+                });
+            }
+            arguments.0.entry(name).or_insert(value);
+        }
+        if let Some(key) = arguments
+            .text(DEAD_LETTER_ROUTING_KEY)
+            .filter(|key| key.len() > wire_amqp::MAX_SHORT_BYTES)
+        {
+            return Err(ArgumentError::Invalid {
+                name: DEAD_LETTER_ROUTING_KEY,
+                received: Value::Text(key),
+                wanted: "a routing key of at most 255 bytes",
+            });
+        }
+        Ok(arguments)
     }
 
     /// Takes those of some headers that are arguments, for protocols that know texts only. `None`: none of them is one.
@@ -296,10 +312,32 @@ impl Arguments {
         for (name, of_policy) in policy.0 {
             let own = self.0.entry(name).or_insert_with(|| of_policy.clone());
             if let (Value::Integer(own), Value::Integer(of_policy)) = (own, of_policy) {
-                *own = (*own).min(of_policy);
+                // A negative limit is none.
+                *own = std::cmp::min_by_key(*own, of_policy, |limit| *limit as u64);
             }
         }
         self
+    }
+
+    /// Whether RabbitMQ applies a policy with this key to a queue of this type.
+    pub(crate) fn supports(&self, key: &str) -> bool {
+        let kind = self.text(QUEUE_TYPE).unwrap_or_default();
+        match key {
+            "max-age" | "stream-max-segment-size-bytes" | "initial-cluster-size" => &*kind == STREAM,
+            "delivery-limit"
+            | "dead-letter-strategy"
+            | "max-in-memory-length"
+            | "max-in-memory-bytes"
+            | "target-group-size" => &*kind == QUORUM,
+            "queue-mode" | "queue-master-locator" => &*kind == CLASSIC,
+            "expires"
+            | "message-ttl"
+            | "dead-letter-exchange"
+            | "dead-letter-routing-key"
+            | "max-length"
+            | "overflow" => &*kind != STREAM,
+            _ => &*kind == CLASSIC || !key.starts_with("ha-"),
+        }
     }
 
     /// What was read stays.
@@ -322,17 +360,31 @@ impl Arguments {
     /// `None`: the queue was made before there were arguments.
     pub(crate) fn of_metadata(metadata: &Metadata) -> Option<Self> {
         metadata.get(QUEUE_TYPE)?;
-        let texts = metadata.iter().filter_map(|(name, text)| {
+        Some(Self::of_texts(
+            metadata.iter().map(|(name, text)| (&**name, &**text)),
+        ))
+    }
+
+    pub(crate) fn of_texts<'a>(texts: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        let texts = texts.into_iter().filter_map(|(name, text)| {
             let (name, kind) = known(name)?;
             // Anybody may edit the metadata.
             Some((*name, kind.read(text))).filter(|(_, value)| kind.takes(value))
         });
-        Some(Self(texts.collect()))
+        Self(texts.collect())
     }
 
     /// Whether a queue that was told `current` is the one that is asked for with these.
     pub(crate) fn check(&self, queue: &str, current: &Self) -> Result<(), Inequivalent> {
-        let names = || KNOWN.iter().map(|(name, ..)| *name);
+        // In RabbitMQ, quorum may have been the virtual host's default type.
+        let is_default_type = !self.0.contains_key(QUEUE_TYPE) && !current.is_stream();
+        let is_exempt = |name| name == CONSUMER_TIMEOUT || (name == QUEUE_TYPE && is_default_type);
+        let names = || {
+            KNOWN
+                .iter()
+                .map(|(name, ..)| *name)
+                .filter(|name| !is_exempt(*name))
+        };
         match names().find(|name| self.get(name) != current.get(name)) {
             None => Ok(()),
             Some(name) => Err(Inequivalent {

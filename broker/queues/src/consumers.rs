@@ -7,7 +7,7 @@ mod readers;
 use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Picked, Run, SubscribeError};
@@ -18,17 +18,16 @@ use mainstem_streams::StreamRef;
 pub use self::maintenance::Maintenance;
 use self::maintenance::{Task, defer};
 pub use self::readers::Readers;
+use crate::cleanup::keeper_subject;
 use crate::delivery::{Held, Word};
 use crate::inboxes::{self, Side};
-use crate::logs::Offset;
+use crate::logs::{Offset, StreamFilter};
 use crate::permissions::Denied;
 use crate::queues::{Backend, Wish};
 use crate::reader::Reader;
 
 /// No messages are requested while more than this is buffered for the client.
 const AHEAD_BYTES: usize = 1 << 20;
-/// How soon a connection with buffered deliveries is pumped again.
-const RETRY: Duration = Duration::from_millis(20);
 
 /// A session that consumes from queues.
 pub trait Host: Session {
@@ -70,6 +69,8 @@ pub enum Event {
     Drained(u32),
     /// The reader's queue was deleted.
     Deleted(u32),
+    /// The client has held a message of the reader for longer than this consumer timeout.
+    TimedOut(u32, Duration),
     /// An acknowledgement is committed.
     Confirmed(u64),
     /// The outcome of an acknowledgement is unknown. The connection must close.
@@ -100,6 +101,7 @@ pub struct Options<'a> {
     pub priority: i64,
     /// Where to start in a stream queue.
     pub offset: Offset,
+    pub filter: Option<&'a StreamFilter>,
     /// Applied by the queue's leader, unless empty.
     pub selector: &'a str,
 }
@@ -149,18 +151,59 @@ pub fn begin<H: Host>(
         .worker
         .subscribe_internal(conn, inbox.as_bytes(), None, &H::inbox_id(number))
         .map_err(ConsumeError::Inbox)?;
+    if side != Side::AmqpGet && store.queues.life_of(&queue).is_auto_delete {
+        local
+            .worker
+            .subscribe_internal(
+                conn,
+                keeper_subject(&queue).as_bytes(),
+                None,
+                &keeper_id::<H>(number),
+            )
+            .map_err(ConsumeError::Inbox)?;
+    }
     let reader = wrap(Reader::new(&store, wish, queue, inbox.into(), options));
     with_readers(connection, |readers| readers.insert(number, reader));
     maintenance::watch(local, conn.id());
     Ok(number)
 }
 
-/// Removes a reader. The caller requeues or acknowledges what it still holds.
+fn keeper_id<H: Host>(reader: u32) -> Vec<u8> {
+    [&H::inbox_id(reader)[..], b"k"].concat()
+}
+
+/// Removes and [closes](Reader::close) a reader.
 pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Option<H::Reader> {
-    if let Some(inbox) = conn.subscription(&H::inbox_id(number)) {
-        connection.local.worker.unsubscribe(&inbox);
+    for subscription in [H::inbox_id(number), keeper_id::<H>(number)]
+        .iter()
+        .filter_map(|id| conn.subscription(id))
+    {
+        connection.local.worker.unsubscribe(&subscription);
     }
-    with_readers(connection, |readers| readers.remove(&number))
+    let mut reader = with_readers(connection, |readers| readers.remove(&number))?;
+    if let Some(store) = H::store(&connection.local.front) {
+        reader.as_mut().close(&store, conn.pending_bytes() == 0);
+    }
+    Some(reader)
+}
+
+/// The readers to end before a disconnect is confirmed: all but those that wait for the socket to acknowledge.
+pub fn closable<H: Host>(connection: &Connection<H>) -> Vec<u32> {
+    let mut numbers = Vec::new();
+    connection.session.borrow_mut().demands(|number, reader, _| {
+        numbers.extend((!reader.auto_ack || reader.open_count() == 0).then_some(number))
+    });
+    numbers
+}
+
+/// Call it from [`Session::sent`].
+pub fn sent<H: Host>(connection: &Connection<H>) {
+    let mut blocked = H::maintenance(&connection.local.own).blocked.borrow_mut();
+    if !blocked.is_empty()
+        && let Some(conn) = connection.conn().filter(|conn| blocked.remove(&conn.id()))
+    {
+        defer(&connection.local, conn.id(), Task::Pump);
+    }
 }
 
 /// Checks all readers against the principal's permissions after a reload. On an error the connection must close.
@@ -186,6 +229,7 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
     };
     let (local, was_paused) = (&connection.local, session.is_paused());
     let mut written = 0;
+    let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(AHEAD_BYTES);
     for entry in run.entries {
         let Some((readers, _)) = session.readers() else {
             break;
@@ -194,7 +238,16 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
             break;
         };
         match Word::read(run.reply(entry)) {
-            Some(Word::Message { held, left, .. }) => {
+            Some(Word::Message {
+                held,
+                left,
+                timestamp_ns,
+            }) => {
+                reader.fence.detect_restart(held.lead, timestamp_ns);
+                // Many readers together can exceed what each is limited to.
+                reader.is_overrun |=
+                    readers.buffered > max_buffered && inboxes::is_of_consumer(reader.inbox());
+                readers.buffered += run.body(entry).len();
                 let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
                 let is_acknowledged = readers.unconfirmed.has(reader.stream(), held.seq);
                 let delivery = Delivery {
@@ -236,6 +289,9 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
         return;
     };
     let buffered = conn.pending_bytes();
+    if let Some((readers, _)) = connection.session.borrow_mut().readers() {
+        readers.buffered = buffered;
+    }
     let (mut is_waiting, mut drained) = (false, Vec::new());
     connection.session.borrow_mut().demands(|number, reader, demand| {
         reader.say_passed(&store.streams);
@@ -245,6 +301,7 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
         match demand {
             Demand::UpTo(room) if buffered <= AHEAD_BYTES => reader.ask_up_to(&store.streams, room),
             Demand::Cancelled if reader.open_count() == 0 => drained.push(number),
+            Demand::Cancelled => reader.withdraw(&store.streams),
             _ => {}
         }
         is_waiting |= buffered > AHEAD_BYTES || (reader.auto_ack && reader.open_count() > 0);
@@ -253,10 +310,10 @@ pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
         H::notify(connection, conn, Event::Drained(number));
     }
     if is_waiting {
-        connection
-            .local
-            .timers
-            .schedule(Instant::now() + RETRY, conn.id());
+        H::maintenance(&connection.local.own)
+            .blocked
+            .borrow_mut()
+            .insert(conn.id());
     }
 }
 

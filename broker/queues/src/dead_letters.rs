@@ -8,12 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_message::amqp::Stored;
 use mainstem_message::deaths::{Death, Deaths};
-use mainstem_record::{Native, Origin, Record};
+use mainstem_message::{more_keys, with_more_keys};
+use mainstem_record::Origin;
 use mainstem_routing::Message;
-use mainstem_streams::command::{Conditions, Publish, StreamId};
+use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 use mainstem_streams::{
     Cause, DeadLetter, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
@@ -106,11 +108,11 @@ struct Routed {
 }
 
 impl Routed {
-    fn new(copies: Vec<Copy>, subject: Option<Vec<u8>>, headers: Vec<u8>) -> Self {
+    fn new(copies: Vec<Copy>, subject: Option<Vec<u8>>, headers: &[u8]) -> Self {
         Self {
             exclude: copies.iter().map(|copy| copy.to.id()).collect(),
             copies,
-            topic: subject.zip(Some(headers)),
+            topic: subject.map(|subject| (subject, with_more_keys(headers, &[], &[]))),
         }
     }
 
@@ -188,7 +190,12 @@ impl Queues {
         }
         let routes = self.routes(&way.account);
         for (letter, routed) in letters.iter().zip(&routed) {
-            let Some(routed) = routed else { break };
+            let routed = match routed {
+                Some(routed) => routed,
+                // One that waits for a binding does not hold up the others.
+                None if way.keeps_unrouted => continue,
+                None => break,
+            };
             let id = format!("{mark}.{}.{}", queue.id().0, letter.seq);
             let publication = routed.message(letter, &id).map(|message| routes.send(&message));
             let outcomes = routed
@@ -230,11 +237,15 @@ impl Queues {
         let (_, reason) = CAUSES[place_of(letter.cause)];
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let death = Death::of(&letter.headers, reason, &way.queue, now.as_secs());
-        let keys = way.key.iter().cloned().collect::<Vec<_>>();
-        let keys = if keys.is_empty() {
-            death.routing_keys.clone()
-        } else {
-            keys
+        let (mut keys, headers): (Vec<Box<str>>, Bytes) = match &way.key {
+            Some(key) => (
+                vec![key.clone()],
+                with_more_keys(&letter.headers, &[], &[]).into(),
+            ),
+            None => (
+                death.routing_keys.iter().take(1).cloned().collect(),
+                letter.headers.clone(),
+            ),
         };
         if !keys.iter().all(|key| way.permits(key)) {
             tracing::warn!(
@@ -243,19 +254,19 @@ impl Queues {
             );
             return Some(Routed::default());
         }
+        keys.extend(more_keys(&headers, true).filter(|key| way.permits(key)));
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
-        let headers = deaths.write(
-            &letter.headers,
-            (&way.exchange, keys.first().map_or("", |key| key)),
-        );
+        let headers = deaths.write(&headers, (&way.exchange, keys.first().map_or("", |key| key)));
         let (mut names, subject) = self
             .route(&way.account, &way.exchange, &keys, &letter.headers)
             .await?;
         let is_cycle = |name: &str| letter.cause != Cause::Rejected && deaths.is_cycle(name);
         names.retain(|name| !is_cycle(name));
+        names.sort_unstable();
+        names.dedup();
         let copies = copies_to(streams, &way.account, names, &headers, found).await?;
-        let mut routed = Routed::new(copies, subject, headers);
+        let mut routed = Routed::new(copies, subject, &headers);
         let cycles = deaths
             .0
             .iter()
@@ -328,9 +339,10 @@ impl Queues {
         let headers = mainstem_message::with_delay_elapsed(&letter.headers);
         let (exchange, key) = mainstem_message::route(&headers).unwrap_or_default();
         let key: Box<str> = String::from_utf8_lossy(&key).into();
-        let (names, subject) = self.route(&way.account, &exchange, &[key], &headers).await?;
+        let keys: Vec<_> = std::iter::once(key).chain(more_keys(&headers, true)).collect();
+        let (names, subject) = self.route(&way.account, &exchange, &keys, &headers).await?;
         let copies = copies_to(streams, &way.account, names, &headers, found).await?;
-        Some(Routed::new(copies, subject, headers))
+        Some(Routed::new(copies, subject, &headers))
     }
 
     fn publish(
@@ -340,20 +352,15 @@ impl Queues {
         id: &str,
     ) -> oneshot::Receiver<Result<(), Error>> {
         let (number, outcome) = self.under_way.begin();
-        let bytes = copy.subject.len() + copy.headers.len() + letter.properties.len() + letter.payload.len();
-        let message = Publish {
-            conditions: Conditions {
-                msg_id: id.as_bytes(),
-                ..Conditions::default()
-            },
-            record: Record::Native(Native {
-                origin: letter.origin,
-                subject: copy.subject.as_bytes(),
-                headers: &copy.headers,
-                properties: &letter.properties,
-                payload: &letter.payload,
-            }),
-        };
+        let bytes = copy.subject.len() + copy.headers.len() + letter.payload.len();
+        let mut message = crate::record(
+            self.streams().ok().as_ref(),
+            letter.origin,
+            copy.subject.as_bytes(),
+            &copy.headers,
+            &letter.payload,
+        );
+        message.conditions.msg_id = id.as_bytes();
         match batch.to(&copy.to, 1, bytes) {
             Ok(mut publishing) => publishing.push(&message, &number.to_le_bytes()),
             // Whoever waits is told that it is not stored.
@@ -426,7 +433,7 @@ impl Way {
 
 /// The message will never be stored: it would hold up all behind it.
 fn is_for_ever(error: &Error, queue: &str) -> bool {
-    let is_for_ever = matches!(error, Error::MessageTooLarge | Error::HeaderTooLarge);
+    let is_for_ever = matches!(error, Error::MessageTooLarge);
     if is_for_ever {
         tracing::warn!(queue, %error, "dropping a dead-lettered message");
     }

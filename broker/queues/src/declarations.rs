@@ -1,6 +1,7 @@
 //! Declaring, binding and deleting on behalf of a principal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstem_core::auth::Principal;
 use mainstem_streams::StreamRef;
@@ -26,6 +27,10 @@ impl Queues {
             .is_made
             .then(|| permissions::declare_queue(who, wish).err())
             .flatten();
+        if wish.is_made && denied.is_none() && (wish.arguments.is_some() || wish.life.owner.is_some()) {
+            self.reclaim(who.account(), wish).await?;
+        }
+        self.departures.wait(account, Some(&wish.name)).await;
         let queue = match denied {
             None => self.provide(account, wish, who.user()).await?,
             Some(denied) if wish.arguments.is_some() => return Err(denied.into()),
@@ -90,11 +95,34 @@ impl Queues {
 
     /// Deletes an exclusive or auto-delete queue whose lifetime has ended.
     pub async fn expire(&self, queue: &StreamRef) -> Result<(), Error> {
-        match self.order(queue, Order::Delete).await {
-            Ok(()) | Err(Error::StreamNotFound) => {}
+        self.expire_unless_declared(queue, Duration::ZERO).await
+    }
+
+    /// Keeps an auto-delete queue that a client of any node has declared `within` this time, and may have published to.
+    pub(crate) async fn expire_unless_declared(
+        &self,
+        queue: &StreamRef,
+        within: Duration,
+    ) -> Result<(), Error> {
+        let (id, within_ms) = (queue.id().0.to_string(), within.as_millis().to_string());
+        match self
+            .ask_with(queue, Order::Delete, &[id.as_bytes(), within_ms.as_bytes()])
+            .await
+        {
+            Ok(kept) if !kept.is_empty() => return Ok(()),
+            Ok(_) | Err(Error::StreamNotFound) => {}
             Err(error) => return Err(error),
         }
         let unbound = match self.topology(queue.account()).await {
+            // The bindings may already be those of a successor.
+            Ok(_)
+                if self
+                    .streams()?
+                    .find(queue.account(), queue.name())
+                    .is_ok_and(|now| now.id() != queue.id()) =>
+            {
+                Ok(())
+            }
             Ok(topology) => topology
                 .forget_queue(&names::name_of(queue))
                 .await

@@ -1,17 +1,30 @@
 //! What a leader has delivered may come late, when the next one has delivered it again and the client is done with it.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use mainstem_streams::Lead;
 
 /// Nothing is under way between nodes for so long. Terms begin anew where a group in memory has forgotten everything.
 const HOLDS: Duration = Duration::from_secs(60);
+const CLOCK_SKEW: Duration = Duration::from_secs(1);
 
 /// The latest lead that a reader got something of, and since when.
 #[derive(Debug, Default)]
 pub(crate) struct Fence(Option<(Lead, Instant)>);
 
 impl Fence {
+    /// A former leader has no message that was published after its successor appeared, so a lower term that delivers one
+    /// belongs to a group that has restarted.
+    pub(crate) fn detect_restart(&mut self, lead: Lead, timestamp_ns: u64) {
+        let age = || {
+            (UNIX_EPOCH + Duration::from_nanos(timestamp_ns))
+                .elapsed()
+                .unwrap_or_default()
+        };
+        self.0
+            .take_if(|(latest, since)| lead.term < latest.term && age() + CLOCK_SKEW < since.elapsed());
+    }
+
     /// A delivery came. False: the client is not to get it, since it may be settled.
     pub(crate) fn admits(&mut self, lead: Lead, now: impl FnOnce() -> Instant) -> bool {
         let is_unknown = lead == Lead::default();
@@ -32,6 +45,16 @@ impl Fence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_message_of_a_lower_term_lifts_the_fence() {
+        let (mut fence, lead) = (Fence::default(), |term| Lead { group: 16, term });
+        assert!(fence.admits(lead(5), || Instant::now() - 5 * CLOCK_SKEW));
+        for (timestamp_ns, is_admitted) in [(0, false), (u64::MAX, true)] {
+            fence.detect_restart(lead(1), timestamp_ns);
+            assert_eq!(fence.admits(lead(1), Instant::now), is_admitted);
+        }
+    }
 
     #[test]
     fn an_earlier_leader_of_the_same_group_is_not_heard_for_a_while() {

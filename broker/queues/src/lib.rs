@@ -4,30 +4,35 @@
 //! It also owns the permission rules for queues, exchanges and bindings. It must never know a protocol's frames.
 
 mod arguments;
+mod cleanup;
 pub mod consumers;
 mod counts;
 mod dead_letters;
 mod declarations;
 mod delays;
 mod delivery;
+mod departures;
 mod fence;
 mod inboxes;
 mod life;
 mod logs;
 mod names;
 mod orders;
+mod pattern;
 pub mod permissions;
 mod policies;
 mod policy;
 mod priorities;
 mod queues;
 mod reader;
+mod records;
 mod refused;
 mod routes;
 mod suspension;
 mod tickets;
 pub mod topics;
 mod unconfirmed;
+mod vhosts;
 
 use async_recursion::async_recursion as boxed;
 
@@ -35,9 +40,10 @@ pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
 pub use counts::Counts;
 pub use delays::delayed;
 pub use delivery::{Held, Word};
+pub use departures::{Departure, Departures};
 pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, Side, is_inbox, selector_of, urgency};
 pub use life::{Life, owner_subject};
-pub use logs::Offset;
+pub use logs::{Offset, StreamFilter, is_log};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
     TOPICS, is_queue, name_of, stream_of, subject_of, subject_of_exchange, subject_of_stream, topics_of,
@@ -47,5 +53,7 @@ pub use policy::{life_ns, policy_of};
 pub use priorities::{subject_by_priority, urgent_subjects};
 pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};
 pub use reader::{MAX_ASKED, Reader};
+pub use records::{MAX_SHORT_BLOCK_BYTES, record};
 pub use refused::MAX_COPIED_BYTES;
 pub use tickets::{Outcome, Ticket, tell_workers};
+pub use vhosts::{VHOST_STREAM, VhostError};

@@ -9,7 +9,7 @@ use mainstem_streams::config::Metadata;
 use mainstem_streams::error::Error;
 use mainstem_streams::{GetMessage, StoredMessage, StreamRef, Streams, Tail};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::AbortHandle;
 
 use crate::delivery::{Held, Word};
@@ -24,6 +24,33 @@ const PAUSE: Duration = Duration::from_millis(100);
 const TRIES: usize = 20;
 
 const SECOND_NS: u64 = 1_000_000_000;
+/// After this much, a reader's client has to catch up.
+const BURST_BYTES: usize = 1 << 20;
+
+/// Selects the messages of a stream queue by their `x-stream-filter-value`.
+#[derive(Clone, Debug, Default)]
+pub struct StreamFilter {
+    /// Without any, all messages match.
+    pub values: Vec<Box<str>>,
+    /// Messages without the header match too.
+    pub match_unfiltered: bool,
+}
+
+impl StreamFilter {
+    pub const VALUES: &str = "x-stream-filter";
+    pub const MATCH_UNFILTERED: &str = "x-stream-match-unfiltered";
+
+    fn matches(&self, block: &[u8]) -> bool {
+        if self.values.is_empty() {
+            return true;
+        }
+        let headers = mainstem_message::stomp::decode(block, b"");
+        let found = headers.iter().find(|(name, _)| name == "x-stream-filter-value");
+        found.map_or(self.match_unfiltered, |(_, value)| {
+            self.values.iter().any(|wanted| **wanted == **value)
+        })
+    }
+}
 
 /// Where a reader begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +92,7 @@ impl Offset {
 }
 
 /// The stream is such a queue. Those that an earlier version made are queues as all others, whatever type they were told.
-pub(crate) fn is_log(metadata: &Metadata) -> bool {
+pub fn is_log(metadata: &Metadata) -> bool {
     metadata.contains_key(LOG)
 }
 
@@ -94,6 +121,7 @@ pub(crate) fn interval_ns(text: &str) -> Option<u64> {
 /// A reader's way through a log. It ends when this is dropped.
 pub(crate) struct Course {
     credit: Arc<Semaphore>,
+    caught_up: Arc<Notify>,
     task: AbortHandle,
 }
 
@@ -110,7 +138,19 @@ impl Course {
         (streams, node): (&Arc<Streams>, &Arc<Node>),
         (stream, inbox): (StreamRef, Bytes),
         offset: Offset,
+        filter: StreamFilter,
     ) -> Self {
+        // Resolved now: the client may publish as soon as its subscription is confirmed.
+        let end = streams
+            .tail(stream.account(), stream.name(), 1)
+            .map(|tail| tail.last_seq());
+        let offset = match (offset, end) {
+            (Offset::Next, Ok(end)) => Offset::At(end),
+            (Offset::Last, Ok(end)) => Offset::At(end.saturating_sub(1)),
+            (Offset::At(at), Ok(end)) => Offset::At(at.min(end)),
+            _ => offset,
+        };
+        let caught_up = Arc::new(Notify::new());
         let credit = Arc::new(Semaphore::new(0));
         let follower = Follower {
             streams: Arc::downgrade(streams),
@@ -118,9 +158,20 @@ impl Course {
             stream,
             inbox,
             credit: Arc::clone(&credit),
+            caught_up: Arc::clone(&caught_up),
+            filter,
         };
         let task = runtime.spawn(follower.run(offset)).abort_handle();
-        Self { credit, task }
+        Self {
+            credit,
+            caught_up,
+            task,
+        }
+    }
+
+    /// Little is buffered for the client.
+    pub(crate) fn resume(&self) {
+        self.caught_up.notify_one();
     }
 
     /// So many more messages may come.
@@ -130,11 +181,13 @@ impl Course {
 }
 
 impl Queues {
-    /// This node has a replica of the log, or gets one now.
+    /// Whether this node has a replica of the log. Brings it up to date, which a new reader relies on.
     pub async fn is_readable_here(&self, log: &StreamRef) -> bool {
         for _ in 0..TRIES {
             let streams = self.streams().ok();
-            if streams.is_some_and(|streams| streams.has_replica(log.account(), log.name())) {
+            if let Some(streams) = streams.filter(|streams| streams.has_replica(log.account(), log.name()))
+                && streams.catch_up(log.account(), log.name()).await.is_ok()
+            {
                 return true;
             }
             tokio::time::sleep(PAUSE).await;
@@ -149,6 +202,8 @@ struct Follower {
     stream: StreamRef,
     inbox: Bytes,
     credit: Arc<Semaphore>,
+    caught_up: Arc<Notify>,
+    filter: StreamFilter,
 }
 
 impl Follower {
@@ -205,6 +260,7 @@ impl Follower {
 
     /// Delivers for as long as there is something to read. Gives why there is not.
     async fn follow(&self, tail: &mut Tail) -> Error {
+        let mut burst_bytes = 0;
         loop {
             // It is closed with the task only.
             let Ok(permit) = self.credit.acquire().await else {
@@ -212,10 +268,15 @@ impl Follower {
             };
             let messages = tail.next(1 + self.credit.available_permits()).await;
             match messages {
-                Ok(messages) => {
+                Ok(mut messages) => {
+                    messages.retain(|message| self.filter.matches(&message.headers));
+                    if messages.is_empty() {
+                        continue;
+                    }
                     permit.forget();
                     self.credit.forget_permits(messages.len().saturating_sub(1));
-                    self.deliver(&messages, tail.last_seq());
+                    let last_seq = tail.last_seq();
+                    self.deliver(&messages, last_seq, &mut burst_bytes).await;
                 }
                 Err(Error::TooManyRequests) => tokio::time::sleep(PAUSE).await,
                 Err(error) => return error,
@@ -223,7 +284,7 @@ impl Follower {
         }
     }
 
-    fn deliver(&self, messages: &[StoredMessage], last_seq: u64) {
+    async fn deliver(&self, messages: &[StoredMessage], last_seq: u64, burst_bytes: &mut usize) {
         for message in messages {
             let word = Word::Message {
                 held: Held {
@@ -236,6 +297,11 @@ impl Follower {
             };
             let headers = mainstem_message::with_offset(&message.headers, message.seq - 1);
             self.tell(word, &headers, &message.payload);
+            *burst_bytes += headers.len() + message.payload.len();
+            if *burst_bytes >= BURST_BYTES {
+                *burst_bytes = 0;
+                self.caught_up.notified().await;
+            }
         }
     }
 

@@ -9,7 +9,10 @@ const VERSION: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
+    /// A name marks the declaration of an auto-delete queue.
     MakeConsumer,
+    /// Optionally followed by the stream's ID, and the milliseconds within which a declaration keeps the queue.
+    /// The answer is empty if it was deleted.
     Delete,
     Count,
     Purge,

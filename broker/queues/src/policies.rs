@@ -4,21 +4,26 @@
 //! queue has of one stands in the metadata of its own stream, beside its arguments, and clients need not know of it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mainstem_core::auth::Principal;
+use mainstem_streams::StreamRef;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_topology::Owners;
-use regex::Regex;
+use tokio::time::Instant;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
-use crate::arguments::{ArgumentError, Arguments, QUEUE_TYPE, Value};
-use crate::names;
+use crate::arguments::{ArgumentError, Arguments, CONSUMER_TIMEOUT, DELIVERY_LIMIT, QUEUE_TYPE, Value};
 use crate::orders::Order;
+use crate::pattern::Pattern;
 use crate::permissions::{self, Denied};
+use crate::policy::refine_limits;
 use crate::priorities::MAX_PRIORITY;
 use crate::queues::Queues;
+use crate::{delays, names};
 
 /// Where an account's policies are.
 pub(crate) const STREAM: &str = "$POLICIES";
@@ -27,9 +32,17 @@ const APPLIED: &str = "mainstem.policy";
 const TOLD: &str = "mainstem.policy.";
 /// The user who set that policy.
 const OWNER: &str = "mainstem.policy_owner";
-/// Queues that are looked at together.
-const PAGE: usize = 256;
-const MAX_PATTERN_BYTES: usize = 64 << 10;
+/// The limit of a quorum queue for which neither an argument nor a policy sets one. Older queues have none.
+pub(crate) const DEFAULT_DELIVERY_LIMIT: (&str, &str) = ("mainstem.queue.default_delivery_limit", "20");
+const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const ALTERNATE: &str = "alternate-exchange";
+/// Keys that correspond to no queue argument.
+const OTHER_KEYS: [&str; 4] = [
+    ALTERNATE,
+    "federation-upstream",
+    "federation-upstream-set",
+    "target-group-size",
+];
 /// What a queue is for as long as it is there.
 const FIXED: [&str; 2] = [QUEUE_TYPE, MAX_PRIORITY];
 
@@ -59,9 +72,15 @@ fn all() -> Box<str> {
 pub enum PolicyError {
     #[error("policy name is required")]
     Nameless,
+    #[error("alternate-exchange must be a string")]
+    Alternate,
+    #[error("this policy requires all nodes to be upgraded")]
+    Format,
     #[error("invalid pattern {0:?}: {1}")]
     Pattern(Box<str>, regex::Error),
-    #[error("a policy cannot apply to {0:?}; allowed: queues, classic_queues, quorum_queues, streams, all")]
+    #[error(
+        "a policy cannot apply to {0:?}; allowed: queues, classic_queues, quorum_queues, streams, exchanges, all"
+    )]
     ApplyTo(Box<str>),
     #[error("a policy cannot set '{0}': it is fixed when the queue is declared")]
     Fixed(&'static str),
@@ -75,35 +94,74 @@ pub enum PolicyError {
 
 /// A policy that can be used.
 struct Rule {
-    pattern: Regex,
+    pattern: Pattern,
     /// Only queues of this type.
     queue_type: Option<&'static str>,
     arguments: Arguments,
 }
 
+/// An account's policies for exchanges, by ascending priority.
+pub(crate) struct ExchangePolicies(Vec<(Pattern, Policy)>);
+
+impl ExchangePolicies {
+    /// `None` if none sets an alternate exchange.
+    pub(crate) fn of(metadata: &Metadata) -> Option<Self> {
+        let policies =
+            of_metadata(metadata).filter(|policy| matches!(&*policy.apply_to, "exchanges" | "all"));
+        let mut all: Vec<_> = policies
+            .filter_map(|policy| Some((policy.read().ok()?.pattern, policy)))
+            .collect();
+        all.sort_by_key(|(_, policy)| policy.priority);
+        all.iter()
+            .any(|(_, policy)| policy.definition.contains_key(ALTERNATE))
+            .then_some(Self(all))
+    }
+
+    pub(crate) fn alternate(&self, exchange: &str) -> Option<(&str, Owners)> {
+        let (_, policy) = self.0.iter().rfind(|(pattern, _)| pattern.is_match(exchange))?;
+        Some((
+            policy.definition.get(ALTERNATE)?.as_str()?,
+            Owners::of(policy.owner.as_deref()),
+        ))
+    }
+}
+
 impl Policy {
+    /// Whether a node before format 5 would ignore it.
+    fn needs_format_5(&self, rule: &Rule) -> bool {
+        rule.pattern.has_assertions()
+            || rule.arguments.get(CONSUMER_TIMEOUT).is_some()
+            || OTHER_KEYS.iter().any(|key| self.definition.contains_key(*key))
+            || Arguments::new(rule.arguments.iter().map(|(name, value)| (name, value.clone()))).is_err()
+    }
+
     fn read(&self) -> Result<Rule, PolicyError> {
         if self.name.is_empty() {
             return Err(PolicyError::Nameless);
         }
-        let pattern = regex::RegexBuilder::new(&self.pattern)
-            .size_limit(MAX_PATTERN_BYTES * 16)
-            .build()
-            .map_err(|error| PolicyError::Pattern(self.pattern.clone(), error))?;
+        let pattern =
+            Pattern::new(&self.pattern).map_err(|error| PolicyError::Pattern(self.pattern.clone(), error))?;
         let queue_type = match &*self.apply_to {
-            "queues" | "all" => None,
+            "queues" | "exchanges" | "all" => None,
             "classic_queues" => Some("classic"),
             "quorum_queues" => Some("quorum"),
             "streams" => Some("stream"),
             other => return Err(PolicyError::ApplyTo(other.into())),
         };
+        if self
+            .definition
+            .get(ALTERNATE)
+            .is_some_and(|name| !name.is_string())
+        {
+            return Err(PolicyError::Alternate);
+        }
         // All queues have replicas.
         let of_queues = self
             .definition
             .iter()
-            .filter(|(name, _)| !name.starts_with("ha-"));
+            .filter(|(name, _)| !name.starts_with("ha-") && !OTHER_KEYS.contains(&name.as_str()));
         let given = of_queues.map(|(name, value)| (format!("x-{name}"), Value::from(value)));
-        let arguments = Arguments::new(given)?;
+        let arguments = Arguments::partial(given)?;
         if let Some((name, _)) = arguments.iter().find(|(name, _)| FIXED.contains(name)) {
             return Err(PolicyError::Fixed(name));
         }
@@ -129,7 +187,12 @@ fn govern(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
         return false;
     };
     let queue_type = own.text("x-queue-type");
-    let fitting = policies.iter().filter_map(|policy| {
+    let is_applicable = |policy: &&Policy| {
+        !delays::is_name(queue)
+            && &*policy.apply_to != "exchanges"
+            && policy.definition.keys().all(|key| own.supports(key))
+    };
+    let fitting = policies.iter().filter(is_applicable).filter_map(|policy| {
         let rule = policy.read().ok()?;
         let is_of_type = rule.queue_type.is_none() || rule.queue_type == queue_type.as_deref();
         (is_of_type && rule.pattern.is_match(queue)).then_some((policy, rule))
@@ -163,11 +226,26 @@ impl Arguments {
         let told = metadata
             .iter()
             .filter_map(|(name, text)| Some((name.strip_prefix(TOLD)?, text)));
-        match Self::of_headers(told) {
-            Ok(Some(of_policy)) => Some(own.with(of_policy)),
-            _ => Some(own),
-        }
+        // Earlier releases applied policies regardless of the queue's type.
+        let told = told.filter(|(name, _)| *name != DELIVERY_LIMIT || own.supports("delivery-limit"));
+        let of_policy = Self::of_texts(told.map(|(name, text)| (name, &**text)));
+        let all = own.with(of_policy);
+        let default = metadata
+            .get(DEFAULT_DELIVERY_LIMIT.0)
+            .filter(|_| all.get(DELIVERY_LIMIT).is_none());
+        Some(all.with(Self::of_texts(default.map(|limit| (DELIVERY_LIMIT, &**limit)))))
     }
+}
+
+/// How long a client may hold a message of the queue.
+pub(crate) fn consumer_timeout(metadata: &Metadata) -> Duration {
+    let settings = metadata
+        .iter()
+        .filter(|(name, _)| name.strip_prefix(TOLD).unwrap_or(name) == CONSUMER_TIMEOUT);
+    settings
+        .filter_map(|(_, ms)| ms.parse().ok())
+        .min()
+        .map_or(DEFAULT_CONSUMER_TIMEOUT, Duration::from_millis)
 }
 
 /// The name of the policy that a queue has.
@@ -205,7 +283,10 @@ impl Queues {
     pub async fn set_policy(&self, who: &Principal, policy: &Policy) -> Result<(), PolicyError> {
         permissions::change_policies(who)?;
         let account = &who.account().name;
-        policy.read()?;
+        let needs_format_5 = policy.needs_format_5(&policy.read()?);
+        if needs_format_5 && self.streams()?.level_5().await?.is_none() {
+            return Err(PolicyError::Format);
+        }
         let config = StreamConfig {
             name: STREAM.into(),
             subjects: vec![STREAM.into()],
@@ -221,7 +302,7 @@ impl Queues {
         let text = serde_json::to_string(policy).unwrap_or_default();
         self.ask_with(&stream, Order::Policy, &[policy.name.as_bytes(), text.as_bytes()])
             .await?;
-        Ok(self.govern_all(account).await?)
+        Ok(self.govern_all(&stream).await?)
     }
 
     /// Removes a policy, if there is one of this name, and has all queues go without it. False: there is none.
@@ -237,35 +318,30 @@ impl Queues {
         };
         let is_there = self.policies(account).iter().any(|policy| &*policy.name == name);
         self.ask_with(&stream, Order::Policy, &[name.as_bytes()]).await?;
-        self.govern_all(account).await?;
+        self.govern_all(&stream).await?;
         Ok(is_there)
     }
 
-    /// What a new queue is told by its policy.
-    pub(crate) fn govern_new(&self, account: &str, queue: &str, config: &mut StreamConfig) {
-        govern(&self.stored_policies(account), queue, config);
+    /// What a new queue is told by its policy. Returns whether that changes `config`.
+    pub(crate) fn govern_new(&self, account: &str, queue: &str, config: &mut StreamConfig) -> bool {
+        govern(&self.stored_policies(account), queue, config)
     }
 
-    async fn govern_all(&self, account: &str) -> Result<(), Error> {
-        let streams = self.streams()?;
-        let mut offset = 0;
-        loop {
-            let names = streams.stream_names(account, Some("$QUEUE.>"), offset, PAGE);
-            if names.items.is_empty() {
-                return Ok(());
-            }
-            offset += names.items.len();
-            for name in &names.items {
-                let governed = match streams.find(account, name) {
-                    Ok(stream) => self.order(&stream, Order::Govern).await,
-                    Err(error) => Err(error),
-                };
-                match governed {
-                    Ok(()) | Err(Error::StreamNotFound) => {}
-                    Err(error) => return Err(error),
-                }
+    async fn govern_all(&self, policies: &StreamRef) -> Result<(), Error> {
+        let (streams, account) = (self.streams()?, policies.account());
+        // Every node routes by the policies for exchanges, and this one learns of all earlier queues.
+        streams.enforce(policies.id(), Instant::now()).await;
+        for name in streams
+            .stream_names(account, Some("$QUEUE.>"), 0, usize::MAX)
+            .items
+        {
+            let governed = async { self.order(&streams.find(account, &name)?, Order::Govern).await };
+            match governed.await {
+                Ok(()) | Err(Error::StreamNotFound) => {}
+                Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
 
     /// Has a queue that this node leads go by its policy.
@@ -282,6 +358,8 @@ impl Queues {
             &names::name_of(&found),
             &mut config,
         ) {
+            let next_seq = streams.tail(account, stream, 1)?.last_seq() + 1;
+            refine_limits(&streams, &mut config, next_seq).await?;
             streams.update_stream(account, config, false).await?;
         }
         Ok(())
@@ -375,6 +453,25 @@ mod tests {
     }
 
     #[test]
+    fn policies_skip_other_queue_types_and_delay_queues() {
+        let policies = [policy(
+            "p",
+            "",
+            0,
+            json!({ "delivery-limit": 2, "message-ttl": 5 }),
+        )];
+        assert!(!govern(&policies, "q", &mut queue(&[])));
+        let mut quorum = queue(&[(QUEUE_TYPE, "quorum")]);
+        assert!(!govern(&policies, "amq.delay.1024", &mut quorum));
+        assert_eq!(
+            value(&quorum, DELIVERY_LIMIT),
+            None,
+            "older queues have no default"
+        );
+        assert!(govern(&policies, "q", &mut quorum));
+    }
+
+    #[test]
     fn what_can_not_be_used_is_named() {
         let refused = |policy: Policy| policy.read().err().unwrap().to_string();
         assert!(refused(policy("p", "(", 0, json!({}))).starts_with("invalid pattern \"(\""));
@@ -386,10 +483,10 @@ mod tests {
             refused(policy("p", "", 0, json!({ "max-priority": 5 }))),
             "a policy cannot set 'x-max-priority': it is fixed when the queue is declared"
         );
-        let of_exchanges = Policy {
-            apply_to: "exchanges".into(),
+        let of_users = Policy {
+            apply_to: "users".into(),
             ..policy("p", "", 0, json!({}))
         };
-        assert!(refused(of_exchanges).starts_with("a policy cannot apply to \"exchanges\""));
+        assert!(refused(of_users).starts_with("a policy cannot apply to \"users\""));
     }
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use mainstem_streams::QueuePolicy;
 use mainstem_streams::config::{Discard, Retention, StreamConfig};
+use mainstem_streams::machine::{MAX_READY_BYTES_KEY, MAX_READY_KEY, PADDED_FROM_KEY};
+use mainstem_streams::{Error, QueuePolicy, Streams};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, MAX_AGE, REFUSED_TO_DLX, Value};
 use crate::logs::{self, interval_ns};
@@ -50,6 +51,9 @@ impl Arguments {
             logs::mark(&mut config.metadata);
             return;
         }
+        config
+            .metadata
+            .retain(|key, _| ![MAX_READY_KEY, MAX_READY_BYTES_KEY].contains(&&**key));
         if self.refuses_new() {
             let limit = |name| self.number(name).and_then(|limit| i64::try_from(limit).ok());
             config.discard = Discard::New;
@@ -103,6 +107,43 @@ pub fn life_ns(block: &[u8]) -> Option<u64> {
         return None;
     }
     mainstem_message::ttl_ms(block).map(ns)
+}
+
+/// Makes a queue's length limits count only ready messages, and only the bodies of those from `next_seq` on. Before format 5,
+/// the stream's own limits stay.
+pub(crate) async fn refine_limits(
+    streams: &Streams,
+    config: &mut StreamConfig,
+    next_seq: u64,
+) -> Result<(), Error> {
+    let arguments = Arguments::in_force(&config.metadata).unwrap_or_default();
+    let limits_bytes = arguments.number(MAX_LENGTH_BYTES).is_some();
+    if arguments.is_stream()
+        || !(limits_bytes || arguments.refuses_new())
+        || streams.level_5().await?.is_none()
+    {
+        return Ok(());
+    }
+    if limits_bytes {
+        config
+            .metadata
+            .entry(PADDED_FROM_KEY.into())
+            .or_insert_with(|| next_seq.to_string().into());
+    }
+    if arguments.refuses_new() {
+        (config.max_msgs, config.max_bytes) = (-1, -1);
+        for (name, key) in [
+            (MAX_LENGTH, MAX_READY_KEY),
+            (MAX_LENGTH_BYTES, MAX_READY_BYTES_KEY),
+        ] {
+            config.metadata.extend(
+                arguments
+                    .number(name)
+                    .map(|limit| (key.into(), limit.to_string().into())),
+            );
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,34 +1,38 @@
 //! How queues are made, found and removed.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_routing::Router;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_streams::{Action, Asked, OWNED_KEY, StreamRef, Streams};
+use mainstem_streams::{Action, Asked, Level2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
 use mainstem_topology::{Owners, Topologies};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
 use crate::dead_letters::{Toll, UnderWay};
+use crate::departures::Departures;
 use crate::life::Life;
 use crate::logs;
 use crate::names::{self, TOPICS};
 use crate::orders::{self, Asked as Question, Order};
 use crate::permissions::Denied;
 use crate::policies;
+use crate::policy::refine_limits;
 use crate::routes::QueueRoutes;
 use crate::suspension::{self, Suspensions};
 
 /// The consumer of each of these streams.
 pub const CONSUMER: &str = "queue";
 
-/// A message comes back by itself when its client has neither acknowledged it nor gone for so long, as with RabbitMQ.
+/// A message is redelivered if its reader has neither settled it nor renewed its claim for so long.
 const ACK_WAIT_NS: i64 = 1_800_000_000_000;
 /// Subscriptions of a queue that wait for messages at once.
 const MAX_WAITING: i64 = 65_536;
@@ -103,6 +107,16 @@ pub struct Backend {
     pub runtime: Handle,
 }
 
+impl Backend {
+    /// Begins a message that is written once for several queues. If it has an `id`, that takes format 4.
+    pub fn share(&self, batch: &mut PublishBatch, level: Level2, id: &[u8]) -> Sharing {
+        match (!id.is_empty()).then(|| self.streams.try_level_4()).flatten() {
+            Some(level) => batch.share_conditional(level),
+            None => batch.share(level),
+        }
+    }
+}
+
 /// A node's way to the queues of its streams.
 pub struct Queues {
     streams: OnceLock<Weak<Streams>>,
@@ -111,6 +125,8 @@ pub struct Queues {
     pub(crate) routes: QueueRoutes,
     pub(crate) under_way: UnderWay,
     pub(crate) toll: Toll,
+    pub departures: Arc<Departures>,
+    pub(crate) declared: Mutex<HashMap<StreamId, Instant>>,
     /// Serializes read-modify-write updates of stream configurations.
     pub(crate) update_turn: tokio::sync::Mutex<()>,
 }
@@ -124,6 +140,8 @@ impl Queues {
             routes: QueueRoutes::new(router),
             under_way: UnderWay::default(),
             toll: Toll::default(),
+            departures: Arc::default(),
+            declared: Mutex::default(),
             update_turn: tokio::sync::Mutex::default(),
         }
     }
@@ -212,8 +230,16 @@ impl Queues {
         if self.is_log(&stream) {
             return Ok(stream);
         }
-        match self.order(&stream, Order::MakeConsumer).await {
-            Ok(()) => Ok(stream),
+        let declared = wish
+            .life
+            .is_auto_delete
+            .then_some(&b"declared"[..])
+            .filter(|_| wish.is_made);
+        match self
+            .ask_with(&stream, Order::MakeConsumer, declared.as_slice())
+            .await
+        {
+            Ok(_) => Ok(stream),
             // Its name is there before it is.
             Err(Error::StreamNotFound) => Err(Error::NotAvailable.into()),
             Err(error) => Err(error.into()),
@@ -268,6 +294,10 @@ impl Queues {
         let arguments = wish.arguments.clone().unwrap_or_default();
         let mut metadata = arguments.to_metadata();
         wish.life.add_to(&mut metadata);
+        if arguments.text(QUEUE_TYPE).as_deref() == Some(QUORUM) {
+            let (key, limit) = policies::DEFAULT_DELIVERY_LIMIT;
+            metadata.insert(key.into(), limit.into());
+        }
         suspension::set_owners(&mut metadata, &Owners::of(user));
         let mut config = StreamConfig {
             name: stream.into(),
@@ -280,7 +310,14 @@ impl Queues {
         };
         arguments.limit(&mut config);
         self.govern_new(account, &wish.name, &mut config);
-        self.streams()?.provide(account, &config).await
+        let streams = self.streams()?;
+        refine_limits(&streams, &mut config, 1).await?;
+        let queue = streams.provide(account, &config).await?;
+        // Whoever has changed a policy meanwhile may not have seen the queue.
+        if self.govern_new(account, &wish.name, &mut config) {
+            self.order(&queue, Order::Govern).await?;
+        }
+        Ok(queue)
     }
 
     /// A reader was told that a queue has no consumer: it is made. False: the queue is deleted.
@@ -351,8 +388,19 @@ impl Queues {
         let (account, stream) = (asked.account, asked.stream);
         match asked.order {
             Order::MakeConsumer if self.is_log_here(account, stream) => {}
-            Order::MakeConsumer => self.make_consumer_here(account, stream).await?,
-            Order::Delete => self.streams()?.delete_stream(account, stream).await?,
+            Order::MakeConsumer => {
+                if asked.name.is_some() {
+                    let id = self.streams()?.find(account, stream)?.id();
+                    self.declared().insert(id, Instant::now());
+                }
+                self.make_consumer_here(account, stream).await?;
+            }
+            Order::Delete => {
+                let [id, unused_ms] = [asked.name, asked.text].map(|text| text?.parse().ok());
+                if !self.delete_here(account, stream, id, unused_ms).await? {
+                    return Ok(Bytes::from_static(b"kept"));
+                }
+            }
             Order::Count => return self.count_here(account, stream).await,
             Order::Purge => return self.purge_here(account, stream).await,
             Order::Govern => self.govern_here(account, stream).await?,

@@ -1,7 +1,7 @@
 //! Somebody who reads a queue: it asks the queue's consumer for as many messages as a client takes, and says what became of them.
 //! What the client has not acknowledged when it goes is another one's at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,7 @@ use crate::delivery::Held;
 use crate::fence::Fence;
 use crate::inboxes::is_of_consumer;
 use crate::logs::Course;
+use crate::policies::consumer_timeout;
 use crate::queues::{Backend, CONSUMER, Wish};
 use crate::routes::Presence;
 
@@ -22,6 +23,8 @@ pub const MAX_ASKED: u32 = 256;
 const STANDS: Duration = Duration::from_secs(10);
 /// It ends only so long after that: a reader without a request is no consumer.
 const OVERLAP: Duration = Duration::from_secs(1);
+/// How often claims are renewed, well within the consumer's acknowledgement timeout.
+const RENEWAL: Duration = Duration::from_secs(300);
 /// What is said of a delivery that two leaders have got out of step. It counts although the client did not get it: the message may be
 /// under way once more, or come behind later ones, and only a redelivery may do that.
 const OUT_OF_STEP: AckKind = AckKind::Nak { delay_ns: 0 };
@@ -34,6 +37,14 @@ pub struct Reader {
     inbox: Bytes,
     /// Messages that the client takes without acknowledging them.
     prefetch: u32,
+    /// The highest prefetch so far: an earlier request may still be served.
+    max_open: u32,
+    is_withdrawn: bool,
+    /// Its client's buffer is full. Deliveries are requeued until it asks again, which keeps their order.
+    pub(crate) is_overrun: bool,
+    renewed: Instant,
+    /// Message numbers, each with a time by which it had been delivered.
+    delivered_by: VecDeque<(u64, Instant)>,
     /// Which node leads the queue, as far as it was told what is here.
     place: Place,
     /// Messages that were asked for and did not come. 0 where that is not known: the leader counts no request twice.
@@ -51,7 +62,7 @@ pub struct Reader {
     passed: Vec<(Held, AckKind)>,
     /// Its way through a queue that keeps what is read: what is acknowledged makes room, and nothing else.
     course: Option<Course>,
-    fence: Fence,
+    pub(crate) fence: Fence,
     _presence: Option<Arc<Presence>>,
 }
 
@@ -70,6 +81,7 @@ impl Reader {
                 (&backend.streams, &backend.node),
                 (stream.clone(), inbox.clone()),
                 options.offset,
+                options.filter.cloned().unwrap_or_default(),
             )
         });
         Self {
@@ -80,6 +92,11 @@ impl Reader {
             stream,
             inbox,
             prefetch: options.prefetch,
+            max_open: options.prefetch,
+            is_withdrawn: false,
+            is_overrun: false,
+            renewed: Instant::now(),
+            delivered_by: VecDeque::new(),
             asked: 0,
             seen: 0,
             since: Instant::now(),
@@ -136,9 +153,9 @@ impl Reader {
         } else if held.delivered > 1 && self.has(held) {
             // The client is at work on it, and the leader before this one did not tell.
             self.came(held);
-        } else if !is_wanted {
+        } else if !is_wanted || self.is_overrun || self.is_withdrawn {
             self.pass(held, AckKind::Unseen);
-        } else if self.open.len() < self.prefetch as usize {
+        } else if self.open.len() < self.max_open as usize {
             return Some(self.take(held));
         } else {
             // Two leaders have sent what one was asked for.
@@ -226,8 +243,71 @@ impl Reader {
         }
     }
 
+    pub fn set_prefetch(&mut self, prefetch: u32) {
+        (self.prefetch, self.max_open) = (prefetch, self.max_open.max(prefetch));
+    }
+
+    /// Stops consuming. The client keeps what it has, and what is on its way is requeued.
+    pub(crate) fn withdraw(&mut self, streams: &Streams) {
+        if !std::mem::replace(&mut self.is_withdrawn, true) && !self.is_of_log() {
+            self.close_window(streams, self.seen);
+        }
+    }
+
+    fn close_window(&self, streams: &Streams, seen: u64) {
+        let request = PullRequest {
+            batch: 1,
+            expires_ns: 1,
+            reply: self.inbox.clone(),
+            window: Some(Window { seen, room: 0 }),
+            ..PullRequest::default()
+        };
+        streams.say(&self.stream, CONSUMER, Said::Pull(request));
+    }
+
+    /// Ends a reader whose inbox is unsubscribed. `is_flushed`: the client's socket has taken all deliveries.
+    pub fn close(&mut self, backend: &Backend, is_flushed: bool) {
+        match self.auto_ack && is_flushed {
+            true => self.acknowledge_all(&backend.streams),
+            false => self.give_back(&backend.streams),
+        }
+        self.say_passed(&backend.streams);
+        self.withdraw(&backend.streams);
+        if is_of_consumer(&self.inbox) {
+            backend.consumer_left(&self.stream);
+        }
+    }
+
+    /// The consumer timeout, if the client has held a message for longer. Call it on every tick.
+    pub(crate) fn timed_out(&mut self, streams: &Streams) -> Option<Duration> {
+        let oldest = *self
+            .open
+            .keys()
+            .next()
+            .filter(|_| !self.auto_ack && !self.is_of_log())?;
+        // Only marks that cover an open message are kept.
+        let mut from = oldest;
+        self.delivered_by.retain(|&(number, _)| {
+            self.open
+                .range(std::mem::replace(&mut from, number + 1)..)
+                .next()
+                .is_some_and(|(open, _)| *open <= number)
+        });
+        if self.open.range(from..).next().is_some() {
+            self.delivered_by.push_back((self.last, Instant::now()));
+        }
+        let timeout = consumer_timeout(
+            &streams
+                .config(self.stream.account(), self.stream.name())?
+                .metadata,
+        );
+        (self.delivered_by.front()?.1.elapsed() >= timeout).then_some(timeout)
+    }
+
     /// Asks for more if the client takes more than was asked for, and `most` at most.
     pub(crate) fn ask_up_to(&mut self, streams: &Streams, most: usize) {
+        self.is_overrun = false;
+        self.course.iter().for_each(Course::resume);
         if self.is_stale() && !self.is_of_log() {
             self.asked = 0;
         }
@@ -282,7 +362,15 @@ impl Reader {
         let place = streams.place_of(&self.stream);
         let before = std::mem::replace(&mut self.place, place);
         let is_another = place != before && place != Place::Nowhere;
-        self.tell(streams, is_another);
+        let claims_all = is_another || self.renewed.elapsed() >= RENEWAL;
+        self.tell(streams, claims_all);
+        if claims_all {
+            self.renewed = Instant::now();
+        }
+        if is_another && !self.open.is_empty() && (self.is_withdrawn || !is_of_consumer(&self.inbox)) {
+            // Its claims have made it a consumer to the new leader.
+            self.close_window(streams, u64::MAX);
+        }
         if is_another {
             self.asked = 0;
         }

@@ -11,10 +11,11 @@ use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_topology::{Authorizer, Link, Owners};
+use mainstem_topology::{Authorizer, Destination, Link, Owners};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::orders::Order;
+use crate::policies::ExchangePolicies;
 use crate::queues::Queues;
 use crate::{names, permissions, policies};
 
@@ -35,12 +36,14 @@ pub(crate) fn set_owners(metadata: &mut Metadata, owners: &Owners) {
 }
 
 pub(crate) struct Suspensions {
-    node: Arc<Node>,
-    access: Arc<Access>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
     /// By account and user, until the next reload: permissions with `%u` are compiled on each lookup.
     principals: Mutex<HashMap<(String, String), Option<Principal>>>,
     subscriptions: Suspended,
     dead_letters: Suspended,
+    /// By account.
+    exchange_policies: ArcSwap<HashMap<Arc<str>, Arc<ExchangePolicies>>>,
 }
 
 /// The queues of which one kind of forwarding is suspended.
@@ -82,6 +85,7 @@ impl Suspensions {
             principals: Mutex::default(),
             subscriptions: Suspended::default(),
             dead_letters: Suspended::default(),
+            exchange_policies: ArcSwap::default(),
         }
     }
 
@@ -110,6 +114,17 @@ impl Authorizer for Suspensions {
             .iter()
             .any(|owner| permissions::bind(owner, link).is_ok())
     }
+
+    fn alternate(&self, account: &str, source: &str) -> Option<Box<str>> {
+        let policies = self.exchange_policies.load();
+        let (alternate, owners) = policies.get(account)?.alternate(source)?;
+        let link = Link {
+            source,
+            destination: Destination::Exchange(alternate),
+            key: None,
+        };
+        (owners.is_empty() || self.permits(account, &owners, link)).then(|| alternate.into())
+    }
 }
 
 impl Queues {
@@ -133,7 +148,23 @@ impl Queues {
 
     /// As [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed). Call it before routing to the stream.
     pub fn stream_changed(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
+        if &**stream.name() == policies::STREAM {
+            let policies = config
+                .and_then(|config| ExchangePolicies::of(&config.metadata))
+                .map(Arc::new);
+            self.suspensions.exchange_policies.rcu(|all| {
+                let mut all = HashMap::clone(all);
+                all.remove(stream.account());
+                all.extend(
+                    policies
+                        .clone()
+                        .map(|policies| (Arc::clone(stream.account()), policies)),
+                );
+                all
+            });
+        }
         if config.is_none() {
+            self.declared().remove(&stream.id());
             self.suspensions.subscriptions.update(stream.id(), |_| false);
             self.suspensions.dead_letters.update(stream.id(), |_| false);
         } else if names::is_queue(stream) {

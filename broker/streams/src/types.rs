@@ -269,6 +269,7 @@ pub struct Window {
     /// The consumer's sequence of the last delivery that came to it.
     pub seen: u64,
     /// Messages that it takes behind that one.
+    /// 0 withdraws the reader's request, and requeues what was sent to it after `seen`.
     pub room: u64,
 }
 

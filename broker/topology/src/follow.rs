@@ -17,7 +17,7 @@ use crate::sweep::HELD_NS;
 use crate::topology::Topology;
 use crate::view::Writer;
 
-/// Time between two questions to the leader.
+/// Minimum time between two questions to the leader.
 const QUESTIONS: Duration = Duration::from_secs(1);
 /// Leaves time to ask the successor of a hanging leader before the lease ends.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -69,8 +69,14 @@ async fn ask(topology: &Topology) -> Result<Answer, Error> {
 
 async fn ask_after(topology: Weak<Topology>, pause: Duration) -> Result<Answer, Error> {
     tokio::time::sleep(pause).await;
-    let topology = topology.upgrade().ok_or(Error::NotAvailable)?;
-    ask(&topology).await
+    loop {
+        let topology = topology.upgrade().ok_or(Error::NotAvailable)?;
+        let Some(mut wanted) = topology.lease.take_demand() else {
+            return ask(&topology).await.inspect_err(|_| topology.lease.want());
+        };
+        drop(topology);
+        wanted.changed().await.map_err(|_| Error::NotAvailable)?;
+    }
 }
 
 /// Returns why all has to be read anew.
@@ -79,6 +85,8 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
     let mut awaited = Some(first);
     let mut asking = Box::pin(ask_after(Weak::clone(weak), QUESTIONS));
     let mut next = 0;
+    // Rows were removed before this node had read them.
+    let mut has_gap = false;
     loop {
         let Some(topology) = weak.upgrade() else {
             return Error::NotAvailable;
@@ -100,16 +108,23 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
             tokio::select! {
                 Some(read) = reading.join_next() => match read {
                     Ok(Ok((rows, page))) => {
+                        has_gap |= rows.position().saturating_sub(next.max(1)) > page.len() as u64;
                         next = rows.position();
                         reading.spawn(next_page(rows));
                         let Some(topology) = weak.upgrade() else { return Error::NotAvailable };
                         take(&topology, &page, next.saturating_sub(1)).await;
+                        if has_gap {
+                            topology.lease.want();
+                        }
                     }
                     Ok(Err(Error::StreamNotFound)) => return Error::StreamNotFound,
                     // The stream has left this replica, or nobody leads.
                     Ok(Err(_)) | Err(_) => break,
                 },
                 answer = &mut asking => {
+                    if weak.strong_count() == 0 {
+                        return Error::NotAvailable;
+                    }
                     let pause = if answer.is_ok() { QUESTIONS } else { PAUSE };
                     asking = Box::pin(ask_after(Weak::clone(weak), pause));
                     awaited = answer.ok().or(awaited);
@@ -119,7 +134,8 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
                 continue;
             };
             // Rows that remove others are removed in the end, and may have been missed.
-            let is_whole = answer.height.now_ns.saturating_sub(whole_ns) < HELD_NS;
+            let is_whole =
+                !std::mem::take(&mut has_gap) || answer.height.now_ns.saturating_sub(whole_ns) < HELD_NS;
             if answer.height.stream != stream || !is_whole {
                 return Error::StreamNotFound;
             }
@@ -128,7 +144,8 @@ async fn follow(weak: &Weak<Topology>, first: Answer) -> Error {
             };
             whole_ns = answer.height.now_ns;
             let (promised_seq, promised_at) = *topology.promised.borrow();
-            match topology.is_current() || promised_seq < next || promised_at < answer.asked {
+            // `is_current` comes last, as it requests another renewal.
+            match promised_seq < next || promised_at < answer.asked || topology.is_current() {
                 true => topology.extend(answer.asked),
                 false => awaited = Some(answer),
             }

@@ -1,13 +1,15 @@
-//! How long a node may route by what it knows: it asks whoever leads the stream, every second, and without an answer it stops in time.
+//! How long a node may route by what it knows: it asks whoever leads the stream, every second while it routes, and
+//! without an answer it stops in time. An idle node lets its lease expire.
 //! The leader remembers whom it answered. So who changes something knows how long a node that can not be reached may route by what was
 //! there before.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use foldhash::HashMap;
 use mainstem_streams::Lead;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// What an answer is good for, from the question on.
@@ -23,6 +25,9 @@ pub(crate) struct Lease {
     began: Instant,
     /// Milliseconds since then.
     until_ms: AtomicU64,
+    /// Set if it was used since the last renewal.
+    is_wanted: AtomicBool,
+    wanted: watch::Sender<()>,
 }
 
 impl Default for Lease {
@@ -30,17 +35,43 @@ impl Default for Lease {
         Self {
             began: Instant::now(),
             until_ms: AtomicU64::new(NEVER),
+            is_wanted: AtomicBool::new(false),
+            wanted: watch::Sender::new(()),
         }
     }
 }
 
 impl Lease {
+    /// Also has the lease renewed.
     pub(crate) fn is_valid(&self) -> bool {
-        match self.until_ms.load(Ordering::Acquire) {
-            NEVER => false,
-            FOR_EVER => true,
-            until_ms => self.began.elapsed().as_millis() < u128::from(until_ms),
+        self.lasts(Duration::ZERO)
+    }
+
+    /// Whether it remains valid for `margin`. Also has it renewed.
+    pub(crate) fn lasts(&self, margin: Duration) -> bool {
+        let until_ms = self.until_ms.load(Ordering::Acquire);
+        if until_ms == FOR_EVER {
+            return true;
         }
+        self.want();
+        (self.began.elapsed() + margin).as_millis() < u128::from(until_ms)
+    }
+
+    /// Whether it was granted since the rows were last reloaded.
+    pub(crate) fn was_granted(&self) -> bool {
+        self.until_ms.load(Ordering::Acquire) != NEVER
+    }
+
+    pub(crate) fn want(&self) {
+        if !self.is_wanted.load(Ordering::Relaxed) && !self.is_wanted.swap(true, Ordering::AcqRel) {
+            self.wanted.send_replace(());
+        }
+    }
+
+    /// Takes the demand for a renewal. If there is none, returns a receiver that signals the next.
+    pub(crate) fn take_demand(&self) -> Option<watch::Receiver<()>> {
+        let wanted = self.wanted.subscribe();
+        (!self.is_wanted.swap(false, Ordering::AcqRel)).then_some(wanted)
     }
 
     /// The leader was asked at this time, and all that it knew then is known here.

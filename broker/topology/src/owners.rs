@@ -108,6 +108,11 @@ impl fmt::Display for Link<'_> {
 /// Decides whether a link with owners is in force. Must not block.
 pub trait Authorizer: Send + Sync + 'static {
     fn permits(&self, account: &str, owners: &Owners, link: Link<'_>) -> bool;
+
+    /// The alternate exchange that a policy gives to `exchange`, if its owner may forward to it.
+    fn alternate(&self, _account: &str, _exchange: &str) -> Option<Box<str>> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -60,7 +60,13 @@ pub(crate) async fn run(topology: Weak<Topology>) {
         let Some(topology) = topology.upgrade() else {
             return;
         };
-        if let Err(error) = topology.sweep().await {
+        let mut routed = topology.routed.subscribe();
+        if topology.waste().0.is_empty() {
+            drop(topology);
+            if routed.changed().await.is_err() {
+                return;
+            }
+        } else if let Err(error) = topology.sweep().await {
             tracing::debug!(account = &*topology.account, %error, "failed to remove obsolete topology records; will retry");
         }
     }

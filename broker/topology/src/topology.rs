@@ -3,6 +3,7 @@
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use mainstem_exchanges::Message;
@@ -20,6 +21,8 @@ use crate::{Refusal, STREAM, TopicChange, others};
 
 /// Changes that are on their way at once, of one account on one node.
 pub(crate) const CHANGES: u32 = 1_024;
+/// How long the lease lasts at least after [`Topology::refreshed`].
+const MARGIN: Duration = Duration::from_secs(1);
 
 pub struct Topology {
     pub(crate) account: Arc<str>,
@@ -117,7 +120,7 @@ impl Topology {
         &self,
         exchange: &str,
         message: &Message<'_>,
-        mut each: impl FnMut(&str),
+        each: impl FnMut(&str),
     ) -> Result<bool, Refusal> {
         if exchange.is_empty() {
             let names = message
@@ -130,9 +133,24 @@ impl Topology {
         if !self.lease.is_valid() {
             return Err(Refusal::Stale);
         }
+        self.route_without_lease(exchange, message, each)
+    }
+
+    /// Like [`route`](Self::route), for callers that do not acknowledge the message, or have checked [`is_current`](Self::is_current).
+    pub fn route_without_lease(
+        &self,
+        exchange: &str,
+        message: &Message<'_>,
+        each: impl FnMut(&str),
+    ) -> Result<bool, Refusal> {
+        if !self.lease.was_granted() {
+            return Err(Refusal::Stale);
+        }
         self.view
             .load()
-            .route(exchange, message, &mut each)
+            .route(exchange, message, each, |name| {
+                self.hub.authorizer.get()?.alternate(&self.account, name)
+            })
             .ok_or_else(|| Refusal::NoExchange(exchange.into()))
     }
 
@@ -158,7 +176,7 @@ impl Topology {
     pub async fn refreshed(&self) {
         let mut routed = self.routed.subscribe();
         // It lives as long as this.
-        let _ = routed.wait_for(|_| self.lease.is_valid()).await;
+        let _ = routed.wait_for(|_| self.lease.lasts(MARGIN)).await;
     }
 
     /// The exchange of that name, for those who only ask whether it is there.
@@ -197,6 +215,10 @@ impl Topology {
         self.promised
             .send_modify(|promised| *promised = (promised.0.max(seq), Instant::now()));
         let mut routed = self.routed.subscribe();
+        if self.lease.was_granted() {
+            // An idle node has no lease, but still routes messages that are not acknowledged.
+            let _ = tokio::time::timeout(MARGIN, routed.wait_for(|routed| *routed >= seq)).await;
+        }
         let is_routed = |routed: &u64| *routed >= seq || !self.lease.is_valid();
         loop {
             // A lease ends without a word.

@@ -62,11 +62,15 @@ impl View {
         exchange: &str,
         message: &Message<'_>,
         mut each: impl FnMut(&str),
+        fallback: impl Fn(&str) -> Option<Box<str>>,
     ) -> Option<bool> {
         let mut reaches_topic = false;
-        let numbers = self.exchanges.route_via(exchange, message, |number| {
-            reaches_topic |= number == topic::NUMBER
-        })?;
+        let numbers = self.exchanges.route_via(
+            exchange,
+            message,
+            |number| reaches_topic |= number == topic::NUMBER,
+            fallback,
+        )?;
         for number in numbers {
             if let Some(name) = self.queues.get(&number) {
                 each(name);

@@ -258,8 +258,7 @@ def verify():
                 expect_equal((method.exchange, method.routing_key), ("py.stored", "key"), "its way")
             channel.basic_ack(method.delivery_tag)
         channel.cancel()
-        # What a client had when the broker was killed may come later.
-        expect_equal((numbers.count(0), [number for number in numbers if number]), (1, list(range(1, 101))), "messages")
+        expect_equal(numbers, list(range(101)), "messages")
         expect_equal(take(channel, "py.late", 1), ["late"], "a message that was not due before")
 
 

@@ -55,6 +55,9 @@ def check(url, kind):
         # The first one waits for the worker to start.
         got = [result.get(timeout=3 * PATIENCE_S) for result in results]
         expect_equal(got, [2 * number for number in range(50)], "results")
+        # More waiting tasks than the worker's prefetch.
+        for _ in range(20):
+            now.apply_async(countdown=3600)
         began = time.time()
         expect(now.apply_async(countdown=1).get(timeout=PATIENCE_S) >= began + 1, "a task ran before its time")
         expect_equal(flaky.delay().get(timeout=PATIENCE_S), 2, "retries")

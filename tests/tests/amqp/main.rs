@@ -11,6 +11,7 @@ mod bench;
 #[allow(dead_code)] // it has more than these tests use
 #[path = "../common/mod.rs"]
 mod common;
+mod compatibility;
 mod frames;
 mod imported_users;
 mod logins;

@@ -143,7 +143,7 @@ const DEFINITIONS: &str = r#"{
     }],
     "queues": [
         { "name": "new", "vhost": "/", "durable": true, "auto_delete": false, "arguments": { "x-queue-type": "quorum" } },
-        { "name": "wrong", "vhost": "/", "durable": true, "auto_delete": false, "arguments": { "x-new": 1 } }
+        { "name": "wrong", "vhost": "/", "durable": true, "auto_delete": false, "arguments": { "x-expires": 0 } }
     ],
     "exchanges": [
         { "name": "shop", "vhost": "/", "type": "topic", "durable": true, "auto_delete": false, "internal": false, "arguments": {} }
@@ -164,7 +164,7 @@ async fn definitions_of_rabbitmq_come_and_go() -> Result<()> {
     );
     ensure!(!output.status.success(), "one queue can not be made");
     ensure!(
-        complained.contains("queue wrong: ") && complained.contains("unknown arg 'x-new'"),
+        complained.contains("queue wrong: ") && complained.contains("invalid arg 'x-expires'"),
         "{complained}"
     );
     ensure!(

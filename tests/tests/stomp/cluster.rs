@@ -234,7 +234,7 @@ async fn who_waits_while_the_lead_is_handed_over_gets_each_message_for_the_first
         bodies.iter().try_for_each(|body| client.put("/queue/q", body))?;
         for body in bodies {
             let message = client.message()?;
-            assert_eq!((&*message.body, message.header("redelivered")), (body, ""));
+            assert_eq!((&*message.body, message.header("redelivered")), (body, "false"));
             client.ask("ACK", &[("id", message.header("ack"))], "")?;
         }
     }

@@ -4,6 +4,7 @@
 mod arguments;
 mod clients;
 mod cluster;
+mod compatibility;
 mod connect;
 mod queues;
 mod selectors;

@@ -190,7 +190,7 @@ fn what_comes_after_a_quiet_time_comes_for_the_first_time() -> Result<()> {
     fill(&server, "/queue/q", 12)?;
     for body in bodies(1..=12) {
         let message = client.message()?;
-        assert_eq!((&message.body, message.header("redelivered")), (&body, ""));
+        assert_eq!((&message.body, message.header("redelivered")), (&body, "false"));
         client.send("ACK", &[("id", message.header("ack"))], "")?;
     }
     Ok(())

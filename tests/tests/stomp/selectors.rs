@@ -33,7 +33,7 @@ fn take(client: &mut Client, count: usize) -> Result<Vec<String>> {
     let one = |_| {
         let message = client.message()?;
         client.ask("ACK", &[("id", message.header("ack"))], "")?;
-        assert_eq!(message.header("redelivered"), "", "{message:?}");
+        assert_eq!(message.header("redelivered"), "false", "{message:?}");
         Ok(message.body)
     };
     (0..count).map(one).collect()

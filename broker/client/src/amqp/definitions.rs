@@ -1,12 +1,13 @@
 //! `mainstem definitions`: queues, exchanges, bindings and policies in the JSON of `rabbitmqctl export_definitions`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use mainstem_core::config::GLOBAL_ACCOUNT;
+use mainstem_queues::Arguments;
 use serde_json::{Value, json};
 
 use super::args::{Definitions, DefinitionsVerb};
@@ -46,19 +47,45 @@ impl Server {
 
     /// Makes all that can be made, and says what can not.
     async fn import(&self, definitions: &Value, account: Option<&str>, vhost: Option<&str>) -> Result<()> {
-        if definitions["permissions"].is_null() && KINDS.iter().all(|(kind, _)| definitions[kind].is_null()) {
+        if definitions["permissions"].is_null()
+            && definitions["vhosts"].is_null()
+            && KINDS.iter().all(|(kind, _)| definitions[kind].is_null())
+        {
             bail!("the file has no queues, exchanges, bindings or policies");
         }
         let (mut made, mut failed) = ([0_usize; KINDS.len()], 0);
         let is_selected = |item: &&Value| vhost.is_none_or(|only| only == vhost_of(item));
         let mut own_account = GLOBAL_ACCOUNT.to_owned();
+        let mut warnings = unsupported(definitions, vhost);
+        let named = items(definitions, "vhosts")
+            .iter()
+            .filter_map(|item| item["name"].as_str());
+        let used = KINDS
+            .iter()
+            .flat_map(|(kind, _)| items(definitions, kind))
+            .map(vhost_of);
+        let vhosts: BTreeSet<&str> = named
+            .chain(used)
+            .filter(|name| vhost.is_none_or(|only| only == *name))
+            .collect();
+        for name in vhosts
+            .into_iter()
+            .filter(|name| account.is_none() && ![DEFAULT_VHOST, GLOBAL_ACCOUNT].contains(name))
+        {
+            if let Err(error) = self.ask_amqp("VHOST.ADD", Some(name), json!({})).await {
+                warnings.push(format!("virtual host {name:?} was not created: {error:#}"));
+            }
+        }
         for ((kind, verb), made) in KINDS.iter().zip(&mut made) {
             for item in items(definitions, kind).iter().filter(is_selected) {
                 if is_predeclared(kind, item) {
                     continue;
                 }
                 let account = account_of(item, account);
-                match self.ask_amqp(verb, account, item.clone()).await {
+                match self
+                    .ask_amqp(verb, account, supported(kind, item, &mut warnings))
+                    .await
+                {
                     Ok(answer) => {
                         *made += 1;
                         if let (None, Some(name)) = (account, answer["queues"][0]["account"].as_str()) {
@@ -73,13 +100,6 @@ impl Server {
             }
         }
         let [policies, exchanges, queues, bindings] = made;
-        let parameters = items(definitions, "parameters").iter().filter(is_selected);
-        let mut warnings: Vec<String> = parameters
-            .map(|item| {
-                let [component, name] = ["component", "name"].map(|field| tame::cell(&item[field]));
-                format!("{component} {name} is not supported and was skipped")
-            })
-            .collect();
         let accounts: BTreeMap<&str, &str> = ["permissions", "queues", "exchanges"]
             .into_iter()
             .flat_map(|kind| items(definitions, kind))
@@ -153,6 +173,68 @@ impl Server {
             "bindings": bindings.collect::<Vec<_>>(),
         }))
     }
+}
+
+/// Warnings for the settings that have no counterpart.
+fn unsupported(definitions: &Value, only: Option<&str>) -> Vec<String> {
+    let mut skipped = Vec::new();
+    for item in items(definitions, "parameters")
+        .iter()
+        .filter(|item| only.is_none_or(|only| only == vhost_of(item)))
+    {
+        skipped.push(
+            ["component", "name"]
+                .map(|field| tame::cell(&item[field]))
+                .join(" "),
+        );
+    }
+    for item in items(definitions, "global_parameters") {
+        if !matches!(
+            item["name"].as_str(),
+            Some("cluster_name" | "cluster_tags" | "internal_cluster_id")
+        ) {
+            skipped.push(format!("global parameter {}", tame::cell(&item["name"])));
+        }
+    }
+    for item in items(definitions, "vhosts")
+        .iter()
+        .filter(|item| only.is_none_or(|only| item["name"] == only))
+    {
+        let name = tame::cell(&item["name"]);
+        if ![Value::Null, json!([]), json!({})].contains(&item["limits"]) {
+            skipped.push(format!("virtual host {name}: the setting limits"));
+        }
+        if [item, &item["metadata"]]
+            .iter()
+            .any(|of| matches!(of["default_queue_type"].as_str(), Some("quorum" | "stream")))
+        {
+            skipped.push(format!("virtual host {name}: the setting default_queue_type"));
+        }
+    }
+    skipped
+        .into_iter()
+        .map(|what| format!("{what} is not supported and was skipped"))
+        .collect()
+}
+
+/// The item without unknown queue arguments. Warns of those, and of policy keys that have no effect.
+fn supported(kind: &str, item: &Value, warnings: &mut Vec<String>) -> Value {
+    let mut warn = |name: &str| warnings.push(format!("{}: {name:?} has no effect", describe(kind, item)));
+    let keys = item["definition"]
+        .as_object()
+        .into_iter()
+        .flat_map(|definition| definition.keys());
+    keys.filter(|key| key.starts_with("federation-"))
+        .for_each(|key| warn(key));
+    let mut item = item.clone();
+    if let ("queues", Some(Value::Object(arguments))) = (kind, item.get_mut("arguments")) {
+        arguments
+            .keys()
+            .filter(|name| !Arguments::is_known(name))
+            .for_each(|name| warn(name));
+        arguments.retain(|name, _| Arguments::is_known(name));
+    }
+    item
 }
 
 fn read(file: Option<&Path>) -> Result<String> {

@@ -1,15 +1,14 @@
 //! What all connections of the front share, on every worker.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
-use mainstem_core::account::AccountId;
 use mainstem_core::auth::Access;
 use mainstem_front::Open;
+use mainstem_streams::Guest;
 use wire_stomp::Limits;
 
 use crate::config::StompConfig;
@@ -28,8 +27,8 @@ pub struct Front {
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
-    /// On a node without streams, the accounts that have some on other nodes.
-    pub(crate) stored_elsewhere: ArcSwap<HashSet<AccountId>>,
+    /// Set on a cluster node without streams.
+    pub guest: ArcSwapOption<Guest>,
 }
 
 /// Rare events since the start.
@@ -57,22 +56,13 @@ impl Front {
             access,
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
-            stored_elsewhere: ArcSwap::default(),
+            guest: ArcSwapOption::empty(),
         }
     }
 
     /// There are streams now; `None`: not any more, and there are no queues.
     pub fn set_store(&self, store: Option<Arc<Store>>) {
         self.store.store(store);
-    }
-
-    /// This node has no streams but the account does, so it cannot confirm the account's messages.
-    pub fn note_remote_stream(&self, account: &str) {
-        let id = self.node.accounts.get_or_create(account).id;
-        if !self.stored_elsewhere.load().contains(&id) {
-            self.stored_elsewhere
-                .rcu(|known| known.iter().copied().chain([id]).collect::<HashSet<_>>());
-        }
     }
 
     pub(crate) fn store(&self) -> Option<Arc<Store>> {

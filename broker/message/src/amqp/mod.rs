@@ -178,7 +178,7 @@ fn from_lines(block: &[u8]) -> Vec<u8> {
         );
     }
     let mut properties = Properties::default();
-    let fields: Vec<_> = headers
+    let mut fields: Vec<_> = headers
         .iter()
         .filter(|&header| !set_property(&mut properties, header))
         .cloned()
@@ -186,6 +186,9 @@ fn from_lines(block: &[u8]) -> Vec<u8> {
     properties.message_id = properties
         .message_id
         .or_else(|| short(table::message_id(&headers)?));
+    fields.retain(|field| {
+        !field.is(table::STOMP_MESSAGE_ID) || properties.message_id.is_none_or(|id| *id.0 != *field.value)
+    });
     with_headers(properties, &fields)
 }
 
@@ -204,7 +207,7 @@ fn set_property<'a>(properties: &mut Properties<'a>, header: &'a Header<'_>) -> 
         b"timestamp" => fill(&mut properties.timestamp, header.number()),
         b"persistent" => fill(
             &mut properties.delivery_mode,
-            Some(1 + u8::from(*header.value == *b"true")),
+            Some(1 + u8::from(header.value.eq_ignore_ascii_case(b"true"))),
         ),
         _ => strings(properties)
             .into_iter()

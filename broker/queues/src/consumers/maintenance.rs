@@ -19,6 +19,8 @@ pub struct Maintenance {
     /// Connections with readers or unconfirmed acknowledgements. A timer task runs while there are any.
     watched: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
     deferred: RefCell<Vec<(u64, Task)>>,
+    /// Connections to pump when their socket has taken more.
+    pub(super) blocked: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +116,7 @@ async fn tick<H: Host>(local: Rc<Local<H>>) {
         for conn in conns {
             if !local.pair(conn).is_some_and(|pair| follow_leaders(&pair)) {
                 watched.borrow_mut().remove(&conn);
+                H::maintenance(&local.own).blocked.borrow_mut().remove(&conn);
             }
         }
         local.worker.finish_batch();
@@ -126,9 +129,12 @@ fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
     let Some(store) = H::store(&local.front) else {
         return true;
     };
-    let mut needs_pump = false;
+    let (mut needs_pump, mut overdue) = (false, None);
     connection.session.borrow_mut().demands(|number, reader, demand| {
         needs_pump |= reader.follow(&store.streams);
+        if let Some(timeout) = reader.timed_out(&store.streams) {
+            overdue = Some(Event::TimedOut(number, timeout));
+        }
         if matches!(demand, Demand::UpTo(_)) && reader.is_of_deleted(&store.streams) {
             defer(local, conn.id(), Task::Restore(number));
         }
@@ -143,6 +149,9 @@ fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
         Some(frame) => H::notify(connection, conn, Event::Unconfirmed(frame)),
         None if needs_pump => pump(connection, conn),
         None => {}
+    }
+    if let Some(event) = overdue {
+        H::notify(connection, conn, event);
     }
     H::notify(connection, conn, Event::Tick);
     with_readers(connection, |readers| {

@@ -12,6 +12,8 @@ use crate::unconfirmed::Unconfirmed;
 pub struct Readers<R> {
     pub(super) all: BTreeMap<u32, R>,
     pub(super) last: u32,
+    /// Bytes buffered for the client at the last pump, and delivered since.
+    pub(super) buffered: usize,
     pub(super) unconfirmed: Unconfirmed,
 }
 
@@ -20,6 +22,7 @@ impl<R> Default for Readers<R> {
         Self {
             all: BTreeMap::new(),
             last: 0,
+            buffered: 0,
             unconfirmed: Unconfirmed::default(),
         }
     }
@@ -55,21 +58,21 @@ impl<R: AsMut<Reader>> Readers<R> {
         frame: Option<u64>,
     ) -> Option<usize> {
         let reader = self.all.get_mut(&reader)?.as_mut();
-        let last = reader.remove(message);
+        let last = reader.remove(message)?;
         let earlier = if is_cumulative {
             reader.remove_up_to(message)
         } else {
             Vec::new()
         };
-        let count = earlier.len() + usize::from(last.is_some());
+        let count = earlier.len() + 1;
         // In a stream queue, an acknowledgement only makes room.
         let frame = frame.filter(|_| !reader.is_of_log());
-        for held in earlier.into_iter().chain(last) {
+        for held in earlier.into_iter().chain([last]) {
             match frame {
                 Some(frame) => self.unconfirmed.say(streams, reader, (held, kind.clone()), frame),
                 None => reader.say(streams, held, kind.clone(), None),
             }
         }
-        (count > 0).then(|| frame.map_or(0, |_| count))
+        Some(frame.map_or(0, |_| count))
     }
 }

@@ -124,7 +124,7 @@ impl Bindings {
             keys: &[&key],
             properties: &properties.unwrap_or_default(),
         };
-        let routed = topology.route(topics::EXCHANGE, &message, |name| {
+        let routed = topology.route_without_lease(topics::EXCHANGE, &message, |name| {
             if let Ok(queue) = streams.find(&self.account, &names::stream_of(name)) {
                 each(streams, queue, &key);
             }

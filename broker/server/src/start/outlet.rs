@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_nats::jetstream::JetStream;
+use front_nats::jetstream::{Enabled, JetStream};
 use mainstem_core::Node;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
@@ -105,6 +105,12 @@ impl Outlet for Fronts {
     }
 
     fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        if config.is_some() && &**stream.name() == mainstem_queues::VHOST_STREAM {
+            // Queue consumers reach a leader on another node through the account's JetStream subjects.
+            let account = self.node.accounts.get_or_create(stream.account());
+            self.jetstream
+                .tap_accounts(&Enabled::Only([account.name.clone()].into()));
+        }
         self.queues.stream_changed(stream, config.map(Arc::as_ref));
         self.router.stream_changed(stream, config);
         self.topics.stream_changed(stream, config);

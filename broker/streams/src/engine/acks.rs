@@ -57,10 +57,18 @@ impl Engine {
                     self.acknowledge(key, ack.stream_seq, ack.reply);
                 }
             }
-            AckKind::Next(request) => {
+            AckKind::Next(mut request) => {
+                request.asker = ack.asker;
                 self.acknowledge(key, ack.stream_seq, None);
                 self.pull_of(key, request);
             }
+        }
+        let owners = self
+            .consumers
+            .get(&key)
+            .and_then(|consumer| consumer.owners.as_ref());
+        if owners.is_some_and(|owners| owners.awaits_claims()) {
+            self.make_ready(key);
         }
         self.arm(key);
     }
@@ -198,7 +206,7 @@ impl Engine {
     }
 
     /// The client is still at work.
-    fn extend(&mut self, key: Key, seq: u64) {
+    pub(super) fn extend(&mut self, key: Key, seq: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };
@@ -210,7 +218,7 @@ impl Engine {
     }
 
     /// A message comes again after `delay_ns` from now, whoever leads then.
-    fn put_off(&mut self, key: Key, seq: u64, delay_ns: u64) {
+    pub(super) fn put_off(&mut self, key: Key, seq: u64, delay_ns: u64) {
         let wall_ns = self.parts.clock.wall_ns();
         if let Some(consumer) = self.consumers.get_mut(&key) {
             let deadline_ns = self.now_ns.saturating_add(delay_ns);

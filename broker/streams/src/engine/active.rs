@@ -287,6 +287,10 @@ fn restore_pending(consumer: &mut Consumer, state: &ConsumerState, now_ns: u64, 
             count,
             now_ns.saturating_add(left_ns),
         );
+        if pending.count == 0 {
+            // No client is known to have had it, so it must not run into the delivery limit.
+            consumer.pending.queue(pending.stream_seq);
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use mainstem_storage::StorageError;
 use super::consumer::Consumer;
 use super::picks::{Pick, count_all};
 use crate::letters::{Cause, QueuePolicy};
-use crate::machine::View;
+use crate::machine::{Padding, View};
 use crate::types::{Ack, AckKind};
 
 /// Dead messages that wait until they are safe elsewhere, at most. While there are so many, the next ones stay in line.
@@ -23,6 +23,11 @@ const LOOKS: usize = 256;
 
 /// A message is not too old for somebody who waits for it when it comes: the way through the log takes some time.
 const AT_ONCE_NS: u64 = 50_000_000;
+/// How long the commit and delivery of a message may take without expiring it, if a consumer had room when it was published.
+const COMMIT_NS: u64 = 5_000_000_000;
+/// A reader with such a window asks again as soon as its request is filled, and is waited for this long.
+const WIDE_WINDOW: u64 = 128;
+const REFILL_NS: u64 = 500_000_000;
 
 /// What is known of one consumer's dead messages.
 #[derive(Debug, Default)]
@@ -39,6 +44,11 @@ pub(super) struct Dead {
     /// When the first message in line dies, on the steady clock.
     dies_ns: Option<u64>,
     weights: Weights,
+    pub(super) padding: Padding,
+    /// Since when consumers have had room without interruption, on the wall clock.
+    demand_since_ns: u64,
+    /// The last request had a wide window.
+    expects_refill: bool,
     /// Until then the queue is in use, and whether that may go on.
     pub(super) used: (u64, bool),
     /// How many died since that was asked, and of what.
@@ -134,7 +144,9 @@ impl Dead {
 
     /// A message is out of line, of which `size` was not known before.
     pub(super) fn left(&mut self, seq: u64, size: Option<u32>) {
-        let size = size.or_else(|| self.weights.of.get(&seq).map(|(size, _)| *size));
+        let size = size
+            .map(|size| self.padding.weight(seq, size))
+            .or_else(|| self.weights.of.get(&seq).map(|(size, _)| *size));
         if let Some(size) = size.filter(|_| self.policy.max_bytes.is_some()) {
             self.weights.set(seq, size, true);
         }
@@ -206,11 +218,6 @@ impl Excess {
     }
 }
 
-fn is_too_old(timestamp_ns: u64, life_ns: u64, wall_ns: u64, is_awaited: bool) -> bool {
-    let least_ns = if is_awaited { AT_ONCE_NS } else { 0 };
-    wall_ns.saturating_sub(timestamp_ns) >= life_ns.max(least_ns)
-}
-
 /// Takes dead messages out of line, from the first one on.
 pub(super) fn look(
     view: &mut View,
@@ -219,7 +226,15 @@ pub(super) fn look(
 ) -> Result<Head, StorageError> {
     let ready = count_all(view, consumer)? + consumer.pending.queued() as u64;
     let wanted = consumer.waiting.wanted(ready);
-    let bytes = view.stream(consumer.key.0).map_or(0, |stream| stream.bytes);
+    let limits_bytes = consumer
+        .dead
+        .as_ref()
+        .is_some_and(|dead| dead.policy.max_bytes.is_some());
+    let bytes = if limits_bytes {
+        view.weight(consumer.key.0)?
+    } else {
+        0
+    };
     let awaits_claims = consumer.awaits_claims();
     let Some(dead) = &mut consumer.dead else {
         return Ok(Head::Alive);
@@ -228,6 +243,7 @@ pub(super) fn look(
     dead.dies_ns = None;
     for _ in 0..LOOKS {
         let first = first_in_line(view, consumer)?;
+        let grace_ns = first.map_or(0, |pick| consumer.grace_ns(&pick, wall_ns));
         let Some(dead) = &mut consumer.dead else { break };
         let Some(pick) = first else {
             dead.life = None;
@@ -240,12 +256,12 @@ pub(super) fn look(
             _ => return Ok(Head::Unread(pick)),
         };
         let life_ns = own_life_ns.into_iter().chain(policy.max_age_ns).min();
-        let is_old =
-            life_ns.is_some_and(|life_ns| is_too_old(position.timestamp_ns, life_ns, wall_ns, wanted > 0));
+        let is_old = life_ns
+            .is_some_and(|life_ns| wall_ns.saturating_sub(position.timestamp_ns) >= life_ns.max(grace_ns));
         if !is_old && !excess.is_any() {
             dead.dies_ns = life_ns.map(|life_ns| {
                 let dies_ns = position.timestamp_ns.saturating_add(life_ns);
-                now_ns + dies_ns.saturating_sub(wall_ns).max(1)
+                now_ns + dies_ns.checked_sub(wall_ns).unwrap_or(AT_ONCE_NS).max(1)
             });
             return Ok(Head::Alive);
         }
@@ -255,7 +271,9 @@ pub(super) fn look(
             return Ok(if is_old { Head::Stuck } else { Head::Alive });
         }
         excess.msgs = excess.msgs.saturating_sub(1);
-        excess.bytes = excess.bytes.saturating_sub(position.size.into());
+        excess.bytes = excess
+            .bytes
+            .saturating_sub(dead.padding.weight(position.seq, position.size).into());
         let cause = if is_old { Cause::Expired } else { Cause::TooMany };
         consumer.let_die(&pick, cause, (now_ns, wall_ns));
     }
@@ -298,7 +316,42 @@ impl Consumer {
 
     /// Whether the message is too old to be delivered, as it says itself.
     pub(super) fn is_too_old(&self, pick: &Pick, life_ns: Option<u64>, wall_ns: u64) -> bool {
-        life_ns.is_some_and(|life_ns| is_too_old(pick.position.timestamp_ns, life_ns, wall_ns, true))
+        life_ns.is_some_and(|life_ns| {
+            wall_ns.saturating_sub(pick.position.timestamp_ns) >= life_ns.max(self.grace_ns(pick, wall_ns))
+        })
+    }
+
+    fn has_demand(&self, wall_ns: u64) -> bool {
+        !self.waiting.is_empty()
+            || self
+                .dead
+                .as_ref()
+                .is_some_and(|dead| dead.expects_refill && wall_ns < self.activity.delivered_ns + REFILL_NS)
+    }
+
+    /// Call it before a request with this window is admitted.
+    pub(super) fn note_demand(&mut self, room: u64, wall_ns: u64) {
+        let is_new = !self.has_demand(wall_ns);
+        if let Some(dead) = &mut self.dead {
+            dead.expects_refill = room >= WIDE_WINDOW;
+            if is_new {
+                dead.demand_since_ns = wall_ns;
+            }
+        }
+    }
+
+    /// The age below which a message does not expire, because only the broker has delayed its first delivery.
+    fn grace_ns(&self, pick: &Pick, wall_ns: u64) -> u64 {
+        let was_awaited = self
+            .dead
+            .as_ref()
+            .is_some_and(|dead| dead.demand_since_ns <= pick.position.timestamp_ns + AT_ONCE_NS);
+        match was_awaited && pick.count == 1 && self.has_demand(wall_ns) {
+            false => 0,
+            // The waiting readers may not want it.
+            true if self.is_selected() => AT_ONCE_NS,
+            true => COMMIT_NS,
+        }
     }
 
     /// Nobody gets a message any more that was in line.

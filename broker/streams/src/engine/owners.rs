@@ -3,7 +3,7 @@
 //!
 //! Nothing of this is stored. Behind a change of the leader those that are still at work say so, and the rest comes back.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
@@ -54,6 +54,8 @@ pub(super) struct Owners {
     /// What each has, in the order in which it was sent: the consumer's sequence and the stream's.
     held: HashMap<Bytes, BTreeSet<(u64, u64)>, FixedState>,
     of: HashMap<u64, Owner, FixedState>,
+    /// Those in `held` that are no longer consumers.
+    withdrawn: HashSet<Bytes, FixedState>,
     /// Deliveries that nobody may have got, with their times.
     unheard: VecDeque<(u64, u64)>,
     /// When it is looked next whether they listen.
@@ -118,6 +120,7 @@ impl Owners {
             held.remove(&(owner.consumer_seq, seq));
             if held.is_empty() {
                 self.held.remove(&owner.inbox);
+                self.withdrawn.remove(&owner.inbox);
             }
         }
     }
@@ -137,9 +140,29 @@ impl Owners {
         })
     }
 
-    /// Those who have messages.
+    /// The consumers that have messages.
     pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
-        self.held.keys()
+        self.held.keys().filter(|inbox| !self.withdrawn.contains(*inbox))
+    }
+
+    /// Returns the messages that were sent after the delivery `seen`, and so reach no client.
+    fn withdraw(&mut self, inbox: &Bytes, seen: u64) -> Vec<u64> {
+        let Some(held) = self.held.get(inbox) else {
+            return Vec::new();
+        };
+        self.withdrawn.insert(inbox.clone());
+        let later = held
+            .iter()
+            .rev()
+            .take_while(|(consumer_seq, _)| *consumer_seq > seen);
+        later
+            .map(|&(_, seq)| seq)
+            .filter(|seq| self.of.get(seq).is_some_and(|owner| !owner.is_heard))
+            .collect()
+    }
+
+    pub(super) fn look_now(&mut self) {
+        self.look_ns = 0;
     }
 
     /// Who listens there has messages.
@@ -202,6 +225,7 @@ impl Owners {
             self.of.remove(&seq);
             abandoned.push(seq);
         }
+        self.withdrawn.retain(|inbox| self.held.contains_key(inbox));
         abandoned.extend(self.unheard(now_ns));
         if self.claims_end_ns.take_if(|end_ns| *end_ns <= now_ns).is_some() {
             abandoned.extend(pending.sequences().filter(|&seq| !self.has_owner(seq)));
@@ -229,6 +253,30 @@ fn is_below(subject: &[u8], inbox: &[u8]) -> bool {
 }
 
 impl Engine {
+    /// A reader has stopped consuming. It keeps what it had received up to the delivery `seen`.
+    pub(super) fn withdraw(&mut self, key: Key, inbox: &Bytes, seen: u64) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        let Some(owners) = &mut consumer.owners else {
+            return;
+        };
+        consumer
+            .waiting
+            .requests
+            .retain(|request| request.to.subject != *inbox);
+        if let Some(single) = &mut consumer.single {
+            single.withdraw(inbox);
+        }
+        for seq in owners.withdraw(inbox, seen) {
+            self.uncount(key, seq);
+            self.put_off(key, seq, 0);
+            self.again(key, seq);
+        }
+        self.look_for_active(key);
+        self.make_ready(key);
+    }
+
     /// Takes back what belongs to those who are gone.
     pub(super) fn look_for_owners(&mut self, key: Key) {
         let (now_ns, consumers) = (self.now_ns, self.consumers.len() as u64);
@@ -279,9 +327,18 @@ impl Engine {
     pub(super) fn is_anothers(&self, key: Key, ack: &Ack) -> bool {
         let is_anothers = || {
             let consumer = self.consumers.get(&key)?;
-            let Owner { inbox, .. } = consumer.owners.as_ref()?.of.get(&ack.stream_seq)?;
+            let Owner {
+                inbox,
+                is_heard,
+                took_ns,
+                ..
+            } = consumer.owners.as_ref()?.of.get(&ack.stream_seq)?;
             let unacked = consumer.pending.get(ack.stream_seq)?;
             Some(match &ack.reply {
+                // The other client has long had it, so no delivery can follow the confirmation.
+                Some(_) if ack.kind == AckKind::Ack && *is_heard && took_ns + CLAIMS_NS <= self.now_ns => {
+                    false
+                }
                 Some(reply) => !is_below(reply, inbox),
                 None => unacked.count != ack.delivered,
             })
@@ -306,7 +363,14 @@ impl Engine {
                 single.has_some(inbox, self.parts.outlet.urgency(inbox));
             }
         }
+        let is_renewal = owners
+            .of
+            .get(&ack.stream_seq)
+            .is_some_and(|owner| owner.is_heard && owner.inbox == *inbox);
         owners.heard(ack.stream_seq, inbox);
+        if is_renewal {
+            self.extend(key, ack.stream_seq);
+        }
         true
     }
 }

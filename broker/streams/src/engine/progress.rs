@@ -99,7 +99,12 @@ impl Engine {
         // A stream that is about to leave waits for the last words of its consumers.
         let urgent = |key: &Key| {
             let consumer = self.consumers.get(key);
-            self.leaving.contains(&key.0) || consumer.is_some_and(|consumer| consumer.news.is_urgent())
+            self.leaving.contains(&key.0)
+                || consumer.is_some_and(|consumer| {
+                    // A delivery makes room in a queue that rejects publishes.
+                    consumer.news.is_urgent()
+                        || (consumer.owners.is_some() && consumer.handle.stream().refuses_new())
+                })
         };
         if self.proposal.is_some() || self.dirty.is_empty() {
             return false;

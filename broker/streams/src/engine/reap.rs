@@ -15,7 +15,7 @@ use super::ranks::Ranks;
 use super::reading::{Entries, Unread};
 use super::slice::{Held, load};
 use crate::letters::{Cause, DeadLetter, DeadLetters};
-use crate::machine::{Missed, View};
+use crate::machine::{Missed, Padding, View};
 use crate::outlet::Outlet;
 use crate::types::Ack;
 use crate::unpack::{Found, Unpacked, find};
@@ -47,6 +47,7 @@ impl Engine {
         let policy = policy.unwrap_or_default();
         let dead = consumer.dead.get_or_insert_with(|| Dead::of_policy(policy));
         dead.policy = policy;
+        dead.padding = config.as_deref().map(Padding::of).unwrap_or_default();
         dead.used = (self.now_ns, false);
         let ranks = config.and_then(|config| Ranks::of_stream(&*self.parts.outlet, &config));
         match (&mut consumer.ranks, ranks) {
@@ -63,6 +64,13 @@ impl Engine {
             consumer.pending.sequences().try_for_each(|seq| {
                 let size = view.position(key.0, seq)?.map(|position| position.size);
                 dead.left(seq, size);
+                if consumer
+                    .pending
+                    .get(seq)
+                    .is_some_and(|unacked| unacked.is_queued())
+                {
+                    dead.came_back(seq);
+                }
                 Ok::<_, StorageError>(())
             })
         });

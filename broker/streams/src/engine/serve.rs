@@ -47,7 +47,8 @@ impl Engine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
         };
-        if consumer.is_reading || consumer.pace.not_before_ns > self.now_ns {
+        // What a former leader's clients do not claim goes before newer messages.
+        if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
         }
         let outlet = &self.parts.outlet;
@@ -57,7 +58,7 @@ impl Engine {
                 if was_active && !outlet.has_interest(&push.to.account, &push.to.subject) {
                     push.looked(false, self.now_ns, consumers);
                 }
-                push.may_deliver() && push.authorize(&**outlet, &consumer.handle, consumer.config.owner())
+                push.may_deliver() && push.authorize(&**outlet, &consumer.handle, &consumer.config)
             }
             None => {
                 // The others are asked for when it is their turn, or when the timer is.

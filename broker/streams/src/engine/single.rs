@@ -26,7 +26,7 @@ impl Single {
     /// Takes a request in. Gives it back if its sender is the one that reads. `awaits_claims`: whoever read when another node led may
     /// still have something.
     pub(super) fn admit(&mut self, request: Waiting, awaits_claims: bool) -> Option<Waiting> {
-        if self.active.is_none() && !awaits_claims {
+        if self.active.is_none() && self.standby.is_empty() && !awaits_claims {
             self.active = Some((request.to.subject.clone(), request.urgency));
         }
         if self.is_active(&request) && !self.is_outdone() {
@@ -34,6 +34,12 @@ impl Single {
         }
         self.stand_by(request);
         None
+    }
+
+    pub(super) fn withdraw(&mut self, inbox: &Bytes) {
+        self.standby.retain(|request| request.to.subject != *inbox);
+        self.active.take_if(|(active, _)| active == inbox);
+        self.look_ns = 0;
     }
 
     fn stand_by(&mut self, request: Waiting) {
@@ -131,6 +137,9 @@ impl Engine {
         let next = single.next(listens);
         if let Some(request) = next {
             consumer.waiting.push(request);
+            // Its predecessor's messages go first.
+            consumer.owners.iter_mut().for_each(|owners| owners.look_now());
+            self.look_for_owners(key);
             self.make_ready(key);
         }
     }
@@ -151,10 +160,12 @@ mod tests {
                 subject: Bytes::from_static(inbox.as_bytes()),
             },
             urgency,
+            asker: bytes::Bytes::new(),
             selector: None,
             left: 1,
             bytes_left: None,
             delivered: 0,
+            burst_bytes: 0,
             no_wait: false,
             expires_ns: None,
             heartbeat_ns: 0,

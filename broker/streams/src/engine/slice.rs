@@ -18,6 +18,8 @@ use crate::unpack::{Found, Unpacked, find};
 const OVERHEAD_BYTES: u64 = 64;
 /// A slice ends once it has decompressed this much: its size was estimated from compressed bytes.
 const UNPACKED_BYTES: usize = 1 << 20;
+/// A queue reader's request ends after this much. It asks again when its client has caught up.
+const BURST_BYTES: usize = 2 << 20;
 
 /// Delivers the picks to those who wait. Those that are neither in RAM nor among what was `read` stay for the next turn.
 pub(super) fn hand_out(
@@ -270,7 +272,10 @@ impl<'a> Slice<'a> {
             return false;
         }
         consumer.note(pick, self.now_ns, self.wall_ns);
-        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front()) {
+        if let (Some(owners), Some(request)) = (&mut consumer.owners, consumer.waiting.requests.front_mut()) {
+            if request.window.is_some() {
+                request.burst_bytes += delivery.headers.len() + delivery.payload.len();
+            }
             let seqs = (pick.position.seq, consumer.delivered.consumer);
             owners.took(seqs, &request.to.subject, self.now_ns);
         }
@@ -279,9 +284,13 @@ impl<'a> Slice<'a> {
             .waiting
             .requests
             .front()
-            .filter(|request| request.left == 0)
+            .filter(|request| request.left == 0 || request.burst_bytes >= BURST_BYTES)
         {
-            let status = request.completed();
+            let status = if request.left == 0 {
+                request.completed()
+            } else {
+                Some(request.timeout())
+            };
             self.end_request(consumer, status.as_ref());
             *given = 0;
         }

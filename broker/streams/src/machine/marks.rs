@@ -7,7 +7,6 @@ use mainstem_storage::StorageError;
 use super::context::Context;
 use super::depart::Leaving;
 use super::publish::{Message, Place};
-use super::remove::limit;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
@@ -32,8 +31,8 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
         }
         publish.conditions.link = None;
-        let size = Message::of(&publish.record).map_or(0, |message| message.size(self.config.storage));
-        let outcome = match size > limit(self.config.max_bytes) {
+        let size = Message::of(&publish.record).map_or(0, |message| self.size_of(&message));
+        let outcome = match size > self.byte_limit() || self.exceeds_ready_bytes(size) {
             true => Outcome::Refused(Error::MessageTooLarge),
             false => self.publish(cx, place, &publish)?,
         };

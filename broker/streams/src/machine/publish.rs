@@ -8,7 +8,7 @@ use super::context::Context;
 use super::remove::limit;
 use super::stream::StreamState;
 use super::subjects::Pushed;
-use super::{MAX_SEQ, Position};
+use super::{MAX_SEQ, Padding, Position};
 use crate::command::{Conditions, Outcome, Publish, Rollup};
 use crate::config::{Discard, Retention, Storage};
 use crate::error::{Error, StoreRefusal};
@@ -78,6 +78,14 @@ impl<'a> Message<'a> {
 }
 
 impl StreamState {
+    /// The bytes accounted for the next message.
+    pub(super) fn size_of(&self, message: &Message<'_>) -> u64 {
+        let padding = Padding::of(&self.config).bytes(self.last_seq + 1) * u64::from(message.count);
+        message
+            .size(self.config.storage)
+            .max(message.body_len as u64 + padding)
+    }
+
     /// Stores a message, if all conditions hold.
     pub(super) fn publish(
         &mut self,
@@ -112,7 +120,7 @@ impl StreamState {
             return self.pass_over(cx, place, &message, conditions);
         }
         if self.config.discard == Discard::New
-            && let Some(refusal) = self.check_room(cx, &message, conditions)?
+            && let Some(refusal) = self.check_room(cx, place, &message, conditions)?
         {
             return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
         }
@@ -216,6 +224,7 @@ impl StreamState {
     fn check_room(
         &mut self,
         cx: &mut Context,
+        place: Place,
         message: &Message<'_>,
         conditions: &Conditions<'_>,
     ) -> Result<Option<StoreRefusal>, StorageError> {
@@ -232,7 +241,7 @@ impl StreamState {
         if self.msgs >= limit(self.config.max_msgs) && replaced.is_none() {
             return Ok(Some(StoreRefusal::MaxMsgs));
         }
-        let size = message.size(self.config.storage);
+        let size = self.size_of(message);
         if self.bytes + size > limit(self.config.max_bytes) {
             let freed = match replaced {
                 Some((_, first, last)) if first == last.seq => u64::from(last.size),
@@ -245,7 +254,7 @@ impl StreamState {
                 return Ok(Some(StoreRefusal::MaxBytes));
             }
         }
-        Ok(None)
+        self.check_ready(&cx.rows, size, place.timestamp_ns)
     }
 
     /// Appends, and removes what is too much then. Returns its last sequence.
@@ -277,7 +286,7 @@ impl StreamState {
         message: &Message<'_>,
     ) -> Result<Pushed, StorageError> {
         let count = u64::from(message.count);
-        let size = u32::try_from(message.size(self.config.storage) / count).unwrap_or(u32::MAX);
+        let size = u32::try_from(self.size_of(message) / count).unwrap_or(u32::MAX);
         let first = self.last_seq + 1;
         let seq = self.last_seq + count;
         let position = Position {

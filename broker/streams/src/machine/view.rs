@@ -212,6 +212,12 @@ impl View {
         }
     }
 
+    /// What a queue's messages count towards its byte limit.
+    pub(crate) fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
+        self.parts(id)
+            .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
+    }
+
     /// Messages at or after `from` that match, exactly.
     pub fn count_from(&mut self, id: StreamId, filters: &Filters, from: u64) -> Result<u64, StorageError> {
         if let Some(count) = self.count_near(id, filters, from)? {

@@ -92,7 +92,12 @@ impl Follower {
         let mut queues = Vec::new();
         let is_there = self
             .view
-            .route(exchange, &message, |queue| queues.push(queue.to_owned()))
+            .route(
+                exchange,
+                &message,
+                |queue| queues.push(queue.to_owned()),
+                |_| None,
+            )
             .is_some();
         is_there.then_some(queues)
     }

@@ -51,6 +51,7 @@ impl desk::Clerk for Clerk {
         "POLICY.LIST",
         "POLICY.SET",
         "POLICY.REMOVE",
+        "VHOST.ADD",
     ];
     const ASKS_ALL: bool = false;
     /// Nodes that can not be reached hold up changes of exchanges for a while.
@@ -60,6 +61,8 @@ impl desk::Clerk for Clerk {
     fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
         match verb.split_once('.') {
             Some((_, "LIST")) => true,
+            // It has no effect on a broker with users.
+            Some(("VHOST", _)) => true,
             Some(("QUEUE", _)) => queues::permits(principal, verb, body).unwrap_or(true),
             Some(("EXCHANGE" | "BINDING", _)) => exchanges::permits(principal, verb, body).unwrap_or(true),
             _ => permissions::change_policies(principal).is_ok(),
@@ -71,8 +74,28 @@ impl desk::Clerk for Clerk {
         let Some(store) = front.store() else {
             return Some(Err(Refusal::no_queues().to_string()));
         };
-        let account = desk::read(&asked.body)
-            .and_then(|scope: Scope| desk.scope(asked.account, scope.account.as_deref()));
+        let wanted = match desk::read::<Scope>(&asked.body) {
+            Ok(scope) => scope.account,
+            Err(problem) => return Some(Err(problem)),
+        };
+        if asked.verb == "VHOST.ADD" {
+            let name = wanted.unwrap_or_default();
+            if name == desk.operator.system_account {
+                return Some(Err("the system account cannot be a virtual host".to_owned()));
+            }
+            return Some(
+                store
+                    .queues
+                    .create_vhost(&name)
+                    .await
+                    .map(|()| json!({}))
+                    .map_err(|error| error.to_string()),
+            );
+        }
+        let account = match wanted.as_deref().and_then(|name| store.queues.enter_vhost(name)) {
+            Some(anonymous) => Ok(Some(Arc::clone(anonymous.account()))),
+            None => desk.scope(asked.account, wanted.as_deref()),
+        };
         let account = match account {
             Ok(account) => account,
             Err(problem) => return Some(Err(problem)),

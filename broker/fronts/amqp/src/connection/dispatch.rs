@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
 use mainstem_front::Progress;
+use mainstem_queues::consumers;
 use mainstem_streams::Streams;
 use wire_amqp::{
     ConnectionClose, ConnectionCloseOk, Expected, Frame, FrameKind, Greeting, Method, PROTOCOL_HEADER,
@@ -15,6 +16,7 @@ use wire_amqp::{
 
 use crate::connection::handshake;
 use crate::connection::{Connection, say};
+use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
 use crate::session::channel;
 use crate::session::client::{Client, Tuned};
@@ -158,6 +160,9 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
     let phase = std::mem::replace(&mut connection.session.borrow_mut().phase, Phase::Running);
     match (phase, method) {
         (_, Method::ConnectionClose(ConnectionClose { .. })) => {
+            for reader in consumers::closable(connection) {
+                deliver::end(connection, conn, reader);
+            }
             say(connection, conn, 0, ConnectionCloseOk {});
             connection.close(CloseReason::Closed);
             Ok(())

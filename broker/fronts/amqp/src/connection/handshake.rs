@@ -30,12 +30,13 @@ const TUNE_OK: MethodId = MethodId {
 };
 
 /// What of RabbitMQ's extensions is there.
-const CAPABILITIES: [&str; 8] = [
+const CAPABILITIES: [&str; 9] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
     "basic.nack",
     "consumer_cancel_notify",
     "connection.blocked",
+    "consumer_priorities",
     "authentication_failure_close",
     "per_consumer_qos",
     "direct_reply_to",
@@ -52,6 +53,7 @@ pub(crate) fn start(connection: &Connection, conn: &Rc<Conn>) {
         ("capabilities", Value::Table(capabilities)),
         ("product", Value::Text(b"Mainstem")),
         ("version", Value::Text(env!("CARGO_PKG_VERSION").as_bytes())),
+        ("cluster_name", Value::Text(b"mainstem")),
         ("platform", Value::Text(b"Rust")),
     ];
     let start = ConnectionStart {
@@ -172,7 +174,12 @@ pub(crate) fn open(
     } else {
         vhost
     };
-    let principal = front.access.in_account(&tuned.principal, account).map_err(|_| {
+    let principal = front
+        .access
+        .in_account(&tuned.principal, account)
+        .ok()
+        .or_else(|| front.store()?.queues.enter_vhost(account));
+    let principal = principal.ok_or_else(|| {
         let user = tuned.principal.user().unwrap_or("guest");
         refuse(
             match front
@@ -187,7 +194,7 @@ pub(crate) fn open(
             },
         )
     })?;
-    let principal = principal.connect().map_err(|_| {
+    let principal = connection.facts.connect(principal).map_err(|_| {
         refuse(format!(
             "access to vhost '{vhost}' refused: connection limit is reached"
         ))

@@ -8,8 +8,8 @@ use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 use wire_amqp::encode::HEART_BEAT;
 
-use crate::connection::Connection;
-use crate::consume::get;
+use crate::connection::{Connection, WithClient};
+use crate::consume::{get, qos};
 use crate::error::CloseReason;
 
 /// Time between two looks at a client that wants no heartbeats.
@@ -20,17 +20,21 @@ const SOON: Duration = Duration::from_secs(1);
 /// A time that was scheduled has come; which one is seen by looking.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
-    if connection
-        .write_deadline()
-        .is_some_and(|deadline| now >= deadline)
-    {
-        return connection.close(CloseReason::WriteDeadline);
+    // A busy consumer gets backpressure instead. Heartbeats and TCP detect a dead one.
+    if connection.with_client(|client| client.readers.last_number() > 0) != Some(true) {
+        if connection
+            .write_deadline()
+            .is_some_and(|deadline| now >= deadline)
+        {
+            return connection.close(CloseReason::WriteDeadline);
+        }
+        connection.watch_write(conn.id());
     }
-    connection.watch_write(conn.id());
     let next_look = connection.session.borrow().next_look;
     if now >= next_look {
         look(connection, conn, now);
     }
+    qos::resize_consumers(connection);
     consumers::pump(connection, conn);
     get::ask_again(connection);
 }

@@ -32,7 +32,7 @@ pub(crate) fn method(
         Method::BasicRecoverAsync(recover) => {
             acks::recover(connection, conn, number, (recover.requeue, false))
         }
-        Method::BasicQos(qos) => consume::qos(connection, conn, number, *qos),
+        Method::BasicQos(qos) => consume::qos::set(connection, conn, number, *qos),
         Method::BasicConsume(consume) => consume::consume(connection, conn, number, consume, id),
         Method::BasicCancel(cancel) => {
             consume::cancel(connection, conn, number, cancel);

@@ -9,6 +9,7 @@ pub(crate) mod sasl;
 pub(crate) mod teardown;
 
 use std::cell::RefCell;
+use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -141,6 +142,10 @@ impl mainstem_front::Session for Session {
         dispatch::poll_resume(connection, conn, cx)
     }
 
+    fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
+        consumers::sent(connection);
+    }
+
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         heartbeat::on_timer(connection, conn);
     }
@@ -181,7 +186,7 @@ impl mainstem_front::Session for Session {
                 consumers::confirmed(connection, run);
                 Picked::Written(0)
             }
-            Some(Id::Owner | Id::Sole(_) | Id::Keeps(_)) | None => Picked::Written(0),
+            Some(Id::Owner | Id::Sole(_)) | None => Picked::Written(0),
         }
     }
 }

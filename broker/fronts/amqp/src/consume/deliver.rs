@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
@@ -9,11 +10,10 @@ use mainstem_queues::consumers::{
     self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
 };
 use mainstem_queues::{Side, Wish};
-use mainstem_streams::{StreamRef, Streams};
-use wire_amqp::{BasicDeliver, BasicGetOk, Method, ReplyCode, ShortBytes, encode};
+use mainstem_streams::StreamRef;
+use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
 
 use crate::connection::dispatch::Session;
-use crate::connection::teardown;
 use crate::connection::{Connection, Own, WithClient};
 use crate::consume;
 use crate::consume::encoder::Id;
@@ -21,7 +21,7 @@ use crate::consume::get;
 use crate::error::{CloseReason, Refusal};
 use crate::front::Front;
 use crate::publish::{authorization, outcomes};
-use crate::session::channel::Channel;
+use crate::session::channel::{self, Channel};
 use crate::session::client::Client;
 use crate::session::store::Store;
 
@@ -151,6 +151,7 @@ impl Host for Session {
             Event::Empty(reader) => get::nothing(connection, conn, reader),
             Event::Drained(reader) => end(connection, conn, reader),
             Event::Deleted(reader) => consume::queue_gone(connection, conn, reader),
+            Event::TimedOut(reader, timeout) => time_out(connection, conn, reader, timeout),
             Event::Confirmed(frame) => outcomes::answered(connection, conn, frame, false),
             Event::Unconfirmed(_) => fail("transaction outcome is unknown: its messages may be redelivered"),
             Event::Undeliverable => fail("delivery failed: session is busy"),
@@ -187,7 +188,13 @@ impl Client {
         if !reader.no_ack {
             channel.unacked.insert(channel.last_tag, (number, of_reader));
         }
-        reader.write(out, own, (channel.last_tag, delivery), self.max_frame_bytes);
+        reader.write(
+            out,
+            own,
+            &self.principal,
+            (channel.last_tag, delivery),
+            self.max_frame_bytes,
+        );
         if reader.kind == Kind::Getter {
             self.getting = None;
         }
@@ -200,10 +207,12 @@ impl Reader {
         &self,
         out: &mut Vec<u8>,
         own: &Own,
+        principal: &Principal,
         (delivery_tag, delivery): (u64, &Delivery<'_>),
         max_frame_bytes: usize,
     ) {
         let stored = own.read.borrow_mut().stored(delivery.headers, &self.queue);
+        principal.account().exchanges.consumed(&stored.exchange, 1);
         let before = delivery.held.delivered.saturating_sub(1);
         let redelivered = before > 0;
         let counted = (redelivered && self.counts_deliveries).then(|| stored.counted(before));
@@ -254,12 +263,13 @@ pub(crate) fn write_message(
 /// Ends a reader. What the client has and did not acknowledge is another one's.
 pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     stop_listening(connection, conn, Id::Sole(number));
-    stop_listening(connection, conn, Id::Keeps(number));
     let reader = consumers::end(connection, conn, number);
-    if let (Some(mut reader), Some(store)) = (reader, connection.local.front.store()) {
-        reader.let_go(conn, &store.streams);
-        connection.local.front.returning.note(reader.of_queue.stream());
-        teardown::may_be_last(&store, &reader);
+    if let (Some(reader), Some(store)) = (reader, connection.local.front.store()) {
+        connection
+            .local
+            .front
+            .returning
+            .note(&store, reader.of_queue.stream());
     }
 }
 
@@ -270,12 +280,29 @@ pub(crate) fn stop_listening(connection: &Connection, conn: &Conn, id: Id) {
     }
 }
 
-impl Reader {
-    /// What the client has is somebody else's, or done with if it took it without acknowledgements.
-    pub(crate) fn let_go(&mut self, conn: &Conn, streams: &Streams) {
-        match self.no_ack && conn.pending_bytes() == 0 {
-            true => self.of_queue.acknowledge_all(streams),
-            false => self.of_queue.give_back(streams),
-        }
+/// Closes the channel of a reader that has exceeded the consumer timeout.
+fn time_out(connection: &Connection, conn: &Rc<Conn>, reader: u32, timeout: Duration) {
+    // A method in progress must not find its channel gone; the next tick tries again.
+    if connection.session.borrow().is_busy() {
+        return;
+    }
+    let Some(number) = connection
+        .with_client(|client| Some(client.readers.get(&reader)?.channel))
+        .flatten()
+    else {
+        return;
+    };
+    let text = format!(
+        "delivery acknowledgement on channel {number} timed out. Timeout value used: {} ms (x-consumer-timeout)",
+        timeout.as_millis()
+    );
+    if let Err(reason) = channel::refuse(
+        connection,
+        conn,
+        number,
+        Refusal::precondition(text),
+        MethodId::NONE,
+    ) {
+        connection.close(reason);
     }
 }

@@ -35,8 +35,6 @@ pub(crate) enum Id {
     Owner,
     /// This reader is the only one of its queue.
     Sole(u32),
-    /// This reader keeps a queue from going that goes with its last one.
-    Keeps(u32),
 }
 
 impl Id {
@@ -47,7 +45,6 @@ impl Id {
             Self::Confirmations => b"c".to_vec(),
             Self::Owner => b"o".to_vec(),
             Self::Sole(number) => [&b"s"[..], &number.to_le_bytes()].concat(),
-            Self::Keeps(number) => [&b"k"[..], &number.to_le_bytes()].concat(),
         }
     }
 
@@ -59,7 +56,6 @@ impl Id {
             b'c' => Some(Self::Confirmations),
             b'o' => Some(Self::Owner),
             b's' => Some(Self::Sole(u32::from_le_bytes(rest.try_into().ok()?))),
-            b'k' => Some(Self::Keeps(u32::from_le_bytes(rest.try_into().ok()?))),
             _ => None,
         }
     }
@@ -77,7 +73,7 @@ mod tests {
             Id::Confirmations,
             Id::Owner,
             Id::Sole(7),
-            Id::Keeps(7),
+            Id::Sole(7),
         ] {
             assert_eq!(Id::read(&id.write()), Some(id));
         }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use mainstem_core::Conn;
 use mainstem_queues::consumers::Options;
 use mainstem_queues::permissions;
-use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
+use mainstem_streams::{Place, StreamRef};
 use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
 
 use crate::connection::dispatch::with_streams;
@@ -34,7 +34,11 @@ pub(crate) struct Returning(Mutex<HashMap<StreamId, Instant>>);
 
 impl Returning {
     /// A reader of the queue has ended.
-    pub(crate) fn note(&self, queue: &StreamRef) {
+    pub(crate) fn note(&self, store: &Store, queue: &StreamRef) {
+        // A local leader hears of that before any later request.
+        if store.streams.place_of(queue) == Place::Here {
+            return;
+        }
         let mut ended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if ended.len() >= MAX_RETURNING {
             ended.retain(|_, at| at.elapsed() < RETURNING);

@@ -4,6 +4,7 @@ pub(crate) mod acks;
 pub(crate) mod deliver;
 pub(crate) mod encoder;
 pub(crate) mod get;
+pub(crate) mod qos;
 
 use std::rc::Rc;
 
@@ -11,10 +12,9 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
 use mainstem_queues::consumers::{self, Options};
-use mainstem_queues::{MAX_ASKED, OFFSET, Offset, permissions};
+use mainstem_queues::{MAX_ASKED, OFFSET, Offset, StreamFilter, permissions};
 use wire_amqp::{
-    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, BasicQos, BasicQosOk, MethodId, ReplyCode,
-    Value,
+    BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, MethodId, ReplyCode, Table, Value,
 };
 
 use crate::connection::{Connection, WithClient, say};
@@ -24,30 +24,6 @@ use crate::error::Refusal;
 use crate::publish::replies;
 use crate::session::presence;
 use crate::session::queue::{self, Asker, task};
-
-pub(crate) fn qos(
-    connection: &Connection,
-    conn: &Rc<Conn>,
-    number: u16,
-    qos: BasicQos,
-) -> Result<(), Refusal> {
-    if qos.prefetch_size != 0 {
-        let what = format!("prefetch_size!=0 ({})", qos.prefetch_size);
-        return Err(Refusal::not_implemented(&what));
-    }
-    connection.with_client(|client| {
-        if let Some(channel) = client.channels.get_mut(&number) {
-            let prefetch = match qos.global {
-                true => &mut channel.whole_prefetch,
-                false => &mut channel.prefetch,
-            };
-            *prefetch = qos.prefetch_count.into();
-        }
-    });
-    say(connection, conn, number, BasicQosOk {});
-    consumers::pump(connection, conn);
-    Ok(())
-}
 
 pub(crate) fn consume(
     connection: &Connection,
@@ -64,8 +40,10 @@ pub(crate) fn consume(
         tag => tag.into(),
     };
     let is_known = connection.with_client(|client| {
-        let channel = client.channels.get(&number);
-        channel.is_some_and(|channel| channel.consumers.contains_key(&tag))
+        client.channels.get_mut(&number).is_some_and(|channel| {
+            channel.resize_at = None;
+            channel.consumers.contains_key(&tag)
+        })
     });
     if is_known.unwrap_or_default() {
         let text = format!("attempt to reuse consumer tag '{tag}'");
@@ -75,6 +53,7 @@ pub(crate) fn consume(
         return replies::consume(connection, conn, number, (tag, consume.no_ack, consume.no_wait));
     }
     let offset = consume.arguments.get(OFFSET).map(offset_of).transpose()?;
+    let filter = filter_of(&consume.arguments)?;
     let priority = match consume.arguments.get("x-priority") {
         None => 0,
         Some(value) => value
@@ -87,13 +66,6 @@ pub(crate) fn consume(
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let of_work = name.clone();
     let is_alone = consume.exclusive;
-    // To the queue they are readers while they have messages.
-    let cancelled = connection.with_client(|client| {
-        let readers = client.readers.values().filter(|_| is_alone);
-        readers
-            .filter(|reader| reader.kind == Kind::Cancelled && reader.queue == name)
-            .count() as u64
-    });
     let work = async move {
         let stream = asker.find(&store, &of_work).await?;
         let account = store.node.accounts.get_or_create(stream.account());
@@ -103,7 +75,7 @@ pub(crate) fn consume(
                     .queues
                     .counts(&stream)
                     .await
-                    .is_ok_and(|counts| counts.readers > cancelled.unwrap_or_default());
+                    .is_ok_and(|counts| counts.readers > 0);
         let is_log = store.queues.is_log(&stream);
         if is_log && !store.queues.is_readable_here(&stream).await {
             return Err(Refusal::precondition(format!(
@@ -116,7 +88,7 @@ pub(crate) fn consume(
                 let text = format!("queue '{of_work}' in vhost '{}' in exclusive use", asker.vhost);
                 Err(Refusal::new(ReplyCode::ACCESS_REFUSED, text))
             }
-            false => Ok((store.queues.life_of(&stream).is_auto_delete, stream, is_log)),
+            false => Ok((stream, is_log)),
         }
     };
     let (no_ack, no_wait) = (consume.no_ack, consume.no_wait);
@@ -124,7 +96,7 @@ pub(crate) fn consume(
         connection,
         (number, method),
         work,
-        move |connection, conn, (is_auto_delete, stream, is_log)| {
+        move |connection, conn, (stream, is_log)| {
             let most = connection.local.front.config.load().max_prefetch;
             let prefetch = connection.with_client(|client| Some(client.channels.get(&number)?.prefetch));
             if is_log {
@@ -145,11 +117,9 @@ pub(crate) fn consume(
                 priority,
                 offset: offset.unwrap_or_default(),
                 selector: "",
+                filter: Some(&filter),
             };
-            let reader = deliver::begin(connection, conn, (&name, stream.clone()), (number, kind), options)?;
-            if is_auto_delete {
-                presence::keep(connection, conn, &stream, reader)?;
-            }
+            let reader = deliver::begin(connection, conn, (&name, stream), (number, kind), options)?;
             if is_alone {
                 presence::read_alone(connection, conn, &name, reader)?;
             }
@@ -165,6 +135,19 @@ pub(crate) fn consume(
             Ok(())
         },
     )
+}
+
+fn filter_of(arguments: &Table<'_>) -> Result<StreamFilter, Refusal> {
+    let values = match arguments.get(StreamFilter::VALUES) {
+        None => Some(Vec::new()),
+        Some(Value::Array(values)) => values.iter().map(|value| value.text().map(Box::from)).collect(),
+        Some(value) => value.text().map(|text| vec![text.into()]),
+    };
+    Ok(StreamFilter {
+        values: values
+            .ok_or_else(|| Refusal::precondition("invalid arg 'x-stream-filter': expected strings"))?,
+        match_unfiltered: arguments.get(StreamFilter::MATCH_UNFILTERED) == Some(Value::Bool(true)),
+    })
 }
 
 /// Where a consumer of a log begins.

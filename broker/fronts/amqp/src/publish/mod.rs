@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
+use mainstem_record::Origin;
 use mainstem_streams::{Published, StreamRef};
 use wire_amqp::{BasicPublish, BasicReturn, ContentHeader, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -27,7 +28,6 @@ use crate::error::Refusal;
 use crate::front::count;
 use crate::publish::awaited::Awaiting;
 use crate::session::channel::{Channel, Mode};
-use crate::session::store;
 
 pub(crate) const METHOD: MethodId = MethodId {
     class: 60,
@@ -48,6 +48,8 @@ pub(crate) struct Content {
     pub(crate) key: Box<[u8]>,
     /// Those in its headers.
     pub(crate) more_keys: Vec<Box<[u8]>>,
+    /// How many of them are from `CC`, which come before those from `BCC`.
+    cc_count: usize,
     pub(crate) is_mandatory: bool,
     /// Set if it reaches `amq.topic`.
     pub(crate) subject: Option<Vec<u8>>,
@@ -299,6 +301,13 @@ pub(crate) fn send(
     queues: &[StreamRef],
     awaited: Option<u64>,
 ) {
+    connection.with_client(|client| {
+        client
+            .principal
+            .account()
+            .exchanges
+            .produced(&*content.exchange, 1)
+    });
     if queues.is_empty() && !content.has_receiver {
         count(&connection.local.front.counts.unroutable);
         if content.is_mandatory {
@@ -321,7 +330,7 @@ pub(crate) fn send(
     if queues.is_empty() {
         return;
     }
-    let is_direct = content.exchange.is_empty() && queues.len() == 1;
+    let is_direct = content.exchange.is_empty() && content.more_keys.is_empty();
     let place = (!is_direct).then_some((&*content.exchange, &*content.key));
     let headers = {
         let mut written = connection.local.own.written.borrow_mut();
@@ -333,15 +342,36 @@ pub(crate) fn send(
     };
     let store = connection.local.front.store();
     let streams = store.as_ref().map(|store| &*store.streams);
+    let headers: Rc<[u8]> = match store
+        .as_ref()
+        .filter(|_| !content.more_keys.is_empty())
+        .and_then(|store| store.streams.try_level_5())
+    {
+        Some(_) => {
+            let (cc, bcc) = content.more_keys.split_at(content.cc_count);
+            mainstem_message::with_more_keys(&headers, cc, bcc).into()
+        }
+        None => headers,
+    };
 
     let level = store
         .as_ref()
         .filter(|_| queues.len() > 1)
         .and_then(|store| store.streams.try_level_2());
-    let sharing = level.map(|level| connection.local.own.batch.borrow_mut().share(level));
+    let id = connection.facts.message_id();
+    let sharing = level
+        .zip(store.as_ref())
+        .map(|(level, store)| store.share(&mut connection.local.own.batch.borrow_mut(), level, &id));
     for stream in queues {
         let subject = subject_by_priority(streams, stream, content.priority).into_bytes();
-        let message = store::message(store.as_deref(), &subject, &headers, &content.body);
+        let mut message = mainstem_queues::record(
+            store.as_ref().map(|store| &store.streams),
+            Origin::AMQP,
+            &subject,
+            &headers,
+            &content.body,
+        );
+        message.conditions.msg_id = &id;
         if let Some(store) = store.as_ref().filter(|store| store.queues.keeps_refused(stream)) {
             let node = Arc::clone(&store.node);
             let tell = move |outcomes: &mut dyn Iterator<Item = Published<'_>>| {

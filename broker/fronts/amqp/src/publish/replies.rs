@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use mainstem_core::account::Account;
 use mainstem_core::{Conn, Injection, Picked, Run};
 use mainstem_message::amqp::{self, Stored};
 use mainstem_message::reply::{self, DIRECT_INBOX};
@@ -115,6 +116,14 @@ fn place_of(key: &[u8]) -> Option<&str> {
     let is_one =
         place.split('.').count() == 3 && place.bytes().all(|byte| byte == b'.' || byte.is_ascii_hexdigit());
     is_one.then_some(place)
+}
+
+/// Whether declaring this name succeeds: clients probe for the feature, and responders for their requester.
+pub(crate) fn exists(account: &Account, name: &str) -> bool {
+    name == NAME
+        || reply::topic_key(name.as_bytes()).is_some()
+        || place_of(name.as_bytes())
+            .is_some_and(|place| account.has_named_interest(subject_of(place).as_bytes()))
 }
 
 /// The routing key is that of an answer.

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_queues::{stream_of, topics};
+use mainstem_queues::{MAX_SHORT_BLOCK_BYTES, stream_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use mainstem_topology::{Message, Topology};
@@ -16,7 +16,7 @@ use crate::publish::{self, Content};
 use crate::publish::{authorization, delayed, replies, topic};
 use crate::session::exchanges;
 use crate::session::queue::{self, task};
-use crate::session::store::{MAX_SHORT_BLOCK_BYTES, Store};
+use crate::session::store::Store;
 
 /// Headers with more routing keys; the second one is for nobody's eyes.
 const CC: &str = "CC";
@@ -46,10 +46,19 @@ pub(crate) fn publish(
         content.is_response = true;
     }
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-    if !has_long_headers(&content) || store.streams.try_level_4().is_some() {
+    let needs_4 = has_long_headers(&content) && store.streams.try_level_4().is_none();
+    let wants_5 = !content.more_keys.is_empty() && store.streams.try_level_5().is_none();
+    if !needs_4 && !wants_5 {
         return route(connection, conn, number, content, store);
     }
     let work = async move {
+        if wants_5 {
+            // Without it, the further keys are not stored.
+            let _ = store.streams.level_5().await;
+        }
+        if !needs_4 {
+            return Ok(store);
+        }
         match store.streams.level_4().await {
             Ok(Some(_)) => Ok(store),
             Ok(None) => Err(Refusal::precondition(
@@ -122,6 +131,7 @@ fn more_keys(content: &mut Content) -> Result<Vec<Box<[u8]>>, Refusal> {
                         return Err(Refusal::precondition(text));
                     }
                     more.push(key.into());
+                    content.cc_count += usize::from(name == CC);
                 }
             }
             Some(_) => return Err(bad()),

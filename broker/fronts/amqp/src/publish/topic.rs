@@ -96,6 +96,7 @@ pub(crate) fn publish(
     let message = Message {
         headers: &mainstem_message::amqp::encode(None, &content.properties),
         payload: &content.body,
+        id: &connection.facts.message_id(),
         // A mandatory message is not returned if a session matches, so that session must get it.
         at_least_once: ack.is_some() || content.is_mandatory,
         exclude: &queues.iter().map(StreamRef::id).collect::<Vec<_>>(),

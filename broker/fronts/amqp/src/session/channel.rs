@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
+use std::time::Instant;
 
 use mainstem_core::Conn;
 use wire_amqp::{
@@ -29,6 +30,8 @@ pub(crate) struct Channel {
     pub(crate) mode: Mode,
     /// For consumers that begin from now on; 0: no limit.
     pub(crate) prefetch: u32,
+    /// From then on it applies to running consumers too.
+    pub(crate) resize_at: Option<Instant>,
     /// For all consumers together; 0: no limit.
     pub(crate) whole_prefetch: u32,
     pub(crate) last_tag: u64,

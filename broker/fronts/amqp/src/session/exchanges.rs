@@ -80,7 +80,8 @@ pub(crate) fn declare(
         let topology = topology(&store, asker.account()).await?;
         if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
             // Its last binding may be going with a queue.
-            store.departures.wait(asker.account(), None).await;
+            store.queues.departures.wait(asker.account(), None).await;
+            self::topology(&store, asker.account()).await?;
         }
         let done = match is_passive {
             true => topology.exchange(&name).map(drop).map_err(QueueError::from),
@@ -147,8 +148,11 @@ async fn change_binding(
             permissions::unbind
         };
         asker.check(|who| rule(who, link))?;
-        // It must exist, and not be exclusive to another connection.
-        asker.find(store, queue).await?;
+        // It must exist to be bound, and not be exclusive to another connection.
+        match asker.find(store, queue).await {
+            Err(refusal) if !is_made && refusal.code == ReplyCode::NOT_FOUND => {}
+            found => drop(found?),
+        }
     }
     let changed = match is_made {
         true => store.queues.bind(&asker.principal, link, arguments).await,

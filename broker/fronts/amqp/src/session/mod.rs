@@ -2,7 +2,7 @@
 
 pub(crate) mod channel;
 pub(crate) mod client;
-pub(crate) mod departures;
+
 pub(crate) mod exchanges;
 pub(crate) mod presence;
 pub(crate) mod queue;

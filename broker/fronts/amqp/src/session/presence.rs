@@ -1,5 +1,5 @@
-//! Who is there, for all nodes to see: the owners of exclusive queues, consumers that read a queue alone, and those of queues that go
-//! with their last one. Each listens at a subject to which nobody publishes.
+//! Who is there, for all nodes to see: the owners of exclusive queues, and consumers that read a queue alone.
+//! Each listens at a subject to which nobody publishes.
 
 use std::collections::HashSet;
 use std::rc::Rc;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use mainstem_core::Conn;
 use mainstem_core::account::Account;
 use mainstem_queues::{owner_subject, stream_of, subject_of};
-use mainstem_streams::{Place, StreamRef};
+use mainstem_streams::Place;
 use wire_amqp::ReplyCode;
 
 use crate::connection::Connection;
@@ -29,25 +29,6 @@ pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
 
 fn of_sole_reader(queue: &str) -> String {
     format!("$AMQP.sole.{}", subject_of(queue))
-}
-
-fn of_keeper(stream: &StreamRef) -> String {
-    format!("$AMQP.keeps.{}", stream.id().0)
-}
-
-/// Somebody consumes from a queue that goes with its last consumer. The queue itself knows only those that have room or messages.
-pub(crate) fn is_kept(account: &Account, stream: &StreamRef) -> bool {
-    account.has_named_interest(of_keeper(stream).as_bytes())
-}
-
-/// The consumer is one of these.
-pub(crate) fn keep(
-    connection: &Connection,
-    conn: &Rc<Conn>,
-    stream: &StreamRef,
-    reader: u32,
-) -> Result<(), Refusal> {
-    listen(connection, conn, &of_keeper(stream), Id::Keeps(reader))
 }
 
 /// The connection that a queue belongs to is there.

@@ -20,6 +20,7 @@ use wire_amqp::{
 use crate::connection::dispatch;
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
+use crate::publish::replies;
 use crate::session::client::Client;
 use crate::session::store::Store;
 use crate::session::{channel, exchanges, presence};
@@ -159,8 +160,30 @@ pub(crate) fn declare(
     declare: &QueueDeclare<'_>,
     method: MethodId,
 ) -> Result<(), Refusal> {
-    let arguments = arguments(&declare.arguments)?;
     let asker = Asker::of(connection, conn)?;
+    if declare.queue.starts_with(replies::NAME) {
+        if !replies::exists(asker.principal.account(), declare.queue) {
+            return Err(Refusal::no_queue(declare.queue, &asker.vhost));
+        }
+        if !declare.no_wait {
+            say(
+                connection,
+                conn,
+                number,
+                QueueDeclareOk {
+                    queue: declare.queue,
+                    message_count: 0,
+                    consumer_count: 1,
+                },
+            );
+        }
+        return Ok(());
+    }
+    let arguments = if declare.passive {
+        Arguments::default()
+    } else {
+        arguments(&declare.arguments)?
+    };
     let owner = asker.owner.clone();
     let name: Box<str> = match declare.queue {
         "" if declare.passive => name_of(connection, number, "")?,
@@ -249,7 +272,6 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
 
 /// The queue that is wished for: made just now, or there already and the same.
 pub(crate) async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
-    store.departures.wait(asker.account(), Some(&wish.name)).await;
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
         let has = store.queues.life_of(&stream);
@@ -260,7 +282,9 @@ pub(crate) async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<St
 
 /// What a queue is to be told. Arguments that are no queue's business are the client's own.
 fn arguments(table: &Table<'_>) -> Result<Arguments, Refusal> {
-    let of_queue = table.iter().filter(|(name, _)| name.0.starts_with(b"x-"));
+    let of_queue = table
+        .iter()
+        .filter(|(name, _)| std::str::from_utf8(name.0).is_ok_and(Arguments::is_known));
     let given = of_queue.map(|(name, value)| {
         let value = match value {
             wire_amqp::Value::Bool(value) => Value::Boolean(value),

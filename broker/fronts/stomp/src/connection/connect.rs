@@ -79,11 +79,14 @@ fn admit(
             .any(|account| account.name == *host)
     });
     let outcome = match account {
-        Some(account) => outcome.and_then(|principal| front.access.in_account(&principal, account)),
+        Some(account) => outcome.and_then(|principal| {
+            let anonymous = front.store().and_then(|store| store.queues.enter_vhost(account));
+            anonymous.map_or_else(|| front.access.in_account(&principal, account), Ok)
+        }),
         None => outcome,
     };
     let principal = outcome
-        .and_then(Principal::connect)
+        .and_then(|principal| connection.facts.connect(principal))
         .map_err(|error| match (error, account) {
             (AuthError::Credentials, _) => {
                 count(&front.counts.refused);

@@ -179,6 +179,9 @@ fn leave(connection: &Connection, conn: &Rc<Conn>) {
         false => None,
     });
     if let Some(id) = id.flatten() {
+        for reader in consumers::closable(connection) {
+            consumers::end(connection, conn, reader);
+        }
         receipt(connection, conn, id.as_deref());
         connection.close(CloseReason::Disconnected);
     }
@@ -233,7 +236,7 @@ pub(crate) fn pick(connection: &Connection, run: &Run<'_>, id: &[u8], out: &mut 
         .as_ref()
         .and_then(|client| match client.subscriptions.get(id.key)? {
             Subscribed::Live { selector, .. } => selector.as_ref(),
-            Subscribed::Queue(_) | Subscribed::Durable(_) | Subscribed::Bound { .. } => None,
+            Subscribed::Queue(_) | Subscribed::Own(_) => None,
         });
     let Some(version) = session.version else {
         return Picked::All;

@@ -7,7 +7,7 @@ use mainstem_core::Conn;
 use mainstem_queues::consumers;
 use wire_stomp::encode::HEART_BEAT;
 
-use crate::connection::Connection;
+use crate::connection::{Connection, WithClient};
 use crate::error::CloseReason;
 
 /// Time between two looks at a client that promised no signs of life, and wants none.
@@ -18,13 +18,18 @@ const SOON: Duration = Duration::from_secs(1);
 /// A time that was scheduled has come; which one is seen by looking.
 pub(crate) fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
     let now = Instant::now();
-    if connection
-        .write_deadline()
-        .is_some_and(|deadline| now >= deadline)
+    // A busy consumer gets backpressure instead. Heartbeats and TCP detect a dead one.
+    if connection.with_client(|client| client.readers.last_number() > 0 || !client.subscriptions.is_empty())
+        != Some(true)
     {
-        return connection.close(CloseReason::WriteDeadline);
+        if connection
+            .write_deadline()
+            .is_some_and(|deadline| now >= deadline)
+        {
+            return connection.close(CloseReason::WriteDeadline);
+        }
+        connection.watch_write(conn.id());
     }
-    connection.watch_write(conn.id());
     let next_look = connection.session.borrow().next_look;
     if now >= next_look {
         look(connection, conn, now);

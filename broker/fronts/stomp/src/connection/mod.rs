@@ -5,6 +5,7 @@ pub(crate) mod dispatch;
 pub(crate) mod heartbeat;
 
 use std::cell::RefCell;
+use std::io::IoSlice;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,11 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::{Conn, Encoder, Picked, Run};
 use mainstem_front::{Ended, Progress};
-use mainstem_queues::consumers::Maintenance;
+use mainstem_queues::consumers::{self, Maintenance};
 use mainstem_streams::{FrontId, PublishBatch};
 
 use crate::connection::dispatch::Session;
-use crate::consume::{deliver, encoder};
+use crate::consume::encoder;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
@@ -121,6 +122,10 @@ impl mainstem_front::Session for Session {
         dispatch::poll_resume(connection, conn, cx)
     }
 
+    fn sent(connection: &Connection, _slices: &[IoSlice<'_>], _count: usize) {
+        consumers::sent(connection);
+    }
+
     fn on_timer(connection: &Connection, conn: &Rc<Conn>) {
         heartbeat::on_timer(connection, conn);
     }
@@ -148,9 +153,17 @@ impl mainstem_front::Session for Session {
             reason.name()
         );
         let client = connection.session.borrow_mut().client.take();
-        if let Some(client) = client {
-            deliver::give_all_back(connection, &client);
-            exchanges::leave(connection, &client);
+        if let (Some(mut client), Some(store)) = (client, connection.local.front.store()) {
+            for reader in client.readers.values_mut() {
+                reader.of_queue.close(&store, conn.pending_bytes() == 0);
+            }
+            for name in &client.exclusive {
+                store.owner_left(
+                    &client.principal.account().name,
+                    name,
+                    &exchanges::owner(connection, conn),
+                );
+            }
         }
     }
 

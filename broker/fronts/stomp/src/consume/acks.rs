@@ -11,7 +11,8 @@ use crate::connection::dispatch::{self, Turn, done};
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::{Id, LIVE};
 use crate::error::Refusal;
-use crate::session::transactions;
+use crate::session::client::Subscribed;
+use crate::session::{queue, transactions};
 
 /// What a client says of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +25,12 @@ pub(crate) struct Answer {
 pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Turn, Refusal> {
     let id = frame.acknowledged()?;
     // Nobody waits for what becomes of a live message.
-    if id.starts_with(LIVE) {
+    let takes_acks = |of: &Subscribed| matches!(of, Subscribed::Live { takes_acks: true, .. });
+    if id
+        .strip_prefix(LIVE)
+        .is_some_and(|number| number.parse::<u64>().is_ok())
+        && connection.with_client(|client| client.subscriptions.values().any(takes_acks)) == Some(true)
+    {
         return Ok(done(connection, conn, frame));
     }
     let unknown = || Refusal::session(format!("message {id:?} is not pending acknowledgement"));
@@ -32,10 +38,8 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
         .split_once('.')
         .and_then(|(reader, number)| Some((reader.parse().ok()?, number.parse().ok()?)));
     let (reader, number) = numbers.ok_or_else(unknown)?;
-    let is_dropped = frame
-        .headers
-        .get("requeue")
-        .is_some_and(|requeue| &*requeue == "false");
+
+    let is_dropped = queue::flag(frame, "requeue") == Some(false);
     let kind = match frame.command {
         Command::Ack => AckKind::Ack,
         _ if is_dropped => AckKind::Term {
@@ -45,6 +49,9 @@ pub(crate) fn answer(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>
     };
     let answer = Answer { reader, number, kind };
     if let Some(transaction) = frame.headers.get("transaction") {
+        if connection.with_client(|client| client.readers.contains_key(&reader)) != Some(true) {
+            return Err(unknown());
+        }
         transactions::answer(connection, &transaction, answer)?;
         return Ok(done(connection, conn, frame));
     }
@@ -73,7 +80,7 @@ pub(crate) fn apply(
     let is_done = connection.with_client(|client| {
         let is_cumulative = match client.readers.get(&answer.reader)?.mode() {
             // It is acknowledged by being sent.
-            AckMode::Auto => return Some(true),
+            AckMode::Auto => return None,
             mode => mode == AckMode::Client,
         };
         let message = (answer.reader, answer.number);

@@ -9,7 +9,7 @@ use mainstem_message::stomp;
 use mainstem_queues::consumers::{
     self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
 };
-use mainstem_queues::{MAX_ASKED, Offset, Side, Wish};
+use mainstem_queues::{MAX_ASKED, Offset, Side, StreamFilter, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
@@ -19,7 +19,7 @@ use crate::consume::encoder::Id;
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
 use crate::front::Front;
-use crate::session::client::Client;
+
 use crate::session::destination::{self, Route};
 use crate::session::store::Store;
 
@@ -35,6 +35,7 @@ pub(crate) struct Wanted {
     pub(crate) priority: i64,
     /// Where it begins, if the queue keeps what is read.
     pub(crate) offset: Offset,
+    pub(crate) filter: StreamFilter,
     pub(crate) selection: Option<Selection>,
 }
 
@@ -42,6 +43,10 @@ pub struct Reader {
     wanted: Wanted,
     /// Stands before the subjects of what came by topics.
     topics: String,
+    /// It was unsubscribed while deliveries were buffered, and ends when the socket has taken them.
+    is_cancelled: bool,
+    /// An embedded client takes no more messages for now, and keeps those that it has.
+    pub(crate) is_paused: bool,
     /// Without acknowledgements it has what the client's socket has not taken yet.
     pub(crate) of_queue: mainstem_queues::Reader,
 }
@@ -66,7 +71,9 @@ pub(crate) fn begin(
         .as_ref()
         .and_then(|of| of.for_leader.clone())
         .unwrap_or_default();
+    let filter = wanted.filter.clone();
     let options = Options {
+        filter: Some(&filter),
         auto_ack: wanted.mode == AckMode::Auto,
         prefetch,
         priority: wanted.priority,
@@ -80,6 +87,8 @@ pub(crate) fn begin(
     let wrap = |of_queue| Reader {
         wanted,
         topics,
+        is_cancelled: false,
+        is_paused: false,
         of_queue,
     };
     let begun = consumers::begin(connection, conn, (wish, stream), Side::Stomp, &options, wrap);
@@ -125,7 +134,15 @@ impl Host for Session {
             return;
         };
         for (&number, reader) in client.readers.iter_mut() {
-            visit(number, &mut reader.of_queue, Demand::UpTo(usize::MAX));
+            visit(
+                number,
+                &mut reader.of_queue,
+                if reader.is_cancelled {
+                    Demand::Cancelled
+                } else {
+                    Demand::UpTo(if reader.is_paused { 0 } else { usize::MAX })
+                },
+            );
         }
     }
 
@@ -145,12 +162,15 @@ impl Host for Session {
             reader.of_queue.pass(delivery.held, kind);
             return false;
         }
-        let Some(message) = reader
-            .of_queue
-            .arrived(delivery.held, delivery.is_acknowledged, true)
-        else {
+        let Some(message) = reader.of_queue.arrived(
+            delivery.held,
+            delivery.is_acknowledged,
+            !reader.is_cancelled && (!reader.is_paused || reader.of_queue.is_of_log()),
+        ) else {
             return false;
         };
+        let (exchange, _) = mainstem_message::route(delivery.headers).unwrap_or_default();
+        client.principal.account().exchanges.consumed(exchange, 1);
         reader.write(out, client.version, &format!("{number}.{message}"), delivery);
         true
     }
@@ -164,15 +184,22 @@ impl Host for Session {
                 connection.close(CloseReason::told(Kind::Refused, why, receipt.flatten()));
             }
             Event::Deleted(number) => {
-                if let Some(reader) = end(connection, conn, number) {
-                    let why = Refusal::Deleted(reader.wish().name.to_string());
+                if let Some(reader) =
+                    consumers::end(connection, conn, number).filter(|reader| !reader.is_cancelled)
+                {
+                    let why = Refusal::Deleted(reader.of_queue.wish().name.to_string());
                     connection.close(CloseReason::refused(why.to_string()));
                 }
             }
             Event::Undeliverable => {
                 connection.close(CloseReason::refused("delivery failed: session is busy"))
             }
-            Event::Empty(_) | Event::Drained(_) | Event::Tick => {}
+            Event::TimedOut(_, timeout) => connection.close(CloseReason::refused(format!(
+                "delivery acknowledgement timed out after {} ms (x-consumer-timeout)",
+                timeout.as_millis()
+            ))),
+            Event::Drained(number) => drop(consumers::end(connection, conn, number)),
+            Event::Empty(_) | Event::Tick => {}
         }
     }
 }
@@ -184,9 +211,7 @@ impl Reader {
 
     /// Where a message was sent, for who subscribes to an exchange.
     fn route_of(&self, block: &[u8]) -> Option<String> {
-        if !self.wanted.destination.starts_with("/exchange/") {
-            return None;
-        }
+        self.of_queue.wish().binding.as_ref()?;
         let (exchange, key) = mainstem_message::route(block)?;
         let route = Route {
             exchange: exchange.into(),
@@ -206,10 +231,13 @@ impl Reader {
         encode::delivery(out, version, &delivery);
         let headers = stomp::decode(message.headers, b"");
         let before = delivered.saturating_sub(1).to_string();
-        let again = [("redelivered", "true"), ("x-delivery-count", &*before)];
+        let again = [
+            ("redelivered", if delivered > 1 { "true" } else { "false" }),
+            ("x-delivery-count", &*before),
+        ];
         let own = headers.iter().map(|(name, value)| (&**name, &**value));
         let own = own.filter(|(name, _)| again.iter().all(|(of, _)| of != name));
-        let all = own.chain(again.into_iter().filter(|_| delivered > 1));
+        let all = own.chain(again.into_iter().take(1 + usize::from(delivered > 1)));
         let topic = message.subject.strip_prefix(self.topics.as_bytes());
         let came_by = topic
             .map(destination::of_subject)
@@ -222,18 +250,18 @@ impl Reader {
 }
 
 /// Ends a subscription. What the client has and did not acknowledge is another one's.
-pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) -> Option<mainstem_queues::Reader> {
-    let reader = consumers::end(connection, conn, number)?;
-    if let Some(store) = connection.local.front.store() {
-        reader.of_queue.give_back(&store.streams);
+pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) -> Option<(Wish, StreamRef)> {
+    let (queue, is_draining) = connection.with_client(|client| {
+        let reader = client.readers.get_mut(&number)?;
+        reader.is_cancelled = true;
+        let (wish, stream) = (reader.of_queue.wish().clone(), reader.of_queue.stream().clone());
+        // It may be about to be deleted.
+        client.queues.retain(|known, _| known.name != wish.name);
+        Some(((wish, stream), reader.mode() == AckMode::Auto))
+    })??;
+    match is_draining {
+        true => consumers::pump(connection, conn),
+        false => drop(consumers::end(connection, conn, number)),
     }
-    Some(reader.of_queue)
-}
-
-/// The client is gone: all that it has is others' at once.
-pub(crate) fn give_all_back(connection: &Connection, client: &Client) {
-    if let Some(store) = connection.local.front.store() {
-        let readers = client.readers.values();
-        readers.for_each(|reader| reader.of_queue.give_back(&store.streams));
-    }
+    Some(queue)
 }

@@ -111,6 +111,9 @@ impl MessageEncoder {
         let (block, payload) = run.body(entry).split_at(entry.header_len as usize);
         let headers = stomp::decode(block, run.reply(entry));
         let all = headers.iter().map(|(name, value)| (&**name, &**value));
+        let all = all
+            .filter(|(name, _)| *name != "redelivered")
+            .chain([("redelivered", "false")]);
         encode::message(out, self.0, destination, all, payload.len());
     }
 

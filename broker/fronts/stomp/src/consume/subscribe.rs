@@ -5,7 +5,10 @@ use std::rc::Rc;
 use std::str::FromStr;
 
 use mainstem_core::Conn;
-use mainstem_queues::{MAX_SELECTOR_BYTES, OFFSET, Offset, Reader, Wish, consumers};
+use mainstem_queues::{
+    Life, MAX_SELECTOR_BYTES, OFFSET, Offset, StreamFilter, Wish, consumers, permissions, topics,
+};
+use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;
 use wire_stomp::{AckMode, Frame, Version};
@@ -17,7 +20,8 @@ use crate::consume::encoder::{Id, Live};
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
 use crate::session::client::Subscribed;
-use crate::session::destination::{self, Destination, MAX_QUEUE_BYTES};
+use crate::session::destination::{self, Destination, MAX_QUEUE_BYTES, Route, TEMPORARY};
+use crate::session::queue::flag;
 use crate::session::{exchanges, queue};
 
 pub(crate) fn subscribe(
@@ -51,8 +55,19 @@ pub(crate) fn subscribe(
             .map(|selector| Selection { selector, for_leader })
     };
     let mode = frame.ack_mode()?;
+    let read = |wish, for_leader| read(connection, conn, frame, wish, (&key, has_id), select(for_leader));
+    let bind = |route: Route| {
+        let wish = bound(connection, conn, frame, &key, &route)?;
+        match exchanges::bind(connection, conn, frame, (&wish, &route))? {
+            true => read(wish, None),
+            false => Ok(None),
+        }
+    };
     let subscribed = match Destination::parse(&text)? {
         Destination::Reply(_) => return Err(Refusal::Destination(text.into(), "does not support SUBSCRIBE")),
+        Destination::Topic(name) if needs_binding(connection, conn, frame, &name)? => {
+            bind(topic_route(&name))?.map(Subscribed::Own)
+        }
         Destination::Topic(name) => {
             let filters = destination::filters_of(&name)?;
             if filters
@@ -62,11 +77,7 @@ pub(crate) fn subscribe(
                 return Err(Refusal::Forbidden(text.into()));
             }
             if is_durable(frame) {
-                let wish = durable(frame, &key, &name, filters)?;
-                match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
-                    Some(reader) => Subscribed::Durable(reader),
-                    None => return Ok(Turn::Again),
-                }
+                read(named(frame, &key, &name, filters)?, None)?.map(Subscribed::Own)
             } else {
                 let live = Live {
                     key: &key,
@@ -75,30 +86,14 @@ pub(crate) fn subscribe(
                     selects: selector.is_some(),
                     ..Live::default()
                 };
-                let ids = listen(connection, conn, &filters, live)?;
-                Subscribed::Live { ids, selector }
+                Some(Subscribed::Live {
+                    ids: listen(connection, conn, &filters, live)?,
+                    selector,
+                    takes_acks: live.acks,
+                })
             }
         }
-        Destination::Exchange(route) => {
-            let is_durable = is_durable(frame);
-            let mut wish = match is_durable {
-                true => durable(
-                    frame,
-                    &key,
-                    &format!("{}/{}", route.exchange, route.key),
-                    Vec::new(),
-                )?,
-                false => exchanges::temporary(connection, conn)?,
-            };
-            wish.binding = Some((route.exchange.clone(), route.key.clone()));
-            if !exchanges::bind(connection, conn, frame, (&wish, &route))? {
-                return Ok(Turn::Again);
-            }
-            match read(connection, conn, frame, wish, (&key, has_id), select(None))? {
-                Some(reader) => Subscribed::Bound { reader, is_durable },
-                None => return Ok(Turn::Again),
-            }
-        }
+        Destination::Exchange(route) => bind(route)?.map(Subscribed::Own),
         Destination::Queue(wish) => {
             if written
                 .as_ref()
@@ -107,17 +102,92 @@ pub(crate) fn subscribe(
                 let why = format!("queue selector exceeds the limit of {MAX_SELECTOR_BYTES} bytes");
                 return Err(Refusal::session(why));
             }
-            let selection = select(written.as_deref().map(Into::into));
-            match read(connection, conn, frame, wish, (&key, has_id), selection)? {
-                Some(reader) => Subscribed::Queue(reader),
-                None => return Ok(Turn::Again),
-            }
+            let life = Life {
+                owner: exclusive(connection, conn, frame)?,
+                ..queue::life(frame)
+            };
+            read(Wish { life, ..wish }, written.as_deref().map(Into::into))?.map(Subscribed::Queue)
         }
+    };
+    let Some(subscribed) = subscribed else {
+        return Ok(Turn::Again);
     };
     connection.with_client(|client| client.subscriptions.insert(key, subscribed));
     let turn = done(connection, conn, frame);
     consumers::pump(connection, conn);
     Ok(turn)
+}
+
+fn topic_route(name: &str) -> Route {
+    let parent = name
+        .strip_suffix('>')
+        .filter(|parent| parent.is_empty() || parent.ends_with('.'));
+    Route {
+        exchange: topics::EXCHANGE.into(),
+        key: parent.map_or_else(|| name.into(), |parent| format!("{parent}*.#").into()),
+    }
+}
+
+/// Whether a topic subscription needs a queue that is bound to `amq.topic`.
+fn needs_binding(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    name: &str,
+) -> Result<bool, Refusal> {
+    let has_inner_wildcard = name.rsplit('.').skip(1).any(|level| level == "#");
+    if has_inner_wildcard || is_durable(frame) {
+        return Ok(has_inner_wildcard);
+    }
+    if frame.headers.get("x-queue-name").is_some() {
+        return Ok(true);
+    }
+    let (Some(store), AckMode::Client | AckMode::ClientIndividual) =
+        (connection.local.front.store(), frame.ack_mode()?)
+    else {
+        return Ok(false);
+    };
+    // NACK and prefetch need a queue too, but a client that may not have one can still subscribe.
+    let wish = bound(connection, conn, frame, "", &topic_route(name))?;
+    let is_permitted = connection.with_client(|client| {
+        let who = &client.principal;
+        store.streams.is_enabled(&who.account().name)
+            && store.queues.check_subscription(who, &wish).is_ok()
+            && permissions::declare_queue(who, &wish).is_ok()
+    });
+    Ok(is_permitted == Some(true) && name.len() < wire_amqp::MAX_SHORT_BYTES)
+}
+
+/// The queue of a subscription to an exchange.
+fn bound(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    key: &str,
+    route: &Route,
+) -> Result<Wish, Refusal> {
+    let mut wish = match is_durable(frame) || frame.headers.get("x-queue-name").is_some() {
+        true => named(
+            frame,
+            key,
+            &format!("{}/{}", route.exchange, route.key),
+            Vec::new(),
+        )?,
+        false => exchanges::temporary(connection, conn)?,
+    };
+    wish.life.owner = wish.life.owner.or(exclusive(connection, conn, frame)?);
+    wish.binding = Some((route.exchange.clone(), route.key.clone()));
+    Ok(wish)
+}
+
+fn exclusive(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+) -> Result<Option<Box<str>>, Refusal> {
+    (flag(frame, "exclusive") == Some(true))
+        .then(|| exchanges::own(connection, conn))
+        .transpose()
 }
 
 /// Begins to read a queue: the number of its reader. `None`: it is being looked up, and the frame has to wait.
@@ -137,16 +207,52 @@ fn read(
         prefetch: number_of(frame, "prefetch-count", "a number of messages, or 0 for no limit")?,
         priority: number_of(frame, "x-priority", "a number")?,
         offset: offset(frame)?,
+        filter: StreamFilter {
+            values: frame
+                .headers
+                .get(StreamFilter::VALUES)
+                .unwrap_or_default()
+                .split_terminator(',')
+                .map(Box::from)
+                .collect(),
+            match_unfiltered: flag(frame, StreamFilter::MATCH_UNFILTERED) == Some(true),
+        },
         selection,
     };
     let Some(stream) = queue::readable(connection, conn, frame, wish.clone())? else {
         return Ok(None);
     };
+    if let Some(store) = connection
+        .local
+        .front
+        .store()
+        .filter(|store| store.queues.is_log(&stream))
+    {
+        match connection
+            .with_client(|client| client.exchanges.is_readable.take())
+            .flatten()
+        {
+            Some(true) => {}
+            Some(false) => {
+                return Err(Refusal::Destination(
+                    destination.into(),
+                    "has no running replica on this node",
+                ));
+            }
+            None => {
+                let work = async move { Ok(store.queues.is_readable_here(&stream).await) };
+                return exchanges::step(connection, frame, work, |known, found| {
+                    known.is_readable = Some(found)
+                })
+                .map(|()| None);
+            }
+        }
+    }
     deliver::begin(connection, conn, (wish, stream), wanted).map(Some)
 }
 
-/// The queue of a durable subscription, which keeps what comes while nobody is there.
-fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Result<Wish, Refusal> {
+/// The queue of a subscription that is durable, or shared by `x-queue-name`.
+fn named(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> Result<Wish, Refusal> {
     let name = match frame.headers.get("x-queue-name") {
         Some(name) => name.into_owned(),
         None => format!("{key}@{topic}"),
@@ -158,6 +264,11 @@ fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> R
     Ok(Wish {
         name: name.into(),
         is_made: true,
+        life: Life {
+            is_transient: !is_durable(frame),
+            is_auto_delete: flag(frame, "auto-delete").unwrap_or(!is_durable(frame)),
+            owner: None,
+        },
         is_implicit: !topics.is_empty() && frame.headers.get("x-queue-name").is_none(),
         topics,
         ..Wish::default()
@@ -168,15 +279,23 @@ fn durable(frame: &Frame<'_>, key: &str, topic: &str, topics: Vec<Vec<u8>>) -> R
 fn key_of(connection: &Connection, frame: &Frame<'_>) -> Result<(Box<str>, bool), Refusal> {
     let version = connection.session.borrow().version;
     match frame.headers.get("id").filter(|id| !id.is_empty()) {
+        Some(id) if id.starts_with(TEMPORARY) => {
+            Err(Refusal::session(format!("id must not start with {TEMPORARY}")))
+        }
         Some(id) => Ok(((&*id).into(), true)),
-        None if version == Some(Version::V1_0) => Ok(((&*frame.require("destination")?).into(), false)),
+        None if version == Some(Version::V1_0)
+            && flag(frame, "durable").or(flag(frame, "persistent")) != Some(true) =>
+        {
+            Ok(((&*frame.require("destination")?).into(), false))
+        }
         None => Ok(((&*frame.require("id")?).into(), true)),
     }
 }
 
 fn is_durable(frame: &Frame<'_>) -> bool {
-    let is = |name, value: &str| frame.headers.get(name).is_some_and(|is| *is == *value);
-    is("durable", "true") || is("persistent", "true") || is("auto-delete", "false")
+    flag(frame, "durable") == Some(true)
+        || flag(frame, "persistent") == Some(true)
+        || flag(frame, "auto-delete") == Some(false)
 }
 
 /// Where a reader of a log begins.
@@ -245,6 +364,21 @@ pub(crate) fn unsubscribe(
     frame: &Frame<'_>,
 ) -> Result<Turn, Refusal> {
     let (key, _) = key_of(connection, frame)?;
+    if let Some(paused) = frame
+        .headers
+        .get("x-paused")
+        .filter(|_| connection.facts.embedded.is_some())
+    {
+        connection.with_client(|client| {
+            if let Some(Subscribed::Queue(number) | Subscribed::Own(number)) = client.subscriptions.get(&*key)
+                && let Some(reader) = client.readers.get_mut(number)
+            {
+                reader.is_paused = paused == "true";
+            }
+        });
+        consumers::pump(connection, conn);
+        return Ok(done(connection, conn, frame));
+    }
     match connection
         .with_client(|client| client.subscriptions.remove(&*key))
         .flatten()
@@ -256,29 +390,33 @@ pub(crate) fn unsubscribe(
             }
         }
         Some(Subscribed::Queue(number)) => drop(deliver::end(connection, conn, number)),
-        Some(Subscribed::Durable(number) | Subscribed::Bound { reader: number, .. }) => {
+        Some(Subscribed::Own(number)) => {
             // As with RabbitMQ, a durable queue is deleted only if the client repeats the header.
-            let is_deleted = |reader: &Reader| reader.wish().life.owner.is_some() || is_durable(frame);
-            if let Some(reader) = deliver::end(connection, conn, number).filter(is_deleted) {
-                return Ok(delete(connection, frame, &reader));
+            let is_deleted = |(wish, _): &(Wish, StreamRef)| is_temporary(wish) || is_durable(frame);
+            if let Some(queue) = deliver::end(connection, conn, number).filter(is_deleted) {
+                return Ok(delete(connection, frame, queue));
             }
         }
     }
     Ok(done(connection, conn, frame))
 }
 
+fn is_temporary(wish: &Wish) -> bool {
+    wish.is_implicit && wish.life.owner.is_some()
+}
+
 /// Has the queue of a subscription removed with all that it holds, and answers then.
-fn delete(connection: &Connection, frame: &Frame<'_>, reader: &Reader) -> Turn {
+fn delete(connection: &Connection, frame: &Frame<'_>, (wish, queue): (Wish, StreamRef)) -> Turn {
     let receipt = frame.receipt().map(Cow::into_owned);
     let principal = connection.with_client(|client| client.principal.clone());
     let (Some(store), Some(principal)) = (connection.local.front.store(), principal) else {
         return Turn::Done;
     };
-    let (wish, queue) = (reader.wish().clone(), reader.stream().clone());
+    connection.with_client(|client| client.exclusive.remove(&wish.name));
     let deleting = store.runtime.clone().spawn(async move {
-        match wish.life.owner {
-            Some(_) => Ok(store.queues.expire(&queue).await?),
-            None => store.queues.delete(&principal, &wish, &queue).await,
+        match is_temporary(&wish) {
+            true => Ok(store.queues.expire(&queue).await?),
+            false => store.queues.delete(&principal, &wish, &queue).await,
         }
     });
     connection.session.borrow_mut().step = Some(Step::new(async move {

@@ -11,12 +11,12 @@ use mainstem_message::reply::{self, Correlated};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};
 use mainstem_queues::{
-    MAX_COPIED_BYTES, Ticket, name_of, permissions, priority_of, subject_by_priority, subject_of,
-    subject_of_stream,
+    MAX_COPIED_BYTES, MAX_SHORT_BLOCK_BYTES, Ticket, Wish, name_of, permissions, priority_of, record,
+    subject_by_priority, subject_of, subject_of_stream,
 };
 use mainstem_record::Origin;
 use mainstem_routing::{Ack, Routes, Sender};
-use mainstem_streams::{FrontId, Level2, Published, Sharing, StreamRef};
+use mainstem_streams::{Error, FrontId, Level2, Published, Sharing, StreamRef};
 use wire_stomp::Frame;
 
 use crate::connection::dispatch::{Step, Then, Turn, answered, done};
@@ -25,7 +25,7 @@ use crate::consume::encoder::{Id, Live};
 use crate::error::Refusal;
 use crate::publish::outcomes;
 use crate::session::destination::{self, Destination, TEMPORARY};
-use crate::session::{exchanges, queue, store, transactions};
+use crate::session::{exchanges, queue, transactions};
 
 /// Longer ones are no reply subjects: clients of other protocols can not read such lines.
 const MAX_REPLY_BYTES: usize = 128;
@@ -40,6 +40,8 @@ pub(crate) struct Message {
     /// Set if it goes to a topic.
     subject: Option<Vec<u8>>,
     from_exchange: bool,
+    /// For metrics; empty for a queue, and `None` for a topic.
+    exchange: Option<Box<str>>,
     headers: Vec<u8>,
     /// It goes to several queues, and is written once for them.
     level: Option<Level2>,
@@ -48,6 +50,12 @@ pub(crate) struct Message {
 }
 
 impl Message {
+    fn count(&self, connection: &Connection) {
+        if let Some(exchange) = &self.exchange {
+            connection.with_client(|client| client.principal.account().exchanges.produced(&**exchange, 1));
+        }
+    }
+
     /// How many outcomes its receipt waits for.
     pub(crate) fn parts(&self) -> usize {
         self.queues.len() + usize::from(self.subject.is_some())
@@ -85,6 +93,7 @@ pub(crate) fn send(
     let receipt = frame.receipt();
     if message.queues.is_empty() && (receipt.is_none() || message.subject.is_none()) {
         publish(connection, conn, &message, (frame.body, buffer), None)?;
+        message.count(connection);
         return Ok(done(connection, conn, frame));
     }
     let bytes = message.bytes(frame.body);
@@ -158,17 +167,24 @@ pub(crate) fn authorize(
 /// What a frame says besides the payload. `None`: its queue is being looked up.
 fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Option<Message>, Refusal> {
     let text = frame.require("destination")?;
+    let own = message_headers(frame)?;
     let mut place = None;
     let (queues, subject) = match authorize(connection, conn, &text, frame.body.len())? {
         Destination::Topic(name) | Destination::Reply(name) => {
             (Vec::new(), Some(destination::subject_of(&name)))
         }
-        Destination::Queue(wish) => match queue::find(connection, frame, wish)? {
+        Destination::Queue(wish) => match queue::find(
+            connection,
+            frame,
+            Wish {
+                life: queue::life(frame),
+                ..wish
+            },
+        )? {
             Some(stream) => (vec![stream], None),
             None => return Ok(None),
         },
         Destination::Exchange(route) => {
-            let own: Vec<_> = frame.message_headers().collect();
             let Some((streams, reaches_topic)) = exchanges::route(connection, frame, &route, &own)? else {
                 return Ok(None);
             };
@@ -180,20 +196,34 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         }
     };
     let from_exchange = place.is_some();
-    if (from_exchange || subject.is_none())
-        && let Some(text) = frame.headers.get("expiration")
+    let exchange = place
+        .as_ref()
+        .map(|route| Box::from(&*route.exchange))
+        .or_else(|| subject.is_none().then(Box::default));
+    if let Some(text) = frame.headers.get("expiration")
         && text.trim().parse::<u64>().is_err()
     {
         return Err(Refusal::session(format!(
             "invalid expiration {text:?}: expected a number of milliseconds"
         )));
     }
-    let mut headers = encode_headers(connection, conn, frame)?;
+    let mut headers = encode_headers(connection, conn, frame, own)?;
     if let Some(correlated) = Correlated::of_destination(&text) {
         headers = correlated.apply(&headers);
     }
     if let Some(route) = place {
         headers = with_route(&headers, &route.exchange, route.key.as_bytes());
+    }
+    if headers.len() > MAX_SHORT_BLOCK_BYTES
+        && !queues.is_empty()
+        && let Some(store) = connection
+            .local
+            .front
+            .store()
+            .filter(|store| store.streams.try_level_4().is_none())
+    {
+        let work = async move { Ok(store.streams.level_4().await?.ok_or(Error::HeaderTooLarge)?) };
+        return exchanges::step(connection, frame, work, |_, _| ()).map(|()| None);
     }
     let (level, apart) = match (queues.len() > 1).then(|| connection.local.front.store()) {
         Some(Some(store)) => {
@@ -206,20 +236,42 @@ fn message(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Resul
         queues,
         subject,
         from_exchange,
+        exchange,
         headers,
         level,
         apart,
     }))
 }
 
+/// The headers that travel with the message. Of repeated ones, only the first counts.
+fn message_headers<'a>(frame: &Frame<'a>) -> Result<Vec<stomp::Header<'a>>, Refusal> {
+    if frame.headers.get("message-id").is_some() {
+        return Err(Refusal::session(
+            "message-id is not allowed on SEND: use amqp-message-id",
+        ));
+    }
+    let mut headers: Vec<stomp::Header<'a>> = Vec::new();
+    for (name, value) in frame.message_headers() {
+        if headers.iter().all(|(earlier, _)| *earlier != name) {
+            headers.push((name, value));
+        }
+    }
+    Ok(headers)
+}
+
 /// The frame's header block, in which a `/temp-queue/` is replaced by an address that responders can use.
-fn encode_headers(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<Vec<u8>, Refusal> {
+fn encode_headers(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    frame: &Frame<'_>,
+    own: Vec<stomp::Header<'_>>,
+) -> Result<Vec<u8>, Refusal> {
     let reply_to = frame.headers.get("reply-to").unwrap_or_default();
     let inbox = reply_to
         .strip_prefix(TEMPORARY)
         .map(|name| temporary(connection, conn, &reply_to, name))
         .transpose()?;
-    let headers = frame.message_headers().map(|(name, value)| match &inbox {
+    let headers = own.into_iter().map(|(name, value)| match &inbox {
         Some(inbox) if name == "reply-to" => (name, reply::to_destination(inbox).into()),
         _ => (name, value),
     });
@@ -271,12 +323,9 @@ fn publish(
     let routes = routes(connection);
     if ack.is_some()
         && routes.is_none()
-        && connection
-            .local
-            .front
-            .stored_elsewhere
-            .load()
-            .contains(&conn.account())
+        && let Some(guest) = &*connection.local.front.guest.load()
+        && let Some(account) = connection.local.front.node.accounts.get(conn.account())
+        && !guest.is_live_only(&account.name)
     {
         return Err(Refusal::session(
             "cannot confirm the message: connect to a node that has streams",
@@ -292,6 +341,7 @@ fn publish(
         subject,
         headers: &message.headers,
         payload,
+        id: &connection.facts.message_id(),
         at_least_once: ack.is_some(),
         from_exchange: message.from_exchange,
         exclude: &message.queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
@@ -317,6 +367,7 @@ pub(crate) fn dispatch(
     {
         return Err(Refusal::Forbidden(format!("/queue/{}", name_of(queue))));
     }
+    message.count(connection);
     let ticket = Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
@@ -332,10 +383,14 @@ pub(crate) fn dispatch(
             answered(connection, conn, number);
         }
     }
-    let sharing = message
-        .level
-        .map(|level| connection.local.own.batch.borrow_mut().share(level));
     let (store, priority) = (connection.local.front.store(), priority_of(&message.headers));
+    let sharing = message.level.zip(store.as_ref()).map(|(level, store)| {
+        store.share(
+            &mut connection.local.own.batch.borrow_mut(),
+            level,
+            &connection.facts.message_id(),
+        )
+    });
     message.queues.iter().try_for_each(|queue| {
         let subject = subject_by_priority(store.as_ref().map(|store| &*store.streams), queue, priority);
         store_in(
@@ -355,25 +410,28 @@ fn store_in(
     sharing: Option<Sharing>,
     ticket: Ticket,
 ) -> Result<(), Refusal> {
-    if let Some(store) = connection.local.front.store()
-        && store.queues.keeps_refused(stream)
-    {
-        let message = store::message(subject, &message.headers, payload);
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
+    let id = connection.facts.message_id();
+    let mut record = record(
+        Some(&store.streams),
+        Origin::STOMP,
+        subject,
+        &message.headers,
+        payload,
+    );
+    record.conditions.msg_id = &id;
+    if store.queues.keeps_refused(stream) {
         let node = Arc::clone(&store.node);
         let tell =
             move |outcomes: &mut dyn Iterator<Item = Published<'_>>| outcomes::published(&node, outcomes);
-        let offer = (stream, &message, &ticket.encode()[..]);
+        let offer = (stream, &record, &ticket.encode()[..]);
         store.queues.offer(&store.runtime, offer, tell);
         return Ok(());
     }
     let bytes = subject.len() + message.headers.len() + payload.len();
     let mut batch = connection.local.own.batch.borrow_mut();
     let mut publishing = batch.to(stream, 1, bytes).map_err(Refusal::Streams)?;
-    publishing.push_shared(
-        sharing,
-        &store::message(subject, &message.headers, payload),
-        &ticket.encode(),
-    );
+    publishing.push_shared(sharing, &record, &ticket.encode());
     if stream.is_full() {
         let stream = stream.clone();
         connection.session.borrow_mut().step = Some(Step::new(async move {

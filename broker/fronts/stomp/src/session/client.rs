@@ -1,6 +1,6 @@
 //! A client that was let in, and what it has.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ pub(crate) struct Client {
     /// Streams of queues that it has used.
     pub(crate) queues: HashMap<Wish, Result<StreamRef, QueueError>, foldhash::fast::RandomState>,
     pub(crate) exchanges: exchanges::Known,
+    /// The queues that go with it.
+    pub(crate) exclusive: HashSet<Box<str>>,
     pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) receipts: Receipts,
     pub(crate) transactions: Transactions,
@@ -43,13 +45,12 @@ pub(crate) enum Subscribed {
     Live {
         ids: Vec<Vec<u8>>,
         selector: Option<Selector>,
+        takes_acks: bool,
     },
     /// With the number of its reader.
     Queue(u32),
-    /// The same for a topic: the queue is the subscription's own.
-    Durable(u32),
-    /// The same for an exchange.
-    Bound { reader: u32, is_durable: bool },
+    /// The same for a topic or an exchange: the queue is the subscription's own.
+    Own(u32),
 }
 
 impl Client {
@@ -64,23 +65,11 @@ impl Client {
             queues: HashMap::default(),
             exchanges: exchanges::Known::default(),
             routes: None,
+            exclusive: HashSet::new(),
             receipts: Receipts::default(),
             transactions: Transactions::default(),
             leaves: None,
         }
-    }
-
-    /// The queues that go with it.
-    pub(crate) fn temporary_queues(&self) -> impl Iterator<Item = StreamRef> {
-        self.subscriptions
-            .values()
-            .filter_map(|subscribed| match subscribed {
-                Subscribed::Bound {
-                    reader,
-                    is_durable: false,
-                } => Some(self.readers.get(reader)?.of_queue.stream().clone()),
-                _ => None,
-            })
     }
 
     /// Its next frames have to wait.

@@ -33,6 +33,9 @@ pub(crate) struct Route {
 
 impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if &*self.exchange == mainstem_queues::topics::EXCHANGE {
+            return write!(f, "{TOPIC}{}", self.key);
+        }
         write!(f, "/exchange/{}", self.exchange.replace('/', "%2F"))?;
         match self.key.is_empty() {
             true => Ok(()),
@@ -67,8 +70,8 @@ impl Destination {
                     return bad("has a name longer than 200 bytes");
                 }
                 Ok(Self::Queue(Wish {
+                    is_made: kind == "/queue/" && !name.starts_with("amq."),
                     name: name.into(),
-                    is_made: kind == "/queue/",
                     ..Wish::default()
                 }))
             }

@@ -17,7 +17,7 @@ use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::consume::encoder::Id;
 use crate::error::{CloseReason, Kind, Refusal};
-use crate::session::client::Client;
+
 use crate::session::destination::Route;
 use crate::session::queue;
 use crate::session::store::Store;
@@ -28,6 +28,8 @@ pub(crate) struct Known {
     topology: Option<Arc<Topology>>,
     /// For the frame that waits, all that its queues need was fetched, or its queue was bound.
     is_prepared: bool,
+    /// For the frame that waits, whether its stream queue can be read on this node.
+    pub(crate) is_readable: Option<bool>,
 }
 
 /// The queues of a message, and whether it reaches `amq.topic`.
@@ -65,7 +67,11 @@ pub(crate) fn route(
             Ok(stream) => queues.push(stream),
             Err(_) => lacks_some = true,
         }
-    })?;
+    });
+    let reaches_topic = match reaches_topic {
+        Err(Refused::Stale) => return self::route(connection, frame, route, headers),
+        routed => routed?,
+    };
     // Another node may have made it just now.
     let looks_up = lacks_some && store.streams.is_clustered();
     // The first message that is written once for several queues changes the format of the log.
@@ -86,8 +92,8 @@ pub(crate) fn route(
     Ok(Some((queues, reaches_topic)))
 }
 
-/// The queue of a subscription that ends with its connection.
-pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
+/// Announces the connection as an owner of exclusive queues.
+pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
     let (owner, id) = (owner(connection, conn), Id::Owner.write());
     if conn.subscription(&id).is_none() {
         // Before it is there, so that nobody takes it for a lost one.
@@ -100,6 +106,12 @@ pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish
             Refusal::session(format!("cannot create the subscription's queue: {error:?}"))
         })?;
     }
+    Ok(owner)
+}
+
+/// The queue of a subscription that ends with its connection.
+pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish, Refusal> {
+    let owner = own(connection, conn)?;
     let number = connection.with_client(|client| client.readers.last_number());
     Ok(Wish {
         name: format!("stomp-subscription-{owner}.{}", number.unwrap_or_default()).into(),
@@ -145,21 +157,6 @@ pub(crate) fn bind(
     Ok(false)
 }
 
-/// The client is gone, and so go its temporary queues. Those that are missed here go with other queues whose owners are lost.
-pub(crate) fn leave(connection: &Connection, client: &Client) {
-    let Some(store) = connection.local.front.store() else {
-        return;
-    };
-    for stream in client.temporary_queues() {
-        let store = Arc::clone(&store);
-        store.runtime.clone().spawn(async move {
-            if let Err(error) = store.queues.expire(&stream).await {
-                tracing::warn!("failed to delete {stream:?} after its connection closed: {error}");
-            }
-        });
-    }
-}
-
 /// The exchanges of the client's account, of which this is one. `None`: they are being looked up, and the frame has to wait.
 fn topology(
     connection: &Connection,
@@ -194,7 +191,7 @@ fn take_prepared(connection: &Connection) -> bool {
 }
 
 /// Does something where streams are, and notes what came of it. Then the frame has its turn again; an error ends the connection.
-fn step<T: Send + 'static>(
+pub(crate) fn step<T: Send + 'static>(
     connection: &Connection,
     frame: &Frame<'_>,
     work: impl Future<Output = Result<T, QueueError>> + Send + 'static,

@@ -1,7 +1,7 @@
 //! Queues by their names: what stands behind each is looked up once for a connection, or made.
 
 use mainstem_core::Conn;
-use mainstem_queues::{Arguments, QueueError, Wish};
+use mainstem_queues::{Arguments, Life, QueueError, Wish};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_stomp::Frame;
@@ -13,6 +13,24 @@ use crate::session::exchanges;
 
 /// Queues that a connection remembers; those beyond are looked up again.
 const MAX_KNOWN: usize = 1_024;
+
+/// A boolean header. Python clients write `True` and `False`.
+pub(crate) fn flag(frame: &Frame<'_>, name: &str) -> Option<bool> {
+    match &*frame.headers.get(name)? {
+        "true" | "True" => Some(true),
+        "false" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+/// The lifetime that a frame gives to a `/queue/` that it creates.
+pub(crate) fn life(frame: &Frame<'_>) -> Life {
+    Life {
+        is_transient: flag(frame, "durable") == Some(false),
+        is_auto_delete: flag(frame, "auto-delete") == Some(true),
+        owner: None,
+    }
+}
 
 fn refusal(error: QueueError, frame: &Frame<'_>, wish: &Wish) -> Refusal {
     match error {
@@ -48,6 +66,9 @@ pub(crate) fn readable(
     wish: Wish,
 ) -> Result<Option<StreamRef>, Refusal> {
     check_subscription(connection, frame, &wish)?;
+    if wish.life.owner.is_some() {
+        connection.with_client(|client| client.exclusive.insert(wish.name.clone()));
+    }
     let Some(stream) = find(connection, frame, wish)? else {
         return Ok(None);
     };
@@ -67,8 +88,10 @@ pub(crate) fn find(
     mut wish: Wish,
 ) -> Result<Option<StreamRef>, Refusal> {
     wish.arguments = Arguments::of_headers(frame.headers.iter())?;
+    let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let known = connection.with_client(|client| match client.queues.get(&wish) {
-        Some(Ok(stream)) => Some(Ok(stream.clone())),
+        // It may have been deleted since.
+        Some(Ok(stream)) => store.streams.by_id(stream.id()).map(Ok),
         // The next frame may have better luck.
         Some(Err(_)) => client.queues.remove(&wish),
         None => None,
@@ -76,9 +99,7 @@ pub(crate) fn find(
     if let Some(known) = known.flatten() {
         return known.map(Some).map_err(|error| refusal(error, frame, &wish));
     }
-    let Some(store) = connection.local.front.store() else {
-        return Err(Refusal::no_queues());
-    };
+
     let Some(principal) = connection.with_client(|client| client.principal.clone()) else {
         return Ok(None);
     };

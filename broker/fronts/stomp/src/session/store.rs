@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Node;
 use mainstem_queues::{Backend, Queues};
-use mainstem_record::{Native, Origin, Record};
 use mainstem_streams::Streams;
-use mainstem_streams::command::{Conditions, Publish};
 use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
@@ -39,19 +37,5 @@ impl Store {
                 runtime,
             },
         })
-    }
-}
-
-pub(crate) fn message<'a>(subject: &'a [u8], headers: &'a [u8], payload: &'a [u8]) -> Publish<'a> {
-    let native = Native {
-        origin: Origin::STOMP,
-        subject,
-        headers,
-        properties: b"",
-        payload,
-    };
-    Publish {
-        conditions: Conditions::default(),
-        record: Record::Native(native),
     }
 }

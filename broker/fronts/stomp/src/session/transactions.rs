@@ -63,7 +63,9 @@ pub(crate) fn begin(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>)
         let before = open.insert((&*name).into(), Vec::new());
         before.map(|_| Refusal::session(format!("transaction {name:?} already exists")))
     });
-    refused.flatten().map_or(Ok(done(connection, conn, frame)), Err)
+    refused
+        .flatten()
+        .map_or_else(|| Ok(done(connection, conn, frame)), Err)
 }
 
 /// A message for later.

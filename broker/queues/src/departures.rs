@@ -18,19 +18,19 @@ const PAUSE: Duration = Duration::from_millis(5);
 type Key = (Box<str>, Option<Box<str>>, u64);
 
 #[derive(Default)]
-pub(crate) struct Departures {
+pub struct Departures {
     next: AtomicU64,
     under_way: Mutex<BTreeSet<Key>>,
 }
 
 /// It is over when it is dropped.
-pub(crate) struct Departure {
+pub struct Departure {
     of: Arc<Departures>,
     keys: [Key; 2],
 }
 
 impl Departures {
-    pub(crate) fn begin(self: &Arc<Self>, account: &str, queue: &str) -> Departure {
+    pub fn begin(self: &Arc<Self>, account: &str, queue: &str) -> Departure {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let keys = [Some(queue.into()), None].map(|queue| (account.into(), queue, number));
         self.lock().extend(keys.clone());
@@ -41,7 +41,7 @@ impl Departures {
     }
 
     /// Waits for those of a queue that have begun; `None`: of all queues of the account.
-    pub(crate) async fn wait(&self, account: &str, queue: Option<&str>) {
+    pub async fn wait(&self, account: &str, queue: Option<&str>) {
         let key = |number| -> Key { (account.into(), queue.map(Into::into), number) };
         let begun = key(0)..key(self.next.load(Ordering::Relaxed));
         let until = Instant::now() + PATIENCE;

@@ -1,0 +1,72 @@
+//! `basic.qos`.
+//!
+//! RabbitMQ applies a per-consumer prefetch only to later consumers, and programs rely on that to give each its own. The
+//! specification applies it to running ones, and Celery relies on that with any other broker. So running consumers take a new
+//! prefetch unless a `basic.consume` follows it.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use mainstem_core::Conn;
+use mainstem_queues::consumers;
+use wire_amqp::{BasicQos, BasicQosOk};
+
+use crate::connection::{Connection, WithClient, say};
+use crate::error::Refusal;
+
+/// How long a `basic.consume` is waited for. Further changes on a channel that sent none apply at once.
+const CONSUME_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) fn set(
+    connection: &Connection,
+    conn: &Rc<Conn>,
+    number: u16,
+    qos: BasicQos,
+) -> Result<(), Refusal> {
+    if qos.prefetch_size != 0 {
+        return Err(Refusal::not_implemented(&format!(
+            "prefetch_size!=0 ({})",
+            qos.prefetch_size
+        )));
+    }
+    connection.with_client(|client| {
+        let Some(channel) = client.channels.get_mut(&number) else {
+            return;
+        };
+        if qos.global {
+            channel.whole_prefetch = qos.prefetch_count.into();
+            return;
+        }
+        channel.prefetch = qos.prefetch_count.into();
+        if !channel.consumers.is_empty() && channel.resize_at.is_none() {
+            let at = *channel.resize_at.insert(Instant::now() + CONSUME_WAIT);
+            connection.local.timers.schedule(at, conn.id());
+        }
+    });
+    say(connection, conn, number, BasicQosOk {});
+    resize_consumers(connection);
+    consumers::pump(connection, conn);
+    Ok(())
+}
+
+/// Gives running consumers their channel's prefetch, where that is due.
+pub(crate) fn resize_consumers(connection: &Connection) {
+    let most = connection.local.front.config.load().max_prefetch;
+    connection.with_client(|client| {
+        for channel in client
+            .channels
+            .values()
+            .filter(|channel| channel.resize_at.is_some_and(|at| at <= Instant::now()))
+        {
+            for number in channel.consumers.values() {
+                if let Some(reader) = client.readers.get_mut(number).filter(|reader| !reader.no_ack) {
+                    reader.of_queue.set_prefetch(if channel.prefetch == 0 {
+                        most
+                    } else {
+                        channel.prefetch.min(most)
+                    });
+                }
+            }
+        }
+    });
+}

@@ -1,0 +1,144 @@
+//! Deleting queues whose last consumer or exclusive connection is gone.
+
+use std::collections::HashMap;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mainstem_core::account::Account;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, StreamRef};
+use tokio::time::{Instant, sleep};
+
+use crate::life::owner_subject;
+use crate::names;
+use crate::queues::{Backend, Queues, Wish};
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// Checks for which a consumer on another node may still be visible after it has left.
+const STALE_CHECKS: usize = 10;
+/// A new leader hears of its consumers within half a second, so this many checks in a row must find none.
+const UNUSED_CHECKS: usize = 7;
+/// Checks in a row that must miss an exclusive queue's connection, in case its node is only reconnecting.
+const ORPHAN_CHECKS: usize = 30;
+const FAILOVER: Duration = Duration::from_secs(1);
+
+/// The consumers of an auto-delete queue subscribe to this. The leader knows only those with room or messages.
+pub(crate) fn keeper_subject(queue: &StreamRef) -> String {
+    format!("$AMQP.keeps.{}", queue.id().0)
+}
+
+impl Backend {
+    /// Deletes an auto-delete queue if the consumer that has just left was its last.
+    pub(crate) fn consumer_left(&self, queue: &StreamRef) {
+        if !self.queues.life_of(queue).is_auto_delete {
+            return;
+        }
+        let mut departure = Some(
+            self.queues
+                .departures
+                .begin(queue.account(), &names::name_of(queue)),
+        );
+        let (this, queue, left) = (self.clone(), queue.clone(), Instant::now());
+        let (needed, spare) = if self.streams.is_clustered() {
+            (UNUSED_CHECKS, STALE_CHECKS)
+        } else {
+            (1, 0)
+        };
+        self.runtime.spawn(async move {
+            let (account, mut unused) = (this.node.accounts.get_or_create(queue.account()), 0);
+            for _ in 0..needed + spare {
+                let Ok(counts) = this.queues.counts(&queue).await else {
+                    return;
+                };
+                unused += 1;
+                if counts.readers > 0 || account.has_named_interest(keeper_subject(&queue).as_bytes()) {
+                    // It will probably stay, so declares need not wait.
+                    drop(departure.take());
+                    unused = 0;
+                } else if unused == needed {
+                    if let Err(error) = this.queues.expire_unless_declared(&queue, left.elapsed()).await {
+                        tracing::warn!("failed to auto-delete {queue:?}: {error}");
+                    }
+                    return;
+                }
+                sleep(PAUSE).await;
+            }
+        });
+    }
+
+    /// Deletes the queue with this name if it is exclusive to `owner`, whose connection has closed.
+    pub fn owner_left(&self, account: &str, name: &str, owner: &str) {
+        let Ok(queue) = self.streams.find(account, &names::stream_of(name)) else {
+            return;
+        };
+        if self.queues.life_of(&queue).owner.as_deref() != Some(owner) {
+            return;
+        }
+        let (queues, departure) = (self.queues.clone(), self.queues.departures.begin(account, name));
+        self.runtime.spawn(async move {
+            if let Err(error) = queues.expire(&queue).await {
+                tracing::warn!("failed to delete {queue:?} after its connection closed: {error}");
+            }
+            drop(departure);
+        });
+    }
+}
+
+impl Queues {
+    /// When each auto-delete queue that this node leads was last declared.
+    pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, Instant>> {
+        self.declared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Frees the name of an exclusive queue whose connection was lost with its node.
+    pub(crate) async fn reclaim(&self, account: &Account, wish: &Wish) -> Result<(), Error> {
+        let streams = self.streams()?;
+        let Ok(queue) = streams.find(&account.name, &names::stream_of(&wish.name)) else {
+            return Ok(());
+        };
+        let Some(owner) = self
+            .life_of(&queue)
+            .owner
+            .filter(|owner| Some(owner) != wish.life.owner.as_ref())
+        else {
+            return Ok(());
+        };
+        let is_present = || account.has_named_interest(owner_subject(&owner).as_bytes());
+        if streams.is_clustered() && is_present() {
+            // A client can fail over faster than this node notices the failure.
+            sleep(FAILOVER).await;
+        }
+        for _ in 0..if streams.is_clustered() { ORPHAN_CHECKS } else { 1 } {
+            if is_present() || streams.by_id(queue.id()).is_none() {
+                return Ok(());
+            }
+            sleep(PAUSE).await;
+        }
+        // The leader may reach a node that this one does not.
+        if self.counts(&queue).await.is_ok_and(|counts| counts.readers > 0) {
+            return Ok(());
+        }
+        self.expire(&queue).await?;
+        streams.refresh().await
+    }
+
+    /// Carries out [`Order::Delete`](crate::orders::Order::Delete). Returns false if the queue is kept.
+    pub(crate) async fn delete_here(
+        &self,
+        account: &str,
+        stream: &str,
+        id: Option<u64>,
+        unused_ms: Option<u64>,
+    ) -> Result<bool, Error> {
+        let streams = self.streams()?;
+        let current = streams.find(account, stream)?.id();
+        let declared = self.declared().get(&current).map(Instant::elapsed);
+        if id.is_some_and(|id| id != current.0)
+            || declared.is_some_and(|ago| ago < Duration::from_millis(unused_ms.unwrap_or(0)))
+        {
+            return Ok(false);
+        }
+        streams.delete_stream(account, stream).await?;
+        Ok(true)
+    }
+}

@@ -1,0 +1,58 @@
+//! Virtual hosts of a broker without users: accounts that an empty stream marks as open to every client.
+
+use mainstem_core::auth::Principal;
+use mainstem_streams::Error;
+use mainstem_streams::config::StreamConfig;
+
+use crate::queues::Queues;
+
+pub const VHOST_STREAM: &str = "$MAINSTEM_VHOST";
+const MAX_ACCOUNTS: usize = 1_024;
+
+#[derive(Debug, thiserror::Error)]
+pub enum VhostError {
+    #[error("invalid virtual host name: expected 1 to 255 bytes, no control characters and no leading $")]
+    Name,
+    #[error("too many virtual hosts: the limit is {MAX_ACCOUNTS}")]
+    TooMany,
+    #[error("virtual hosts require all nodes to be upgraded")]
+    Format,
+    #[error(transparent)]
+    Streams(#[from] Error),
+}
+
+impl Queues {
+    /// Does nothing on a broker that requires authentication, where the configuration defines the accounts.
+    pub async fn create_vhost(&self, name: &str) -> Result<(), VhostError> {
+        if self.suspensions.access.users().is_required() || self.enter_vhost(name).is_some() {
+            return Ok(());
+        }
+        if !(1..=wire_amqp::MAX_SHORT_BYTES).contains(&name.len())
+            || name.starts_with('$')
+            || name.contains(char::is_control)
+        {
+            return Err(VhostError::Name);
+        }
+        let streams = self.streams()?;
+        if streams.accounts().len() >= MAX_ACCOUNTS {
+            return Err(VhostError::TooMany);
+        }
+        streams.level_5().await?.ok_or(VhostError::Format)?;
+        let config = StreamConfig {
+            name: VHOST_STREAM.into(),
+            subjects: vec!["$MAINSTEM.vhost".into()],
+            max_msgs: 1,
+            ..StreamConfig::default()
+        };
+        streams.provide(name, &config).await?;
+        Ok(())
+    }
+
+    /// An anonymous client's principal in such a virtual host; `None` if there is none, or authentication is required.
+    pub fn enter_vhost(&self, name: &str) -> Option<Principal> {
+        self.streams().ok()?.config(name, VHOST_STREAM)?;
+        self.suspensions
+            .access
+            .anonymous(self.suspensions.node.accounts.get_or_create(name))
+    }
+}
