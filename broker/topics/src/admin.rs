@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use mainstem_streams::config::StreamConfig;
+use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
 use mainstem_streams::{CAPTURES_KEY, Error, StreamRef};
 use tokio::time::{Instant, timeout};
 use wire_kafka::ErrorCode;
@@ -13,10 +13,12 @@ use crate::error::{Refused, refused};
 use crate::orders::{Change, Order};
 use crate::routes::rules;
 use crate::scope::Scope;
+use crate::settings;
 use crate::topic::{self, MARK_KEY, MAX_PARTITIONS, PARTITIONS_KEY, Topic};
 
 /// Partitions that are created or deleted concurrently.
 const AT_ONCE: usize = 64;
+const MAX_REPLICAS: i16 = 5;
 /// How long a lookup waits for missing partitions, and for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -120,7 +122,20 @@ impl Scope<'_> {
             self.check_change(&planned, &mut change, validate_only).await?,
         );
         if validate_only {
+            // The default falls back to one replica.
+            let num_replicas = spec.replicas.map_or(1, |_| config.num_replicas);
+            let least = StreamConfig {
+                num_replicas,
+                ..config.clone()
+            };
+            streams
+                .check_streams(self.account(), least, None, partitions)
+                .await
+                .map_err(refused)?;
             return Ok((partitions, config));
+        }
+        if streams.level_5().await.map_err(refused)?.is_some() {
+            config.metadata.insert(SOFT_LIMIT_KEY.into(), "true".into());
         }
         if partitions > 1 && config.metadata.contains_key(rules::FROM) {
             config.metadata.insert(rules::INCOMPLETE.into(), "true".into());
@@ -157,6 +172,16 @@ impl Scope<'_> {
             partitions: 0,
         };
         let config = self.check_change(&topic, &mut change, validate_only).await?;
+        let streams = &self.store.streams;
+        streams
+            .check_streams(
+                self.account(),
+                config.clone(),
+                Some(&topic.config),
+                topic.partitions,
+            )
+            .await
+            .map_err(refused)?;
         if validate_only {
             return Ok(());
         }
@@ -188,9 +213,20 @@ impl Scope<'_> {
         };
         change.apply(&topic.config)?;
         self.check_quota(name, topic.partitions..partitions)?;
-        let Some(first) = self.stream(&topic, 0).filter(|_| !validate_only) else {
-            return Ok(());
-        };
+        if validate_only {
+            let (streams, added) = (&self.store.streams, partitions - topic.partitions);
+            let config = StreamConfig {
+                name: topic::stream_of(name, topic.partitions).into(),
+                ..(*topic.config).clone()
+            };
+            return streams
+                .check_streams(self.account(), config, None, added)
+                .await
+                .map_err(refused);
+        }
+        let first = self
+            .stream(&topic, 0)
+            .ok_or_else(|| refused(Error::StreamNotFound))?;
         if let Err(refused) = self.create_partitions(&topic, 1..partitions).await {
             // A concurrent request may have raised the count.
             if self.store.streams.refresh().await.is_ok()
@@ -217,9 +253,12 @@ impl Scope<'_> {
         }
     }
 
-    /// Waits until all nodes route by a topic's new configuration.
+    /// Waits until all nodes route and validate by a topic's new configuration.
     async fn enforce(&self, before: &Topic, after: &StreamConfig) {
-        if rules::is_routed(&before.config) || rules::is_routed(after) {
+        if rules::is_routed(&before.config)
+            || rules::is_routed(after)
+            || settings::schema_strategies(&before.config) != settings::schema_strategies(after)
+        {
             self.store
                 .streams
                 .enforce(topic::first_of(&before.id), Instant::now())
@@ -255,25 +294,29 @@ impl Scope<'_> {
             spec.partitions
                 .unwrap_or(self.store.options.load().partitions as i32),
         )?;
-        if spec.replicas == Some(0) {
-            return Err((
-                ErrorCode::INVALID_REPLICATION_FACTOR,
-                "replication factor must be at least 1".into(),
-            ));
-        }
+        let streams = &self.store.streams;
+        let num_replicas = match spec.replicas {
+            None => streams.usual_replicas(),
+            // Two replicas survive a failure in Kafka, but a majority of two does not.
+            Some(2) if streams.node_ids().len() > 2 => 3,
+            Some(count @ 1..=MAX_REPLICAS) => count.into(),
+            Some(_) => {
+                let why = format!("replication factor must be between 1 and {MAX_REPLICAS}");
+                return Err((ErrorCode::INVALID_REPLICATION_FACTOR, why));
+            }
+        };
         let metadata = [
             (CAPTURES_KEY, "nothing".to_owned()),
             (PARTITIONS_KEY, partitions.to_string()),
             (MARK_KEY, format!("{:016x}", rand::random::<u64>())),
         ];
-        let config = StreamConfig {
+        let mut config = StreamConfig {
             name: topic::stream_of(spec.name, 0).into(),
-            num_replicas: spec
-                .replicas
-                .map_or(self.store.streams.usual_replicas(), i32::from),
+            num_replicas,
             metadata: metadata.map(|(key, value)| (key.into(), value.into())).into(),
             ..StreamConfig::default()
         };
+        settings::inherit(&mut config, &self.store.options.load());
         self.check_quota(spec.name, 0..partitions)?;
         Ok(Topic {
             name: spec.name.to_owned(),

@@ -7,6 +7,19 @@ use wire_kafka::ErrorCode;
 /// Why something is not done, as clients are told. The text may be empty.
 pub type Refused = (ErrorCode, String);
 
+/// A refusal in words, for clients that do not know Kafka's codes.
+pub fn describe((code, why): Refused) -> String {
+    match code {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => "topic or partition not found".into(),
+        _ if !why.is_empty() => why,
+        ErrorCode::TOPIC_AUTHORIZATION_FAILED => "permission denied".into(),
+        ErrorCode::LEADER_NOT_AVAILABLE | ErrorCode::NOT_LEADER_OR_FOLLOWER => {
+            "the partition has no leader".into()
+        }
+        _ => format!("Kafka error {}", code.0),
+    }
+}
+
 pub(crate) fn refused(error: Error) -> Refused {
     (code(&error), error.to_string())
 }

@@ -4,9 +4,8 @@
 //! The crate uses the codec's record batches, error codes and version-independent structures. It must never know a connection or a
 //! request version.
 //!
-//! Batches are stored and fetched as their producer wrote them, and converted only for other protocols. Deliberate deviations from Kafka:
-//! - Records have no leader epochs: what a consumer has seen is committed, and never changes.
-//! - An abort removes the records of its transaction, also for `read_uncommitted` consumers.
+//! Batches are stored and fetched as their producer wrote them, and converted only for other protocols. An abort removes the records
+//! of its transaction, also for `read_uncommitted` consumers.
 
 mod admin;
 pub mod calls;
@@ -15,6 +14,7 @@ pub mod groups;
 mod orders;
 pub mod records;
 pub mod routes;
+mod schemas;
 mod scope;
 mod service;
 pub mod settings;
@@ -23,5 +23,5 @@ mod transactions;
 
 pub use admin::{Operation, TopicSpec};
 pub use scope::Scope;
-pub use service::{Counts, Options, Topics, count};
-pub use topic::{Topic, TopicId};
+pub use service::{Counts, Options, Topics, broker_id, cluster_id, count};
+pub use topic::{Topic, TopicId, is_valid as is_valid_name};

@@ -198,11 +198,14 @@ mod tests {
         assert_eq!(topic::partitions_of(&config), 3);
         assert!(change(3).apply(&config).is_err() && change(4).apply(&config).is_ok());
         let settings = Change {
-            settings: vec![("retention.ms".into(), Some("5".into()))],
+            settings: vec![("retention.ms".into(), Some("500".into()))],
             ..Change::default()
         };
         let config = settings.apply(&config).unwrap();
-        assert_eq!((config.max_age_ns, topic::partitions_of(&config)), (5_000_000, 3));
+        assert_eq!(
+            (config.max_age_ns, topic::partitions_of(&config)),
+            (500_000_000, 3)
+        );
         let whole = Change {
             is_whole: true,
             ..Change::default()

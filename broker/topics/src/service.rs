@@ -6,27 +6,36 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use mainstem_core::auth::Principal;
+use mainstem_registry::Registry;
 use mainstem_streams::{Published, Streams};
 use tokio::task::JoinSet;
 
 use crate::orders::Turns;
-use crate::records::{compaction, tickets::Tickets};
+use crate::records::{compaction, reader, retention, tickets::Tickets};
 use crate::routes::{TopicRoutes, forwarder, position};
 use crate::scope::Scope;
 use crate::{groups, transactions};
 
 const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
-const COMPACTION_EVERY: Duration = Duration::from_secs(5);
+const MAINTENANCE_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Largest batch, after compression.
+    /// Default of `max.message.bytes`.
     pub max_batch_bytes: usize,
     /// Default partition count.
     pub partitions: u32,
     pub max_transaction_ms: u64,
     /// Session timeout of KIP-848 group members.
     pub session_timeout_ms: u64,
+    /// Bounds of the session timeout that a classic group member asks for.
+    pub min_session_ms: u64,
+    pub max_session_ms: u64,
+    /// Default retention of new topics; 0: unlimited.
+    pub retention_ms: u64,
+    pub retention_bytes: u64,
+    /// How long unused committed offsets are kept; 0: forever.
+    pub offsets_retention_ms: u64,
 }
 
 /// Totals since the process started.
@@ -45,6 +54,18 @@ pub struct Counts {
 
 pub fn count(counter: &AtomicU64, more: u64) {
     counter.fetch_add(more, Ordering::Relaxed);
+}
+
+/// A node's ID among brokers, which has 31 bits instead of 64. A standalone node has no ID yet, and will be the first.
+pub fn broker_id(node: u64) -> i32 {
+    ((node.max(1) ^ (node >> 32)) & i32::MAX as u64) as i32
+}
+
+pub fn cluster_id(streams: &Streams) -> String {
+    match streams.cluster_name() {
+        "" => "mainstem".to_owned(),
+        name => name.to_owned(),
+    }
 }
 
 /// The topics of all accounts.
@@ -89,12 +110,17 @@ impl Topics {
             }
         });
         tasks.spawn(async move {
+            let mut jobs: [JoinSet<()>; 3] = Default::default();
             loop {
-                tokio::time::sleep(COMPACTION_EVERY).await;
-                compaction::tend(&other).await;
+                tokio::time::sleep(MAINTENANCE_EVERY).await;
+                start_unless_running(&mut jobs[0], compaction::tend(Arc::clone(&other)));
+                start_unless_running(&mut jobs[1], retention::tend(Arc::clone(&other)));
+                start_unless_running(&mut jobs[2], groups::expiry::tend(Arc::clone(&other)));
             }
         });
         self.streams.serve_call(self, position::serve);
+        self.streams.serve_call(self, reader::serve_read);
+        self.streams.serve_call(self, reader::serve_offset);
         tasks.spawn(forwarder::supervise(Arc::clone(self)));
         tasks
     }
@@ -118,8 +144,17 @@ impl Topics {
         &self.routes
     }
 
+    /// The node's schema registry.
+    pub fn registry(&self) -> &Registry {
+        &self.routes.registry
+    }
+
     pub fn streams(&self) -> &Streams {
         &self.streams
+    }
+
+    pub fn cluster_id(&self) -> String {
+        cluster_id(&self.streams)
     }
 
     /// Milliseconds since the Unix epoch.
@@ -135,5 +170,13 @@ impl Topics {
     /// As [`Outlet::published`](mainstem_streams::Outlet::published).
     pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
         self.tickets.published(outcomes);
+    }
+}
+
+/// Keeps a slow job from delaying the others.
+fn start_unless_running(running: &mut JoinSet<()>, job: impl Future<Output = ()> + Send + 'static) {
+    running.try_join_next();
+    if running.is_empty() {
+        running.spawn(job);
     }
 }

@@ -28,7 +28,7 @@ const MAX_NAME_BYTES: usize = 249;
 pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 
 /// A topic may be called so.
-pub(crate) fn is_valid(topic: &str) -> bool {
+pub fn is_valid(topic: &str) -> bool {
     let is_sign = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     !matches!(topic, "" | "." | "..") && topic.len() <= MAX_NAME_BYTES && topic.bytes().all(is_sign)
 }

@@ -337,6 +337,13 @@ func main() {
 	if os.Args[1] == "kafka" {
 		end(runKafka(os.Args[2:]))
 	}
+	if os.Args[1] == "kafka-go" {
+		if err := readWithKafkaGo(os.Args[2], os.Args[3]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
 	if os.Args[1] == "amqp" {
 		end(runAMQP(os.Args[2]))
 	}

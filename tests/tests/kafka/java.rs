@@ -4,8 +4,11 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use mainstem_tests::clients::Client;
 use mainstem_tests::kafka::{addresses, bootstrap, on_one_and_three, run, start_cluster};
 use mainstem_tests::server::Signal;
+
+use crate::common::reload;
 
 fn java() -> Result<Command> {
     let libraries = std::env::var("KAFKA_LIBRARIES").context("run `make test-kafka-tools`")?;
@@ -70,4 +73,20 @@ fn kafka_streams_counts_exactly_while_each_node_is_killed() -> Result<()> {
     }
     ensure!(client.wait()?.success(), "the counts are not right");
     Ok(())
+}
+
+#[test]
+#[ignore = "needs Java: make test-kafka-migration"]
+fn mirror_maker_migrates_records_settings_and_offsets() -> Result<()> {
+    let nodes = start_cluster()?;
+    nodes
+        .iter()
+        .try_for_each(|node| reload(node, "kafka: {auto_create: false}"))?;
+    let mut python = Command::new(Client::Python.program("client")?.get_program());
+    python.args([
+        "-B",
+        "differential/migrate_kafka.py",
+        &bootstrap(&addresses(&nodes)?),
+    ]);
+    run(&mut python, "").with_context(|| nodes[0].log()).map(drop)
 }

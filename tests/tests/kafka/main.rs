@@ -9,6 +9,7 @@ mod groups;
 mod java;
 mod limits;
 mod malformed;
+mod parity;
 mod records;
 mod routes;
 mod users;

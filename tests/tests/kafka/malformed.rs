@@ -148,8 +148,8 @@ async fn few_bytes_may_be_many_records() -> Result<()> {
     assert_eq!(client.produce("t", &packed(200_000, &record)?)?.0, 10);
     let long = [&[0xc8, 1, 0, 0, 0, 1, 0xba, 1][..], &[b'x'; 93], &[0]].concat();
     assert_eq!(client.produce("t", &packed(100_000, &long)?)?.0, 10);
-    // What others can not read is passed over.
-    assert_eq!(client.produce("t", &packed(2, b"??")?)?, (0, 105_001));
+    // Unreadable records are rejected.
+    assert_eq!(client.produce("t", &packed(2, b"??")?)?, (87, -1));
     kcat(&server, &["-t", "t", "-P"], "last\n")?;
     let from =
         json!({"ack_policy": "explicit", "deliver_policy": "by_start_sequence", "opt_start_seq": 105_001});

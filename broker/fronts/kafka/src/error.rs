@@ -39,6 +39,8 @@ pub(crate) enum Ended {
     NoMemory,
     #[error("streams are no longer available")]
     NoStreams,
+    #[error("closing after a produce request with acks=0 failed with error code {0}")]
+    ProduceFailed(i16),
     #[error("server is shutting down")]
     Stopping,
 }

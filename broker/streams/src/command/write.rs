@@ -27,7 +27,10 @@ pub struct Write<'a> {
     /// When the newest of its messages was made by the writer's clock, milliseconds since the Unix epoch.
     pub made_ms: i64,
     pub numbering: Option<Numbering>,
+    /// Present from format 5 on; 0 if the epoch is unknown.
+    pub leader_epoch: Option<u32>,
     /// Its id is looked for only where the writer is not known yet, and is not noted: before level 2, ids told numbered records apart.
+    /// Without a numbering it has an ID only from format 5 on, and is deduplicated like any publish.
     pub publish: Publish<'a>,
 }
 
@@ -52,6 +55,8 @@ pub enum MarkerKind {
 const UNNUMBERED: u8 = 0;
 const NUMBERED: u8 = 1;
 const TRANSACTIONAL: u8 = 2;
+/// Precedes the kind of numbering, followed by the epoch.
+const LEADER_EPOCH: u8 = 3;
 
 impl Writer {
     fn encode(self, out: &mut Vec<u8>) {
@@ -71,6 +76,10 @@ impl Storable for Write<'_> {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
         begin(out, super::WRITE, stream);
         out.put_signed(self.made_ms);
+        if let Some(epoch) = self.leader_epoch {
+            out.put_u8(LEADER_EPOCH);
+            out.put_u32(epoch);
+        }
         match self.numbering {
             None => out.put_u8(UNNUMBERED),
             Some(numbering) => {
@@ -93,9 +102,13 @@ impl<'a> Write<'a> {
         let mut reader = Reader::new(body);
         let stream = StreamId(reader.varint()?);
         let made_ms = reader.signed()?;
-        let numbering = match reader.u8()? {
+        let (leader_epoch, kind) = match reader.u8()? {
+            LEADER_EPOCH => (Some(reader.u32()?), reader.u8()?),
+            kind => (None, kind),
+        };
+        let numbering = match kind {
             UNNUMBERED => None,
-            kind @ (NUMBERED | TRANSACTIONAL) => Some(Numbering {
+            NUMBERED | TRANSACTIONAL => Some(Numbering {
                 writer: Writer::decode(&mut reader)?,
                 first: reader.u32()?,
                 is_transactional: kind == TRANSACTIONAL,
@@ -108,6 +121,7 @@ impl<'a> Write<'a> {
             Self {
                 made_ms,
                 numbering,
+                leader_epoch,
                 publish,
             },
         ))
@@ -146,6 +160,7 @@ mod tests {
         fn round_trip(made_ms: i64, id: u64, epoch: u16, numbered: Option<(u32, bool)>, number: u64, data: Vec<u8>) {
             let (stream, writer) = (StreamId(number), Writer { id, epoch });
             let write = Write {
+                leader_epoch: u32::try_from(made_ms >> 32).ok(),
                 made_ms,
                 numbering: numbered.map(|(first, is_transactional)| Numbering { writer, first, is_transactional }),
                 publish: Publish {

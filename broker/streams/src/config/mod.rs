@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 /// captures its name otherwise.
 pub const CAPTURES_KEY: &str = "mainstem.captures";
 
+/// Metadata key of a stream whose owner trims it to `max_bytes` with [`Streams::trim`](crate::Streams::trim). Format 5.
+pub const SOFT_LIMIT_KEY: &str = "mainstem.soft_limit";
+
 /// Longest name of a stream or a durable consumer, in bytes.
 pub const MAX_NAME_BYTES: usize = 255;
 /// Longest description, in bytes.

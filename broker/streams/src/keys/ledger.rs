@@ -17,6 +17,8 @@ pub(crate) struct Ledger {
     pub(crate) periods: Vec<Period>,
     /// How far compaction has come, in the words of who does it.
     pub(crate) note: Box<[u8]>,
+    /// Leader epochs with the first sequence written in each, ascending. Format 5.
+    pub(crate) epochs: Vec<(u32, u64)>,
 }
 
 /// A transaction that has not ended.
@@ -73,6 +75,13 @@ impl Ledger {
             out.put_signed(period.ahead_ms);
         }
         out.put_bytes(&self.note);
+        if !self.epochs.is_empty() {
+            out.put_varint(self.epochs.len() as u64);
+        }
+        for (epoch, first_seq) in &self.epochs {
+            out.put_u32(*epoch);
+            out.put_varint(*first_seq);
+        }
         out
     }
 
@@ -97,6 +106,10 @@ impl Ledger {
                 })
             })?,
             note: reader.bytes()?.into(),
+            epochs: match reader.is_empty() {
+                true => Vec::new(),
+                false => list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?,
+            },
         })
     }
 }
@@ -108,13 +121,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(start_seq: u64, open: Vec<(u64, u64, bool)>, ranges: VecDeque<(u64, u64)>, periods: Vec<(u64, i64, i64)>, note: Vec<u8>) {
+        fn round_trip(start_seq: u64, open: Vec<(u64, u64, bool)>, ranges: VecDeque<(u64, u64)>, periods: Vec<(u64, i64, i64)>, note: Vec<u8>, epochs: Vec<(u32, u64)>) {
             let one = |(writer, number, is_aborted)| (writer, Open { number, is_aborted, ranges: ranges.clone() });
             let ledger = Ledger {
                 start_seq,
                 open: open.into_iter().map(one).collect(),
                 periods: periods.into_iter().map(|(first_seq, made_ms, ahead_ms)| Period { first_seq, made_ms, ahead_ms }).collect(),
                 note: note.into(),
+                epochs,
             };
             prop_assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
         }

@@ -16,6 +16,8 @@ use crate::matching::Filters;
 /// Periods of a stream, and sequences that each has at least. Few in tests.
 const MAX_PERIODS: usize = if cfg!(test) { 4 } else { 64 };
 const PERIOD_SEQS: u64 = if cfg!(test) { 2 } else { 1024 };
+/// Leader epochs that a stream remembers.
+const MAX_EPOCHS: usize = 256;
 
 impl StreamState {
     /// Who reads from here on has missed nothing.
@@ -101,6 +103,13 @@ impl StreamState {
 }
 
 impl Ledger {
+    pub(super) fn note_epoch(&mut self, epoch: u32, first_seq: u64) {
+        if epoch > self.epochs.last().map_or(0, |(last, _)| *last) {
+            self.epochs.push((epoch, first_seq));
+            self.epochs.drain(..self.epochs.len().saturating_sub(MAX_EPOCHS));
+        }
+    }
+
     /// Takes in the time of a record that was stored just now.
     pub(super) fn note_made(&mut self, new: Period) {
         let width = new.first_seq.saturating_sub(self.start_seq) / MAX_PERIODS as u64;

@@ -12,12 +12,14 @@ use super::live::Live;
 use super::stream::StreamState;
 use super::{Position, postings};
 use crate::command::Outcome;
-use crate::config::Discard;
+use crate::config::{Discard, SOFT_LIMIT_KEY};
 use crate::keys::run::Run;
 use crate::matching::Filters;
 
 /// Messages that one command removes at most where each has to be looked at: nobody else has a turn meanwhile.
 pub(super) const STEP: u64 = if cfg!(test) { 3 } else { 2048 };
+/// How far a stream may exceed a soft `max_bytes`: the size of one of Kafka's segments.
+const SOFT_LIMIT_SLACK: u64 = 1 << 30;
 
 /// A message's sequence and subject.
 type Found = (u64, Rc<[u8]>);
@@ -182,9 +184,18 @@ impl StreamState {
         }
     }
 
+    /// The size above which old messages are removed immediately.
+    pub(super) fn byte_limit(&self) -> u64 {
+        let config = &self.config;
+        let is_soft = config.max_bytes > 0
+            && config.discard == Discard::Old
+            && config.metadata.contains_key(SOFT_LIMIT_KEY);
+        limit(config.max_bytes) + if is_soft { SOFT_LIMIT_SLACK } else { 0 }
+    }
+
     /// It has not more than it may.
     pub(super) fn is_within_limits(&self) -> bool {
-        let (max_msgs, max_bytes) = (limit(self.config.max_msgs), limit(self.config.max_bytes));
+        let (max_msgs, max_bytes) = (limit(self.config.max_msgs), self.byte_limit());
         self.config.discard != Discard::Old || (self.msgs <= max_msgs && self.bytes <= max_bytes)
     }
 

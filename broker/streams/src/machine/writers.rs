@@ -71,10 +71,11 @@ impl StreamState {
         write: &Write<'_>,
     ) -> Result<Outcome, StorageError> {
         let mut publish = write.publish;
-        let id = std::mem::take(&mut publish.conditions.msg_id);
+
         let count = publish.record.messages();
         let mut known = None;
         if let Some(numbering) = &write.numbering {
+            let id = std::mem::take(&mut publish.conditions.msg_id);
             known = self.writer(&cx.rows, numbering.writer.id)?;
             if known.is_none()
                 && let Some(seq) =
@@ -83,7 +84,9 @@ impl StreamState {
             {
                 return Ok(Outcome::Duplicate { seq });
             }
-            if let Some(outcome) = self.check_turn(known.as_mut(), numbering, count) {
+            if let Some(outcome) =
+                self.check_turn(known.as_mut(), numbering, count, write.leader_epoch.is_some())
+            {
                 return Ok(outcome);
             }
         }
@@ -93,6 +96,7 @@ impl StreamState {
         };
         let first_seq = last_seq + 1 - u64::from(count);
         let ledger = self.ledger_mut(cx);
+        ledger.note_epoch(write.leader_epoch.unwrap_or(0), first_seq);
         ledger.note_made(Period {
             first_seq,
             made_ms: write.made_ms,
@@ -122,7 +126,13 @@ impl StreamState {
     }
 
     /// Why a record is not stored; `None`: it is its turn. A writer that is not known may have been forgotten, and begins anywhere.
-    fn check_turn(&self, known: Option<&mut WriterRow>, of: &Numbering, count: u32) -> Option<Outcome> {
+    fn check_turn(
+        &self,
+        known: Option<&mut WriterRow>,
+        of: &Numbering,
+        count: u32,
+        is_format_5: bool,
+    ) -> Option<Outcome> {
         let Some(row) = known else {
             return of.is_transactional.then(|| refused(WriterRefusal::NoTransaction));
         };
@@ -142,7 +152,12 @@ impl StreamState {
             (Some(open), true) if open.ranges.len() >= MAX_RANGES => {
                 return Some(refused(WriterRefusal::TooMuch));
             }
-            (Some(open), true) if is_same_epoch && !open.is_aborted => {}
+            (Some(open), true) if is_same_epoch && !open.is_aborted => {
+                // The writer's earlier transactions may have gone to a deleted stream of the same name.
+                if is_format_5 && open.number > 1 && row.ended == 0 && row.written.is_empty() {
+                    return None;
+                }
+            }
             (None, false) => {}
             _ => return Some(refused(WriterRefusal::NoTransaction)),
         }
@@ -291,6 +306,13 @@ impl View {
             .into_iter()
             .map(info)
             .collect())
+    }
+
+    /// Whether one of the first `most` writers has ended a transaction here.
+    pub(crate) fn has_transactions(&self, id: StreamId, most: usize) -> Result<bool, StorageError> {
+        Ok(rows_from(&self.cx.rows, id, 0, most)?
+            .iter()
+            .any(|(_, row)| row.ended > 0))
     }
 
     /// The writer has a transaction open there, in this epoch.

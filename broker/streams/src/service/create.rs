@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::cluster::LEADER_PATIENCE;
 use super::replication::{REPLICAS, set_wanted};
 use super::{HANDED_OVER, Streams};
-use crate::config::StreamConfig;
+use crate::config::{StreamConfig, check_stream_update};
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, Placed};
@@ -73,6 +73,28 @@ impl Streams {
                 self.describe_new(&placed).await
             }
         }
+    }
+
+    /// Checks, without changing anything, that `count` streams could be created with `config`, or updated to it from `before`.
+    pub async fn check_streams(
+        &self,
+        account: &str,
+        mut config: StreamConfig,
+        before: Option<&StreamConfig>,
+        count: u32,
+    ) -> Result<(), Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
+        config.validate(&self.stream_limits(account, &config), false)?;
+        if let Some(before) = before {
+            check_stream_update(before, &mut config)?;
+        }
+        self.await_nodes(&config).await;
+        self.check_placement(&config)?;
+        let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());
+        config.max_bytes = total(&config);
+        self.check_room(account, &config, before.map_or(0, total))
     }
 
     /// Replicas of a stream of which nobody said how many.

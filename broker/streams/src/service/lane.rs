@@ -197,6 +197,8 @@ fn read_entries(
             Ok(stored) => Some(mainstem_raft::payload(&stored)),
             Err(StorageError::Missing { .. }) => None,
             Err(StorageError::OnDisk) => break,
+            // What precedes a damaged entry stays readable. The next read reports the error.
+            Err(_) if !entries.is_empty() => break,
             Err(error) => return Err(error),
         };
         bytes += entry.as_ref().map_or(0, Bytes::len);

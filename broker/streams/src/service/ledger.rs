@@ -7,6 +7,10 @@ use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::keys::ledger::{Ledger, Period};
 use crate::machine::{View, WriterInfo};
+use crate::types::PurgeOptions;
+
+/// Records or writers that one lookup visits.
+const PAGE: usize = 1024;
 
 impl Streams {
     /// Begins or ends a transaction in a stream, wherever that is led. It does no harm to say it again.
@@ -64,6 +68,48 @@ impl Streams {
     /// As [`fetch`](Streams::fetch).
     pub fn periods(&self, stream: &StreamRef) -> Result<Vec<Period>, Error> {
         self.in_ledger(stream, |ledger| ledger.periods.clone())
+    }
+
+    /// The latest leader epochs with the first sequence written in each, ascending.
+    pub fn epochs(&self, stream: &StreamRef) -> Result<Vec<(u32, u64)>, Error> {
+        self.in_ledger(stream, |ledger| ledger.epochs.clone())
+    }
+
+    /// Whether transactions have ended in the stream, judged by a sample of its writers.
+    pub async fn has_transactions(&self, stream: &StreamRef) -> Result<bool, Error> {
+        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        lane.look(|view| Ok(view.has_transactions(id, 1)? || view.has_transactions(id, PAGE)?))
+            .await
+    }
+
+    /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain.
+    pub async fn trim(&self, stream: &StreamRef, keep_bytes: u64, below_seq: u64) -> Result<(), Error> {
+        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        let last_surplus = |view: &mut View| {
+            let bytes = view.stream(id).map_or(0, |state| state.bytes);
+            let mut surplus = bytes.saturating_sub(keep_bytes);
+            let spans = view
+                .records(id, 1, (PAGE, surplus))?
+                .into_iter()
+                .map_while(|span| {
+                    let messages = span.last_seq + 1 - span.first_seq - span.gone.len() as u64;
+                    surplus = surplus.checked_sub(messages * u64::from(span.position.size))?;
+                    (span.last_seq < below_seq).then_some(span.last_seq)
+                });
+            Ok(spans.last())
+        };
+        while let Some(last_seq) = lane.look(last_surplus).await? {
+            // Purging goes by name, which a new stream may have taken.
+            self.by_id(id).ok_or(Error::StreamNotFound)?;
+            let purge = PurgeOptions {
+                below_seq: last_seq + 1,
+                ..PurgeOptions::default()
+            };
+            if self.purge(stream.account(), stream.name(), purge).await? == 0 {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn in_ledger<T: Default>(&self, stream: &StreamRef, look: impl FnOnce(&Ledger) -> T) -> Result<T, Error> {

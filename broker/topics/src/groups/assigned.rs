@@ -11,6 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use mainstem_rpc::topics::AssignedGroup as Stored;
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{
     ConsumerGroupHeartbeatRequest as Beat, ConsumerGroupHeartbeatResponse, DescribedConsumers,
@@ -56,6 +57,8 @@ pub(crate) struct AssignedGroup {
     held: Partitions,
     /// When it was looked last who is gone.
     passed: Option<Instant>,
+    /// Something changed that has to be stored.
+    pub(super) is_changed: bool,
 }
 
 fn refuse<T>(error: ErrorCode, why: &str) -> Result<T, Refused> {
@@ -90,6 +93,34 @@ impl AssignedGroup {
             .any(|member| member.topics.contains_key(topic))
     }
 
+    pub(crate) fn stored(&self) -> Stored {
+        Stored {
+            epoch: self.epoch,
+            is_stale: self.is_stale,
+            members: self
+                .members
+                .iter()
+                .map(|(id, member)| member.stored(id))
+                .collect(),
+        }
+    }
+
+    /// `None`: the row is invalid.
+    pub(crate) fn restore(stored: Stored, now: Instant, session: Duration) -> Option<Self> {
+        let mut group = Self {
+            epoch: stored.epoch,
+            is_stale: stored.is_stale,
+            ..Self::default()
+        };
+        for member in stored.members {
+            group.members.insert(
+                member.id.clone(),
+                Member::restore(member, now, session, &mut group.held)?,
+            );
+        }
+        Some(group)
+    }
+
     pub(crate) fn beat(
         &mut self,
         mut beat: Beat,
@@ -102,6 +133,7 @@ impl AssignedGroup {
         let Some(member) = self.members.get_mut(&beat.member) else {
             return refuse(ErrorCode::UNKNOWN_MEMBER_ID, "unknown member: rejoin the group");
         };
+        let before = member.stored("");
         let mut answer = ConsumerGroupHeartbeatResponse {
             member: Some(beat.member.clone()),
             epoch: beat.epoch,
@@ -125,6 +157,10 @@ impl AssignedGroup {
                 }
             }
         }
+        self.is_changed |= self
+            .members
+            .get(&beat.member)
+            .is_some_and(|member| member.stored("") != before);
         Ok(answer)
     }
 
@@ -165,12 +201,14 @@ impl AssignedGroup {
         }
         self.remove(&beat.member);
         self.members.insert(beat.member.clone(), new);
+        self.is_changed = true;
         Ok(())
     }
 
     fn remove(&mut self, id: &str) {
         if let Some(member) = self.members.remove(id) {
             member.release_all(&mut self.held);
+            self.is_changed = true;
             self.is_stale = true;
         }
     }
@@ -208,6 +246,7 @@ impl AssignedGroup {
             return;
         }
         self.epoch = self.epoch.saturating_add(1);
+        self.is_changed = true;
         let assignor = self.assignor();
         let mut members: Vec<&mut Member> = self.members.values_mut().collect();
         // An instance keeps its place when it comes back under another id.

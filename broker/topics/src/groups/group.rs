@@ -4,6 +4,7 @@
 //! member that is gone is noticed by the others.
 
 mod joining;
+mod stored;
 #[cfg(test)]
 mod tests;
 
@@ -63,6 +64,8 @@ pub(crate) struct Group {
     is_gathering: bool,
     /// When it was looked last who is gone.
     passed: Option<Instant>,
+    /// Something changed that has to be stored.
+    pub(super) is_changed: bool,
 }
 
 struct Member {
@@ -140,6 +143,14 @@ impl Group {
             let _ = tell.send(failed(error));
             return;
         }
+        if request
+            .protocol_type
+            .is_some_and(|name| name != self.protocol_type)
+            || request.protocol.is_some_and(|name| name != self.protocol)
+        {
+            let _ = tell.send(failed(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+            return;
+        }
         match self.state {
             State::Syncing => {
                 if let Some(member) = self.members.get_mut(&request.member) {
@@ -168,6 +179,7 @@ impl Group {
             }
         }
         self.state = State::Stable;
+        self.is_changed = true;
         self.until = None;
         let ids: Vec<String> = self.members.keys().cloned().collect();
         for id in ids {
@@ -239,6 +251,7 @@ impl Group {
             return self.go_on(now);
         };
         member.refuse(ErrorCode::UNKNOWN_MEMBER_ID);
+        self.is_changed = true;
         match self.state {
             State::Empty => {}
             _ if self.members.is_empty() => {
@@ -301,9 +314,6 @@ impl Group {
 
     /// Some member has subscribed to the topic, or may have.
     pub(crate) fn reads(&self, topic: &str) -> bool {
-        // A version, and the topics.
-        let topics =
-            |metadata: &Bytes| Vec::<String>::read(&mut Reader::new(metadata.get(2..)?, 0, false)).ok();
         let mut all = self
             .members
             .values()
@@ -358,6 +368,13 @@ impl Member {
             let _ = tell.send(failed(error));
         }
     }
+}
+
+/// The topics of a consumer's subscription, sorted. They follow its version.
+fn topics(subscription: &Bytes) -> Option<Vec<String>> {
+    let mut topics = Vec::<String>::read(&mut Reader::new(subscription.get(2..)?, 0, false)).ok()?;
+    topics.sort_unstable();
+    Some(topics)
 }
 
 fn failed(error: ErrorCode) -> SyncGroupResponse {

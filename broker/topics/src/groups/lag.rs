@@ -29,10 +29,10 @@ pub struct GroupLag {
 #[derive(Debug, Serialize)]
 pub struct PartitionLag {
     pub topic: String,
-    partition: i32,
-    offset: i64,
+    pub partition: i32,
+    pub offset: i64,
     /// `None`: nobody answers for the partition now.
-    end: Option<u64>,
+    pub end: Option<u64>,
     pub lag: Option<u64>,
 }
 
@@ -53,6 +53,9 @@ impl GroupLag {
 
 /// The groups of an account in the order of their names, or one of them. None, unless this node coordinates them.
 pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+    if store.load_groups(account).await.is_err() {
+        return Ok(Vec::new());
+    }
     let mut groups = BTreeMap::new();
     for entry in store.active_groups(account) {
         if only.is_none_or(|only| only == entry.name) {
@@ -62,9 +65,7 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
             );
         }
     }
-    if store.coordinated(account).is_err() {
-        return Ok(Vec::new());
-    }
+
     let mut ids = BTreeSet::new();
     let read = offsets::each(
         &store.streams,

@@ -1,24 +1,31 @@
-//! Groups of consumers. The node that leads the stream of an account's offsets coordinates all of its groups: who is in them is in its
-//! RAM, and members join again where another node takes the lead.
+//! Groups of consumers. The node that leads the stream of an account's offsets coordinates all of its groups: it holds their members in
+//! memory, and stores them in that stream for its successor.
 
 mod assigned;
+pub(crate) mod expiry;
 mod group;
+mod instances;
 pub mod lag;
 mod members;
 pub(crate) mod offsets;
 mod operate;
 mod positions;
 mod requests;
+mod stored;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use foldhash::HashMap;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::{Lead, StreamRef};
+use tokio::sync::OnceCell;
 use wire_kafka::ErrorCode;
 
 pub use self::group::Caller;
 pub(crate) use self::group::Whom;
+pub use self::instances::InstanceTable;
 use self::members::Members;
 use self::offsets::Offsets;
 pub(crate) use self::positions::fail_rest;
@@ -40,6 +47,12 @@ pub(crate) struct Coordinator(Mutex<HashMap<String, Account>>);
 
 #[derive(Default)]
 struct Account {
+    /// The stream and the lead during which the rest is valid.
+    term: Option<(StreamId, Lead)>,
+    /// Set once the stored groups are in `groups`.
+    loaded: Arc<OnceCell<()>>,
+    /// When expired rows were last removed, and the last sequence of the stream then.
+    cleaned: Option<(Instant, u64)>,
     groups: HashMap<String, Arc<Entry>>,
     /// How many were needed when that was looked at last.
     needed: usize,
@@ -53,6 +66,10 @@ pub(crate) struct Entry {
     stream: StreamRef,
     lead: Lead,
     members: Mutex<Members>,
+    /// Whether the stored membership is outdated. Held while it is written.
+    is_unsaved: tokio::sync::Mutex<bool>,
+    /// The stored membership may have members.
+    is_stored: AtomicBool,
     /// What was committed, once it was asked for. Whoever commits has its turn.
     pub(crate) offsets: tokio::sync::Mutex<Option<Offsets>>,
 }
@@ -80,34 +97,64 @@ impl Topics {
         }
     }
 
+    /// Loads an account's stored groups, once per lead.
+    async fn load_groups(&self, account: &str) -> Result<(), ErrorCode> {
+        let (stream, lead, loaded) = {
+            let mut accounts = self.groups.lock();
+            let (stream, lead) = self
+                .coordinated(account)
+                .inspect_err(|_| drop(accounts.remove(account)))?;
+            let (of_account, term) = (
+                accounts.entry(account.to_owned()).or_default(),
+                Some((stream.id(), lead)),
+            );
+            if of_account.term != term {
+                *of_account = Account {
+                    term,
+                    ..Account::default()
+                };
+            }
+            (stream, lead, Arc::clone(&of_account.loaded))
+        };
+        let load = || {
+            Box::pin(async {
+                let groups = stored::load(self, account)
+                    .await
+                    .map_err(|error| of_coordinator(&error))?;
+                let mut accounts = self.groups.lock();
+                let of_account = accounts
+                    .get_mut(account)
+                    .filter(|now| Arc::ptr_eq(&now.loaded, &loaded));
+                let of_account = of_account.ok_or(ErrorCode::NOT_COORDINATOR)?;
+                for (name, members) in groups {
+                    of_account.bytes += members.bytes();
+                    of_account.insert(name, stream.clone(), lead, members);
+                }
+                Ok::<_, ErrorCode>(())
+            })
+        };
+        loaded.get_or_try_init(load).await.copied()
+    }
+
     /// A group that this node coordinates.
-    pub(crate) fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
-        let mut accounts = self.groups.lock();
-        let (stream, lead) = self.coordinated(account)?;
+    pub(crate) async fn group(&self, account: &str, name: &str) -> Result<Arc<Entry>, ErrorCode> {
+        self.load_groups(account).await?;
         if name.is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
-        let of_account = accounts.entry(account.to_owned()).or_default();
-        if let Some(entry) = of_account
-            .groups
-            .get(name)
-            .filter(|entry| entry.is_of(&stream, lead))
-        {
+        let mut accounts = self.groups.lock();
+        let (stream, lead) = self.coordinated(account)?;
+        let of_account = accounts
+            .get_mut(account)
+            .filter(|of| of.term == Some((stream.id(), lead)) && of.loaded.initialized());
+        let of_account = of_account.ok_or(ErrorCode::NOT_COORDINATOR)?;
+        if let Some(entry) = of_account.groups.get(name) {
             return Ok(Arc::clone(entry));
         }
         if of_account.groups.len() >= MANY.max(2 * of_account.needed) {
             of_account.sweep(&stream, lead);
         }
-        let name = name.to_owned();
-        let entry = Arc::new(Entry {
-            name: name.clone(),
-            stream,
-            lead,
-            members: Mutex::default(),
-            offsets: None.into(),
-        });
-        of_account.groups.insert(name, Arc::clone(&entry));
-        Ok(entry)
+        Ok(of_account.insert(name.to_owned(), stream, lead, Members::default()))
     }
 
     /// Accounts for memory that a request may add to a group.
@@ -168,9 +215,27 @@ impl Coordinator {
 }
 
 impl Account {
+    fn insert(&mut self, name: String, stream: StreamRef, lead: Lead, members: Members) -> Arc<Entry> {
+        let entry = Arc::new(Entry {
+            name: name.clone(),
+            stream,
+            lead,
+            is_unsaved: false.into(),
+            is_stored: (members.len() > 0).into(),
+            members: members.into(),
+            offsets: None.into(),
+        });
+        self.groups.insert(name, Arc::clone(&entry));
+        entry
+    }
+
     /// Forgets groups without members that nobody asks for: what they committed is read again when somebody does.
     fn sweep(&mut self, stream: &StreamRef, lead: Lead) {
-        let is_needed = |entry: &Arc<Entry>| !entry.members().is_idle() || Arc::strong_count(entry) > 1;
+        let is_needed = |entry: &Arc<Entry>| {
+            !entry.members().is_idle()
+                || Arc::strong_count(entry) > 1
+                || entry.is_stored.load(Ordering::Relaxed)
+        };
         self.groups
             .retain(|_, entry| entry.is_of(stream, lead) && is_needed(entry));
         self.needed = self.groups.len();

@@ -1,5 +1,6 @@
 //! What groups have committed: the last message of each subject of a stream that the account has for that. `GROUP.TOPIC.PARTITION` is
-//! the subject, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`.
+//! the subject, and the payload `[version u8][offset varint][leader epoch signed][stream varint][metadata]`, followed by a 1 if
+//! the partition had reached that epoch.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,8 @@ pub(crate) type Partition = (String, i32);
 pub(crate) struct Committed {
     pub(crate) offset: i64,
     pub(crate) leader_epoch: i32,
+    /// The partition had reached that epoch at the commit.
+    pub(crate) is_known_epoch: bool,
     pub(crate) metadata: String,
     /// The partition's stream: one that is made again under the same name is another one.
     pub(crate) stream: u64,
@@ -47,6 +50,7 @@ impl Committed {
         out.put_signed(self.leader_epoch.into());
         out.put_varint(self.stream);
         out.put_bytes(self.metadata.as_bytes());
+        out.extend(self.is_known_epoch.then_some(1));
         out
     }
 
@@ -60,6 +64,7 @@ impl Committed {
             leader_epoch: reader.signed()? as i32,
             stream: reader.varint()?,
             metadata: String::from_utf8_lossy(reader.bytes()?).into_owned(),
+            is_known_epoch: !reader.is_empty(),
         })
     }
 }
@@ -75,8 +80,12 @@ pub(crate) fn name(token: &[u8]) -> Option<String> {
     address::token_to_name(token, &mut name).then(|| String::from_utf8_lossy(&name).into_owned())
 }
 
+pub(super) fn group_of(subject: &[u8]) -> String {
+    subject::tokens(subject).next().and_then(name).unwrap_or_default()
+}
+
 /// The topic and partition that a subject names, behind its group.
-fn place(subject: &[u8]) -> Option<(String, i32)> {
+pub(super) fn place(subject: &[u8]) -> Option<(String, i32)> {
     let mut tokens = subject::tokens(subject).skip(1);
     let topic = name(tokens.next()?)?;
     let partition = std::str::from_utf8(tokens.next()?).ok()?.parse().ok()?;
@@ -101,13 +110,10 @@ pub(crate) async fn each(
     group: Option<&str>,
     mut show: impl FnMut(String, Partition, u64, Committed),
 ) -> Result<(), Error> {
-    let filter = format!("{}.>", group.map_or_else(|| "*".to_owned(), token));
+    let filter = format!("{}.*.*", group.map_or_else(|| "*".to_owned(), token));
     let mut rows = TABLE.of(streams, account).scan(Some(&filter));
     while let Some(message) = rows.next().await? {
-        let group = subject::tokens(&message.subject)
-            .next()
-            .and_then(name)
-            .unwrap_or_default();
+        let group = group_of(&message.subject);
         match (place(&message.subject), Committed::decode(&message.payload)) {
             (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
             _ => tracing::warn!("cannot decode a committed offset of group {group:?}"),
@@ -192,6 +198,7 @@ mod tests {
             offset: 1 << 40,
             leader_epoch: -1,
             metadata: "a b".into(),
+            is_known_epoch: true,
             stream: 7,
         };
         let payload = committed.encode();

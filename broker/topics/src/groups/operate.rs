@@ -23,7 +23,7 @@ impl Scope<'_> {
     }
 
     pub async fn describe_classic(&self, group: &str) -> Result<DescribedGroup, ErrorCode> {
-        let entry = self.entry(group)?;
+        let entry = self.entry(group).await?;
         let mut described = entry.members().classic.describe(group);
         if described.members.is_empty() && described.protocol_type.is_empty() {
             let listed = entry.members().listed(group);
@@ -37,8 +37,8 @@ impl Scope<'_> {
     }
 
     /// Who is told that there is no such group asks by the classic protocol.
-    pub fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
-        match &*self.entry(group)?.members() {
+    pub async fn describe_assigned(&self, group: &str) -> Result<DescribedConsumers, ErrorCode> {
+        match &*self.entry(group).await?.members() {
             members if members.is_assigned() => Ok(members
                 .assigned
                 .describe(group, &|id| Some(self.topic_by_id(id)?.name))),
@@ -51,6 +51,12 @@ impl Scope<'_> {
         let account = self.account();
         if self.store.coordinated(account).is_err() {
             return ListGroupsResponse::default();
+        }
+        if let Err(error) = self.store.load_groups(account).await {
+            return ListGroupsResponse {
+                error,
+                ..ListGroupsResponse::default()
+            };
         }
         let mut groups = BTreeMap::new();
         for entry in self.store.active_groups(account) {
@@ -104,9 +110,12 @@ impl Scope<'_> {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
         self.check_forwarder_group(group)?;
-        let entry = self.entry(group)?;
+        let entry = self.entry(group).await?;
         // Nobody commits meanwhile.
         let mut offsets = entry.offsets.lock().await;
+        entry.save(self.store).await?;
+        // The row of a member that joins now must not be purged.
+        let _saving = entry.is_unsaved.lock().await;
         let had_members = match &mut *entry.members() {
             members if members.len() > 0 => return Err(ErrorCode::NON_EMPTY_GROUP),
             members => !std::mem::take(members).classic.protocol_type().is_empty(),
@@ -122,10 +131,14 @@ impl Scope<'_> {
 
     /// Forgets what a group has committed for partitions that no member reads.
     pub async fn forget_offsets(&self, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
-        let entry = match self
-            .check_forwarder_group(&request.group)
-            .and_then(|()| self.entry(&request.group))
-        {
+        let entry = async {
+            self.check_forwarder_group(&request.group)?;
+            if self.describe_classic(&request.group).await?.state == "Dead" {
+                return Err(ErrorCode::GROUP_ID_NOT_FOUND);
+            }
+            self.entry(&request.group).await
+        };
+        let entry = match entry.await {
             Ok(entry) => entry,
             Err(error) => {
                 return OffsetDeleteResponse {

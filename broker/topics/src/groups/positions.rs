@@ -11,6 +11,7 @@ use wire_kafka::messages::{
 
 use super::group::Whom;
 use super::offsets::{Committed, Partition};
+use crate::records::epochs;
 use crate::scope::Scope;
 use crate::topic::Topic;
 
@@ -19,11 +20,13 @@ const MAX_METADATA_BYTES: usize = 4096;
 /// Each stored offset repeats the group's name.
 const MAX_NAME_BYTES_PER_COMMIT: usize = 32 << 20;
 
-/// Says the same of all partitions of which nothing was said yet.
+/// Applies a coordinator's error to all partitions that exist and are authorized.
 pub(crate) fn fail_rest(topics: &mut [CommittedTopic], error: ErrorCode) {
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     partitions
-        .filter(|of| of.error.is_none())
+        .filter(|of| {
+            !error.is_none() && matches!(of.error, ErrorCode::NONE | ErrorCode::OFFSET_METADATA_TOO_LARGE)
+        })
         .for_each(|of| of.error = error);
 }
 
@@ -35,7 +38,7 @@ impl Scope<'_> {
             instance: request.instance.as_deref(),
         };
         let stored = async {
-            let entry = self.entry(&request.group)?;
+            let entry = self.entry(&request.group).await?;
             entry
                 .members()
                 .may_commit(whom, request.generation, Instant::now())?;
@@ -60,10 +63,7 @@ impl Scope<'_> {
             let topic = self.topic(&name);
             let mut take = |of: CommitPartition| {
                 allowed?;
-                let stream = self
-                    .partition(topic.as_ref(), of.partition, Topic::may_read)?
-                    .id()
-                    .0;
+                let stream = self.partition(topic.as_ref(), of.partition, Topic::may_read)?;
                 let metadata = of.metadata.unwrap_or_default();
                 if metadata.len() > MAX_METADATA_BYTES
                     || commits.len() * group.len() > MAX_NAME_BYTES_PER_COMMIT
@@ -73,8 +73,11 @@ impl Scope<'_> {
                 let committed = Committed {
                     offset: of.offset,
                     leader_epoch: of.leader_epoch,
+                    is_known_epoch: of.leader_epoch >= 0
+                        && epochs::current(&self.store.streams, &stream)
+                            .is_none_or(|now| of.leader_epoch <= now),
                     metadata,
-                    stream,
+                    stream: stream.id().0,
                 };
                 commits.insert((name.clone(), of.partition), committed);
                 Ok(())
@@ -97,7 +100,7 @@ impl Scope<'_> {
         must_be_stable: bool,
     ) -> Result<Vec<FoundOffsetsTopic>, ErrorCode> {
         tokio::task::coop::consume_budget().await;
-        let (entry, account) = (self.entry(group)?, self.account());
+        let (entry, account) = (self.entry(group).await?, self.account());
         let mut turn = entry.offsets.lock().await;
         let loaded = entry.loaded(self.store, turn.take()).await?;
         let known = &turn.insert(loaded).0;
@@ -140,7 +143,11 @@ impl Scope<'_> {
                     },
                     (Ok(stream), Some((_, committed))) if stream.id().0 == committed.stream => FoundOffset {
                         offset: committed.offset,
-                        leader_epoch: committed.leader_epoch,
+                        // After disaster recovery, clients would wait for the partition to reach that epoch again.
+                        leader_epoch: match epochs::current(&self.store.streams, &stream) {
+                            Some(now) if committed.is_known_epoch && committed.leader_epoch > now => -1,
+                            _ => committed.leader_epoch,
+                        },
                         metadata: Some(committed.metadata.clone()),
                         ..nothing(partition)
                     },

@@ -23,16 +23,16 @@ use crate::topic::Topic;
 const LOOK: Duration = Duration::from_millis(100);
 
 impl Scope<'_> {
-    pub(crate) fn entry(&self, group: &str) -> Result<Arc<Entry>, ErrorCode> {
+    pub(crate) async fn entry(&self, group: &str) -> Result<Arc<Entry>, ErrorCode> {
         if !self.is_enabled {
             return Err(ErrorCode::GROUP_AUTHORIZATION_FAILED);
         }
-        self.store.group(self.account(), group)
+        self.store.group(self.account(), group).await
     }
 
     /// The group, if its account has memory for `bytes` more.
-    fn entry_with_room(&self, group: &str, bytes: usize) -> Result<Arc<Entry>, ErrorCode> {
-        let entry = self.entry(group)?;
+    async fn entry_with_room(&self, group: &str, bytes: usize) -> Result<Arc<Entry>, ErrorCode> {
+        let entry = self.entry(group).await?;
         if bytes > 0 {
             self.store.reserve(&entry, bytes)?;
         }
@@ -62,12 +62,17 @@ impl Scope<'_> {
             protocol: Some(String::new()),
             ..JoinGroupResponse::default()
         };
+        let options = **self.store.options.load();
+        let sessions_ms = options.min_session_ms as i64..=options.max_session_ms as i64;
+        if !sessions_ms.contains(&request.session_timeout_ms.into()) {
+            return refused(ErrorCode::INVALID_SESSION_TIMEOUT);
+        }
         // The member ID repeats the client ID.
         let texts = [&caller.client_id, &caller.client_id, &request.protocol_type]
             .into_iter()
             .chain(&request.instance);
         let bytes = text_bytes(texts) + protocol_bytes(&request.protocols);
-        let entry = match self.entry_with_room(&request.group, bytes) {
+        let entry = match self.entry_with_room(&request.group, bytes).await {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
@@ -85,7 +90,7 @@ impl Scope<'_> {
             ..SyncGroupResponse::default()
         };
         let bytes = request.assignments.iter().map(|of| of.assignment.len()).sum();
-        let entry = match self.entry_with_room(&request.group, bytes) {
+        let entry = match self.entry_with_room(&request.group, bytes).await {
             Ok(entry) => entry,
             Err(error) => return refused(error),
         };
@@ -98,7 +103,10 @@ impl Scope<'_> {
     async fn heard<T>(&self, entry: &Entry, mut answer: oneshot::Receiver<T>) -> Result<T, ErrorCode> {
         loop {
             match timeout(LOOK, &mut answer).await {
-                Ok(answer) => return answer.map_err(|_| ErrorCode::NOT_COORDINATOR),
+                Ok(answer) => {
+                    entry.save(self.store).await?;
+                    return answer.map_err(|_| ErrorCode::NOT_COORDINATOR);
+                }
                 // All others have gone to the node that coordinates now.
                 Err(_) if self.store.coordinated(self.account())?.1 != entry.lead => {
                     return Err(ErrorCode::NOT_COORDINATOR);
@@ -108,7 +116,7 @@ impl Scope<'_> {
         }
     }
 
-    pub fn beat_assigned(
+    pub async fn beat_assigned(
         &self,
         request: ConsumerGroupHeartbeatRequest,
         caller: Caller,
@@ -127,27 +135,41 @@ impl Scope<'_> {
             (_, Some(pattern)) if !pattern.is_empty() => text_bytes(texts()) + MAX_PATTERN_BYTES,
             _ => text_bytes(texts()),
         };
+        let answer = async {
+            let plain = |error| (error, String::new());
+            let entry = self.entry_with_room(&request.group, bytes).await.map_err(plain)?;
+            let answer = self.assign(&entry, request, caller);
+            entry.save(self.store).await.map_err(plain)?;
+            answer
+        };
+        answer
+            .await
+            .unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {
+                error,
+                error_message: (!why.is_empty()).then_some(why),
+                ..ConsumerGroupHeartbeatResponse::default()
+            })
+    }
+
+    fn assign(
+        &self,
+        entry: &Entry,
+        request: ConsumerGroupHeartbeatRequest,
+        caller: Caller,
+    ) -> Result<ConsumerGroupHeartbeatResponse, Refused> {
         let at = Circumstances {
             caller,
             now: Instant::now(),
             session: Duration::from_millis(self.store.options.load().session_timeout_ms),
             resolve: &|subscription| self.resolve(subscription),
         };
-        let entry = self
-            .entry_with_room(&request.group, bytes)
-            .map_err(|error| (error, String::new()));
-        let answer = entry.and_then(|entry| match &mut *entry.members() {
+        match &mut *entry.members() {
             members if members.classic.len() == 0 => members.assigned.beat(request, &at),
             _ => Err((
                 ErrorCode::GROUP_ID_NOT_FOUND,
                 "the group has members using the classic protocol: stop them first".to_owned(),
             )),
-        });
-        answer.unwrap_or_else(|(error, why)| ConsumerGroupHeartbeatResponse {
-            error,
-            error_message: (!why.is_empty()).then_some(why),
-            ..ConsumerGroupHeartbeatResponse::default()
-        })
+        }
     }
 
     /// A pattern matches only what the client may read.
@@ -171,12 +193,12 @@ impl Scope<'_> {
         Ok(topics.iter().map(|topic| (topic.id, topic.partitions)).collect())
     }
 
-    pub fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
+    pub async fn beat(&self, request: &HeartbeatRequest) -> HeartbeatResponse {
         let whom = Whom {
             member: &request.member,
             instance: request.instance.as_deref(),
         };
-        let beaten = self.entry(&request.group).and_then(|entry| {
+        let beaten = self.entry(&request.group).await.and_then(|entry| {
             entry
                 .members()
                 .classic
@@ -188,8 +210,12 @@ impl Scope<'_> {
         }
     }
 
-    pub fn leave(&self, group: &str, members: Vec<LeavingMember>) -> Result<Vec<LeftMember>, ErrorCode> {
-        let entry = self.entry(group)?;
+    pub async fn leave(
+        &self,
+        group: &str,
+        members: Vec<LeavingMember>,
+    ) -> Result<Vec<LeftMember>, ErrorCode> {
+        let entry = self.entry(group).await?;
         if members.len() > MAX_MEMBERS {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -205,6 +231,8 @@ impl Scope<'_> {
                 instance: member.instance,
             }
         });
-        Ok(left.collect())
+        let left = left.collect();
+        entry.save(self.store).await?;
+        Ok(left)
     }
 }

@@ -57,22 +57,47 @@ impl Scope<'_> {
         });
         let appending = async {
             let topic = self.topic(topic).ok_or(Error::StreamNotFound)?;
-            if topic.subject().is_none() {
-                let why = "the stream captures several subjects, and a record does not specify one";
-                return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
-            }
-            let stream = self
-                .partition(Some(&topic), partition, Topic::may_write)
-                .map_err(|error| Refusal::new(error, ""))?;
+            let stream = self.writable(&topic, partition)?;
             enlisted
                 .map_err(|error| Refusal::new(error, "the partition was not added to the transaction"))?;
-            store(self, &topic, stream, records, sequences, turn).await
+            store(self, &topic, stream, records, sequences, turn, b"").await
         };
         let appending = appending.await;
         if let (Err(refusal), Some(turn)) = (&appending, turn) {
             sequences.refused(turn, refusal.error);
         }
         appending
+    }
+
+    /// Stores a batch without a producer ID, on any node, unless one with this `id` is within the duplicate window.
+    pub async fn append_once(
+        &self,
+        topic: &str,
+        partition: i32,
+        records: &[u8],
+        id: &[u8],
+        until: Instant,
+    ) -> Result<(), Refusal> {
+        self.store.streams.level_5().await?.ok_or(Error::NotAvailable)?;
+        let (topic, sequences) = (
+            self.topic(topic).ok_or(Error::StreamNotFound)?,
+            Sequences::default(),
+        );
+        let stream = self.writable(&topic, partition)?;
+        store(self, &topic, stream, records, &sequences, None, id)
+            .await?
+            .stored(until, &sequences)
+            .await
+            .map(drop)
+    }
+
+    fn writable(&self, topic: &Topic, partition: i32) -> Result<StreamRef, Refusal> {
+        if topic.subject().is_none() {
+            let why = "the stream captures several subjects, and a record does not specify one";
+            return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, why));
+        }
+        self.partition(Some(topic), partition, Topic::may_write)
+            .map_err(|error| Refusal::new(error, ""))
     }
 
     /// Adds the partitions of these batches to their transaction, unless they are part of it (KIP-890).
@@ -127,6 +152,7 @@ async fn store(
     records: &[u8],
     sequences: &Sequences,
     turn: Option<(Turn, i32)>,
+    batch_id: &[u8],
 ) -> Result<Appending, Refusal> {
     let Topics {
         streams,
@@ -138,23 +164,33 @@ async fn store(
         batch,
         data,
         appended_ms,
+        max_timestamp_ms,
     } = validate::take(scope, topic, records).await?;
+    crate::schemas::check_batch(scope, topic, records).await?;
     let level = streams.level_2().await.map_err(|_| Error::NotAvailable)?;
     while stream.is_full() {
         tokio::time::sleep(STALL_CHECK).await;
     }
     count(&counts.records_in, batch.count() as u64);
+    scope
+        .principal
+        .account()
+        .topics
+        .produced(&topic.name, batch.count() as u64);
     count(&counts.bytes_in, batch.bytes().len() as u64);
     let (subject, id) = (
         topic.subject().unwrap_or_default(),
         turn.map(|_| number_of(&batch)),
     );
     let write = Write {
-        made_ms: appended_ms.unwrap_or(batch.max_timestamp_ms()),
+        made_ms: appended_ms.unwrap_or(max_timestamp_ms),
         numbering: numbering(&batch),
+        leader_epoch: streams
+            .try_level_5()
+            .map(|_| streams.place_and_epoch(&stream).1.unwrap_or(0)),
         publish: Publish {
             conditions: Conditions {
-                msg_id: id.as_deref().unwrap_or_default(),
+                msg_id: id.as_deref().unwrap_or(batch_id),
                 ..Conditions::default()
             },
             record: Record::Batch(Stored {
@@ -203,11 +239,6 @@ fn number_of(batch: &Batch<'_>) -> Vec<u8> {
 }
 
 impl Appending {
-    /// Whether later batches of its producer depend on its outcome.
-    pub fn is_numbered(&self) -> bool {
-        self.numbered.is_some()
-    }
-
     /// The offset of the first record, and the time that all were given.
     pub async fn stored(self, until: Instant, sequences: &Sequences) -> Result<(i64, Option<i64>), Refusal> {
         // One that takes too long may be stored or not.

@@ -6,6 +6,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_record::{Reader, Truncated, Writer as _};
@@ -67,10 +68,10 @@ impl Latest {
 }
 
 /// Compacts the partitions that this node leads, where it is worth it.
-pub(crate) async fn tend(store: &Topics) {
+pub(crate) async fn tend(store: Arc<Topics>) {
     for stream in store.streams.select(|config| Compaction::of(config).is_some()) {
         if let Err(error) = (Round {
-            store,
+            store: &store,
             stream: &stream,
         })
         .run()

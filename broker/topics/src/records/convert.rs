@@ -116,7 +116,7 @@ pub fn thin(stored: &Stored<'_>, gone: &[u64]) -> Option<Vec<u8>> {
     let left = rebuilt(stored.data, 0, gone, MAX_RECORD_BYTES, STORED_BYTES).ok()??;
     let left = match batch.compression().ok()? {
         Compression::None => left.finish(),
-        _ => left.finish_gzip().ok()?,
+        _ => left.finish_compressed(Compression::Gzip, Some(3)).ok()?,
     };
     // One that was too large to be read would be lost.
     is_without(&Batch::read(&left).ok()?.0, gone).then_some(left)
@@ -127,7 +127,7 @@ pub(crate) fn is_without(batch: &Batch<'_>, gone: &[u64]) -> bool {
     batch.count() as usize + gone.len() == batch.last_offset_delta() as usize + 1
 }
 
-fn rebuilt(
+pub(super) fn rebuilt(
     data: &[u8],
     first_seq: u64,
     gone: &[u64],
@@ -240,7 +240,7 @@ mod tests {
         let packed = rebuilt(&plain, 1, &[], usize::MAX, STORED_BYTES)
             .unwrap()
             .unwrap()
-            .finish_gzip()
+            .finish_compressed(Compression::Gzip, Some(3))
             .unwrap();
         for data in [plain, packed] {
             let (all, _) = shown(&data, 0, 9);

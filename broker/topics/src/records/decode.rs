@@ -1,9 +1,10 @@
 //! Decompressing batches without stalling the threads that all clients share.
 
 use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
 
 use mainstem_streams::{Error, Streams};
-use wire_kafka::{Batch, Compression, InvalidRecords, Records, Seen};
+use wire_kafka::{Batch, InvalidRecords, Records, Seen};
 
 /// What an async task may decompress at once.
 pub(crate) const INLINE_BYTES: usize = 4 << 20;
@@ -13,6 +14,8 @@ pub(crate) const PRODUCED_BYTES: usize = 64 << 20;
 pub(crate) const STORED_BYTES: usize = 256 << 20;
 /// Longer records are not converted for other protocols.
 pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
+/// A task yields after a batch that took this long.
+const SLOW: Duration = Duration::from_micros(200);
 
 /// Calls `decode` with a batch and a decompression limit. If the batch is too large for an async task, calls it again on the
 /// decompression thread.
@@ -21,11 +24,13 @@ pub(crate) async fn bounded<T: Send + 'static>(
     data: &[u8],
     decode: impl Fn(&[u8], usize) -> Result<T, InvalidRecords> + Send + 'static,
 ) -> Result<Result<T, InvalidRecords>, Error> {
-    if Batch::read(data).is_ok_and(|(batch, _)| batch.max_unpacked_bytes() > INLINE_BYTES / 16) {
+    tokio::task::coop::consume_budget().await;
+    let start = Instant::now();
+    let decoded = decode(data, INLINE_BYTES);
+    if start.elapsed() > SLOW {
         tokio::task::yield_now().await;
     }
-    tokio::task::coop::consume_budget().await;
-    match decode(data, INLINE_BYTES) {
+    match decoded {
         Err(InvalidRecords::TooLarge) => {}
         decoded => return Ok(decoded),
     }
@@ -40,13 +45,6 @@ pub(crate) fn read(
     each: &mut dyn FnMut(u32, Seen<'_>) -> ControlFlow<()>,
 ) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
-    // The zstd decoder fills its window, up to 128 MiB, before it yields the first byte.
-    if limit == INLINE_BYTES
-        && batch.compression()? == Compression::Zstd
-        && batch.max_unpacked_bytes() > limit
-    {
-        return Err(InvalidRecords::TooLarge);
-    }
     let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit.max(data.len()));
     // Only what was written here has gaps. Of a producer's records the places count, whatever they say.
     let has_gaps = batch.count() <= batch.last_offset_delta();

@@ -5,9 +5,9 @@ use mainstem_core::auth::Reach;
 use mainstem_record::Origin;
 use mainstem_streams::{Ends, Error, Fetched, Kept, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
-use wire_kafka::{Batch, BatchBuilder, ErrorCode};
+use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode};
 
-use super::{convert, decode};
+use super::{Epochs, convert, decode};
 use crate::error::code;
 use crate::scope::Scope;
 use crate::topic::Topic;
@@ -27,9 +27,13 @@ pub struct Fetch {
     room: Option<usize>,
     isolation: Isolation,
     pub bytes: usize,
+    /// Some partition has more records than were returned.
+    pub is_full: bool,
     /// The streams that were read, and the last sequence of each.
     pub ends: Vec<(StreamRef, u64)>,
     pub rest: Option<Rest>,
+    /// The number of records read, by topic. The caller counts them if it sends them.
+    pub consumed: Vec<(String, u64)>,
 }
 
 /// Records that an answer had no room for, of the first partition that has some: the client is likely to ask for them next.
@@ -66,8 +70,10 @@ impl Fetch {
             room: max_bytes,
             isolation,
             bytes: 0,
+            is_full: false,
             ends: Vec::new(),
             rest: None,
+            consumed: Vec::new(),
         }
     }
 
@@ -96,49 +102,33 @@ impl Fetch {
             is_first: self.bytes == 0 && self.room.is_some(),
             ..Records::default()
         };
-        let mut next = from as u64;
-        while !records.is_full && next <= last && (records.room > 0 || records.is_first) {
-            let room = records.room.saturating_sub(records.bytes) as u64;
-            let found = scope
-                .store
-                .streams
-                .fetch(stream.account(), stream.name(), next, room)
-                .await;
-            let mut found = found.map_err(|error: Error| code(&error))?;
-            found.retain(|record| record.last_seq <= last);
-            let Some(end) = found.last().map(|record| record.last_seq) else {
-                records.skip(last, topic.is_some_and(Topic::is_own));
-                break;
-            };
-            // The stream may hold subjects that it no longer captures.
-            found.retain(|record| {
-                let (Kept::Message { subject, .. } | Kept::Batch { subject, .. }) = &record.kept;
-                !scope.principal.denies_any(subject, Reach::All)
-            });
-            if found.is_empty() {
-                records.skip(end, topic.is_some_and(Topic::is_own));
-                break;
-            }
-            for record in found {
-                if let Some(partial) = records.add(&record) {
-                    Box::pin(records.add_partial(&scope.store.streams, &record, partial))
-                        .await
-                        .map_err(|error| code(&error))?;
+        if from as u64 <= last {
+            let streams = &scope.store.streams;
+            records.epochs = Epochs::read(streams, &stream, ends.last_seq)?;
+            let read = records.read(scope, &stream, from as u64, last).await;
+            records.close();
+            match read {
+                Ok(()) => {}
+                // What precedes a failure is returned, and the next fetch reports it.
+                Err(_) if records.bytes > 0 => self.is_full = true,
+                Err(Error::NotAvailable) if !streams.is_clustered() => {
+                    return Err(ErrorCode::KAFKA_STORAGE_ERROR);
                 }
-                if records.is_full {
-                    records.left_out = Some(record.first_seq);
-                    break;
-                }
+                Err(error) => return Err(code(&error)),
             }
-            next = end + 1;
         }
-        records.close();
+        self.is_full |= records.is_full;
         if let (None, Some(from)) = (&self.rest, records.left_out) {
             let (stream, bytes) = (stream.clone(), records.room as u64);
             self.rest = Some(Rest { stream, from, bytes });
         }
         self.room = self.room.map(|room| room.saturating_sub(records.bytes));
         self.bytes += records.bytes;
+        self.consumed.extend(
+            topic
+                .filter(|_| records.count > 0)
+                .map(|topic| (topic.name.clone(), records.count)),
+        );
         self.ends.push((stream, ends.last_seq));
         Ok(FetchedPartition {
             partition,
@@ -155,6 +145,8 @@ impl Fetch {
 #[derive(Default)]
 struct Records {
     pieces: Vec<Bytes>,
+    /// Records from the requested offset on.
+    count: u64,
     bytes: usize,
     room: usize,
     /// The answer has none yet: one batch goes out, however large it is.
@@ -164,9 +156,52 @@ struct Records {
     left_out: Option<u64>,
     /// Messages of others that are being put together.
     packed: Option<BatchBuilder>,
+    epochs: Epochs,
 }
 
 impl Records {
+    async fn read(
+        &mut self,
+        scope: &Scope<'_>,
+        stream: &StreamRef,
+        from: u64,
+        last: u64,
+    ) -> Result<(), Error> {
+        let (streams, mut next) = (&scope.store.streams, from);
+        while !self.is_full && next <= last && (self.room > 0 || self.is_first) {
+            let room = self.room.saturating_sub(self.bytes) as u64;
+            let mut found = streams.fetch(stream.account(), stream.name(), next, room).await?;
+            found.retain(|record| record.last_seq <= last);
+            let end = found.last().map_or(last, |record| record.last_seq);
+            // The stream may hold subjects that it no longer captures.
+            found.retain(|record| {
+                let (Kept::Message { subject, .. } | Kept::Batch { subject, .. }) = &record.kept;
+                !scope.principal.denies_any(subject, Reach::All)
+            });
+            if found.is_empty() {
+                self.skip(from, end, streams.has_transactions(stream).await?);
+                return Ok(());
+            }
+            for record in found {
+                if let Some(partial) = self.add(&record) {
+                    Box::pin(self.add_partial(streams, &record, partial)).await?;
+                }
+                if self.is_full {
+                    self.left_out = Some(record.first_seq);
+                    break;
+                }
+                let gone = record.gone.iter().filter(|seq| **seq >= from).count() as u64;
+                self.count += (record.last_seq + 1).saturating_sub(record.first_seq.max(from) + gone);
+            }
+            next = end + 1;
+        }
+        if next > last && !self.is_full {
+            // All records may have been unreadable.
+            self.skip(from, last, false);
+        }
+        Ok(())
+    }
+
     /// Returns a batch that has to be rebuilt without its deleted records instead.
     fn add<'a>(&mut self, record: &'a Fetched) -> Option<&'a Bytes> {
         match &record.kept {
@@ -193,7 +228,8 @@ impl Records {
                     return Some(data);
                 }
                 if self.has_room(data.len(), false) {
-                    let placed = batch.placed(convert::offset_of(record.first_seq));
+                    let offset = convert::offset_of(record.first_seq);
+                    let placed = batch.placed(offset, self.epochs.of(offset));
                     self.push(Bytes::copy_from_slice(&placed));
                     self.push(data.slice(placed.len()..));
                 }
@@ -216,22 +252,33 @@ impl Records {
         })
         .await?
         {
-            Ok(Some(left)) => self.push(left.into()),
+            Ok(Some(left)) => self.push_built(left),
             Ok(None) => self.is_full = true,
             Err(error) => tracing::warn!("skipping an unreadable batch with deleted records: {error}"),
         }
         Ok(())
     }
 
-    /// Nothing is left up to there: a batch says so, and whoever reads goes on behind it. `may_mark`: transactions may have ended there.
-    /// librdkafka commits no offset behind a batch without records, and its groups would lag for ever.
-    fn skip(&mut self, last_seq: u64, may_mark: bool) {
+    /// Moves a consumer that fetches at `from_seq` past a gap that ends at `last_seq`.
+    fn skip(&mut self, from_seq: u64, last_seq: u64, has_transactions: bool) {
         self.close();
-        let nothing = match may_mark {
-            true => BatchBuilder::marker(convert::offset_of(last_seq)),
-            false => BatchBuilder::new(convert::offset_of(last_seq)),
-        };
-        self.push(nothing.finish().into());
+        let (from, last) = (convert::offset_of(from_seq), convert::offset_of(last_seq));
+        if has_transactions {
+            // librdkafka commits past a control record, so its groups show no lag.
+            self.push_built(BatchBuilder::marker(last).finish());
+        } else if self.pieces.is_empty() {
+            self.push_built(filler(from, last));
+        }
+    }
+
+    /// Sets the epoch by the batch's last offset: an earlier one would look like truncation.
+    fn push_built(&mut self, mut built: Vec<u8>) {
+        if let Ok((batch, _)) = Batch::read(&built) {
+            let last = batch.base_offset() + i64::from(batch.last_offset_delta());
+            let placed = batch.placed(batch.base_offset(), self.epochs.of(last));
+            built[..placed.len()].copy_from_slice(&placed);
+        }
+        self.push(built.into());
     }
 
     /// So many bytes may follow; `is_begun`: they belong to a batch that is in the answer already.
@@ -249,7 +296,27 @@ impl Records {
     /// What was put together so far is a batch.
     fn close(&mut self) {
         if let Some(packed) = self.packed.take() {
-            self.push(packed.finish().into());
+            self.push_built(packed.finish());
         }
     }
+}
+
+/// A batch that covers offsets without records. segmentio/kafka-go delivers control records, and continues at offset 1 after an empty
+/// batch. So this one looks compacted instead: its only record precedes the fetch offset, where every consumer discards it.
+fn filler(from: i64, last: i64) -> Vec<u8> {
+    if from == 0 {
+        return BatchBuilder::new(last).finish();
+    }
+    let mut filler = BatchBuilder::new(from - 1);
+    filler.push(
+        from - 1,
+        &Entry {
+            timestamp_ms: -1,
+            key: None,
+            value: None,
+            headers: &[],
+        },
+    );
+    filler.covers(last.min(from.saturating_add(1 << 30)));
+    filler.finish()
 }

@@ -10,6 +10,7 @@ use crate::admin::Operation;
 use crate::error::code;
 use crate::routes::rules::FROM;
 use crate::scope::Scope;
+use crate::settings::has_policy;
 use crate::topic::Topic;
 
 /// A position to look up.
@@ -34,6 +35,11 @@ impl Scope<'_> {
         let (first, last, streams) = (ends.start_seq, ends.last_seq, &self.store.streams);
         if !self.may_administer(Operation::Purge, stream.name()) {
             return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+        }
+        if topic
+            .is_some_and(|topic| has_policy(&topic.config, "compact") && !has_policy(&topic.config, "delete"))
+        {
+            return Err(ErrorCode::POLICY_VIOLATION);
         }
         // The sequence of the last record that goes.
         let up_to = match before {

@@ -1,10 +1,10 @@
 //! What a batch has to be for a topic to take it, and what of it is stored.
 
 use std::borrow::Cow;
-use std::ops::ControlFlow;
+use std::ops::RangeInclusive;
 
 use mainstem_streams::Error;
-use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, Record, Seen};
+use wire_kafka::{Batch, Compression, ErrorCode, InvalidBatch, InvalidRecords, Record, Records, Seen};
 
 use crate::error::code;
 use crate::records::convert;
@@ -17,10 +17,12 @@ use crate::topic::Topic;
 const MAX_RECORDS: i32 = 1 << 17;
 
 /// Records of a batch that an answer names.
-const MAX_BLAMED: usize = 1024;
+pub(crate) const MAX_BLAMED: usize = 1024;
 
 /// What streams count for a batch besides its bytes, at least.
 const OVERHEAD_BYTES: usize = 30;
+/// What an async task may compress at once.
+const INLINE_COMPRESSED_BYTES: usize = 64 << 10;
 
 /// Why records are not stored.
 pub struct Refusal {
@@ -76,6 +78,7 @@ pub(crate) struct Taken<'a> {
     pub(crate) data: Cow<'a, [u8]>,
     /// The time that all of its records were given.
     pub(crate) appended_ms: Option<i64>,
+    pub(crate) max_timestamp_ms: i64,
 }
 
 pub(crate) async fn take<'a>(
@@ -83,11 +86,10 @@ pub(crate) async fn take<'a>(
     topic: &Topic,
     records: &'a [u8],
 ) -> Result<Taken<'a>, Refusal> {
-    let (max_bytes, now_ms) = (scope.store.options.load().max_batch_bytes, scope.store.now_ms());
+    let max_bytes = settings::max_batch_bytes(&topic.config, scope.store.options.load().max_batch_bytes);
     let (batch, rest) = Batch::read(records)?;
     if batch.bytes().len() > max_bytes {
-        let why = format!("batch is too large (kafka.max_batch is {max_bytes} bytes)");
-        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
+        return Err(too_large(max_bytes));
     }
     batch.check()?;
     if batch.count() > MAX_RECORDS {
@@ -109,23 +111,35 @@ pub(crate) async fn take<'a>(
             "producer id, epoch or sequence is missing",
         ));
     }
+    let now_ms = scope.store.now_ms();
     let rules = Rules {
         needs_key: Compaction::of(&topic.config).is_some(),
         max_payload: scope.principal.max_payload(),
+        timestamps: settings::valid_timestamps(&topic.config, now_ms),
     };
-    if rules.need_records(&batch) {
-        let checked = decode::bounded(&scope.store.streams, records, move |data, limit| {
-            rules.check(data, limit)
-        })
-        .await?;
-        if let Some(refusal) = checked? {
-            return Err(refusal);
-        }
+    let check = move |data: &[u8], limit| rules.check(data, limit);
+    let Findings {
+        refusal,
+        max_timestamp_ms,
+        is_misnumbered,
+    } = decode::bounded(&scope.store.streams, records, check).await??;
+    if let Some(refusal) = refusal {
+        return Err(refusal);
     }
-    // Streams count whole bytes for each message, and keep only what counts. Few bytes may unpack to any number of records.
-    let mut data = match batch.count() as usize > batch.bytes().len() + OVERHEAD_BYTES {
-        true => Cow::Owned(unpacked(scope, &batch, max_bytes).await?),
-        false => Cow::Borrowed(batch.bytes()),
+    let codec = match is_too_dense(&batch, records.len()) {
+        true => (Compression::None, None),
+        false => settings::compression(&topic.config).unwrap_or((batch.compression()?, None)),
+    };
+    let mut data: Cow<'_, [u8]> = if is_misnumbered || codec.0 != batch.compression()? {
+        let mut data = Box::pin(rewrite(scope, &batch, codec, max_bytes)).await?;
+        if is_too_dense(&batch, data.len()) {
+            data = Box::pin(rewrite(scope, &batch, (Compression::None, None), max_bytes)).await?;
+        }
+        data.into()
+    } else if max_timestamp_ms != batch.max_timestamp_ms() {
+        batch.with_max_timestamp(max_timestamp_ms).into()
+    } else {
+        records.into()
     };
     let appended_ms = settings::has_append_time(&topic.config).then_some(now_ms);
     if appended_ms.is_some() {
@@ -135,51 +149,90 @@ pub(crate) async fn take<'a>(
         batch,
         data,
         appended_ms,
+        max_timestamp_ms,
     })
 }
 
+fn too_large(max_bytes: usize) -> Refusal {
+    let why = format!("batch exceeds {max_bytes} bytes (max.message.bytes, by default kafka.max_batch)");
+    Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why)
+}
+
+/// Streams account whole bytes per message, and would reclaim a batch with less than one.
+fn is_too_dense(batch: &Batch<'_>, bytes: usize) -> bool {
+    batch.count() as usize > bytes + OVERHEAD_BYTES
+}
+
 /// Rules for individual records.
-#[derive(Clone, Copy)]
 struct Rules {
     needs_key: bool,
     max_payload: usize,
+    timestamps: RangeInclusive<i64>,
+}
+
+struct Findings {
+    refusal: Option<Refusal>,
+    /// Some producers leave it out of the header.
+    max_timestamp_ms: i64,
+    /// The records' offsets are not consecutive.
+    is_misnumbered: bool,
 }
 
 impl Rules {
-    /// Most batches can be accepted without decoding them.
-    fn need_records(self, batch: &Batch<'_>) -> bool {
-        self.needs_key
-            || match batch.compression() {
-                Ok(Compression::None) => batch.packed().len() > self.max_payload,
-                _ => self.max_payload < PRODUCED_BYTES || batch.max_unpacked_bytes() > PRODUCED_BYTES,
-            }
-    }
-
-    fn check(self, data: &[u8], limit: usize) -> Result<Option<Refusal>, InvalidRecords> {
-        let (mut records, mut largest) = (Vec::new(), 0);
-        decode::read(data, limit.min(PRODUCED_BYTES), &mut |number, seen| {
-            let (bytes, has_key) = match seen {
-                Seen::Record(record) => (payload_bytes(&record), record.key.is_some()),
-                Seen::TooLarge => (usize::MAX, false),
+    fn check(&self, data: &[u8], limit: usize) -> Result<Findings, InvalidRecords> {
+        let (batch, _) = Batch::read(data)?;
+        let mut records =
+            Records::new(&batch, PRODUCED_BYTES)?.limited(limit.min(PRODUCED_BYTES).max(data.len()));
+        let mut findings = Findings {
+            refusal: None,
+            max_timestamp_ms: i64::MIN,
+            is_misnumbered: false,
+        };
+        let first_ms = batch.first_timestamp_ms();
+        for number in 0..batch.count() {
+            let Some(Seen::Record(record)) = records.next()? else {
+                return Err(InvalidRecords::TooLarge);
             };
-            largest = largest.max(bytes);
-            if self.needs_key && !has_key && records.len() < MAX_BLAMED {
-                records.push(number as i32);
+            if self.max_payload < PRODUCED_BYTES && payload_bytes(&record) > self.max_payload {
+                let why = format!(
+                    "record exceeds the account's max_payload of {} bytes",
+                    self.max_payload
+                );
+                findings.refusal = Some(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why));
+                return Ok(findings);
             }
-            ControlFlow::Continue(())
-        })?;
-        if largest > self.max_payload {
-            let why = format!(
-                "record exceeds the account's max_payload of {} bytes",
-                self.max_payload
-            );
-            return Ok(Some(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, why)));
+            let timestamp_ms = first_ms.wrapping_add(record.timestamp_delta_ms);
+            findings.max_timestamp_ms = findings.max_timestamp_ms.max(timestamp_ms);
+            findings.is_misnumbered |= record.offset_delta != i64::from(number);
+            if self.needs_key && record.key.is_none() {
+                findings.blame(
+                    number,
+                    ErrorCode::INVALID_RECORD,
+                    "records of a compacted topic must have a key",
+                );
+            } else if timestamp_ms != -1 && !self.timestamps.contains(&timestamp_ms) {
+                findings.blame(
+                    number,
+                    ErrorCode::INVALID_TIMESTAMP,
+                    "timestamp is outside message.timestamp.before.max.ms or after.max.ms",
+                );
+            }
         }
-        let why = "records of a compacted topic must have a key";
-        Ok((!records.is_empty()).then(|| Refusal {
-            records,
-            ..Refusal::new(ErrorCode::INVALID_RECORD, why)
-        }))
+        records.finish()?;
+        Ok(findings)
+    }
+}
+
+impl Findings {
+    fn blame(&mut self, number: i32, error: ErrorCode, why: &str) {
+        let refusal = self.refusal.get_or_insert_with(|| Refusal::new(error, why));
+        // Kafka's precedence.
+        if error == ErrorCode::INVALID_TIMESTAMP && refusal.error != error {
+            (refusal.error, refusal.why) = (error, why.to_owned());
+        }
+        if refusal.records.len() < MAX_BLAMED {
+            refusal.records.push(number);
+        }
     }
 }
 
@@ -194,17 +247,21 @@ fn payload_bytes(record: &Record<'_>) -> usize {
         .sum()
 }
 
-/// The same batch, uncompressed.
-async fn unpacked(scope: &Scope<'_>, batch: &Batch<'_>, max_bytes: usize) -> Result<Vec<u8>, Refusal> {
-    let unpacked = decode::bounded(&scope.store.streams, batch.bytes(), move |data, limit| {
-        convert::without(data, 1, &[], max_bytes, limit)
-    })
-    .await?;
-    let unpacked = unpacked.map_err(|error| Refusal::new(ErrorCode::CORRUPT_MESSAGE, error.to_string()))?;
-    let too_long = || {
-        format!(
-            "a batch with this many records must not exceed {max_bytes} bytes uncompressed (kafka.max_batch)"
-        )
+/// The same records with consecutive offsets, in the given codec and level.
+async fn rewrite(
+    scope: &Scope<'_>,
+    batch: &Batch<'_>,
+    (compression, level): (Compression, Option<i32>),
+    max_bytes: usize,
+) -> Result<Vec<u8>, Refusal> {
+    let rewrite = move |data: &[u8], limit| -> Result<Option<Vec<u8>>, InvalidRecords> {
+        // Compressing is much slower than decompressing.
+        let is_inline = limit == decode::INLINE_BYTES && compression != Compression::None;
+        let room = if is_inline { INLINE_COMPRESSED_BYTES } else { limit };
+        let builder = convert::rebuilt(data, 1, &[], room, limit)?.ok_or(InvalidRecords::TooLarge)?;
+        Ok(Some(builder.finish_compressed(compression, level)?).filter(|data| data.len() <= max_bytes))
     };
-    unpacked.ok_or_else(|| Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, too_long()))
+    decode::bounded(&scope.store.streams, batch.bytes(), rewrite)
+        .await??
+        .ok_or_else(|| too_large(max_bytes))
 }

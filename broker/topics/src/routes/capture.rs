@@ -3,27 +3,36 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
+use mainstem_core::account::Account;
 use mainstem_routing::{Destination, Message, Target};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef, Streams};
 
-use super::Partitioner;
 use super::rules::{PARTITIONER, Route};
+use super::{Partitioner, TopicRoutes};
+use crate::schemas::CaptureCheck;
 
 pub(super) struct Capture {
     streams: Arc<OnceLock<Weak<Streams>>>,
-    account: Box<str>,
+    account: Arc<Account>,
     route: Arc<Route>,
     partitioner: Partitioner,
+    schemas: Option<CaptureCheck>,
     /// Caches each partition's stream ID. IDs are never reused.
     partitions: Vec<AtomicU64>,
 }
 
 impl Capture {
-    pub(super) fn new(streams: &Arc<OnceLock<Weak<Streams>>>, account: &str, route: &Arc<Route>) -> Self {
+    pub(super) fn new(routes: &TopicRoutes, account: &str, route: &Arc<Route>) -> Self {
         Self {
-            streams: Arc::clone(streams),
-            account: account.into(),
+            streams: Arc::clone(&routes.streams),
+            schemas: CaptureCheck::new(
+                &routes.router,
+                account,
+                routes.registry.validator(account),
+                &route.topic,
+            ),
+            account: routes.node.accounts.get_or_create(account),
             route: Arc::clone(route),
             partitioner: route
                 .topic
@@ -51,7 +60,7 @@ impl Capture {
             return Ok(stream);
         }
         let stream = topic
-            .partition(&streams, &self.account, partition as i32)
+            .partition(&streams, &self.account.name, partition as i32)
             .ok_or(Error::NotAvailable)?;
         cached.store(stream.id().0, Relaxed);
         Ok(stream)
@@ -76,7 +85,13 @@ impl Destination for Capture {
                     .unwrap_or(subject),
             )?,
         };
-        let headers = key.map(|key| mainstem_message::with_key(headers, &key).into());
+        let headers: Option<bytes::Bytes> = key.map(|key| mainstem_message::with_key(headers, &key).into());
+        if let Some(schemas) = &self.schemas {
+            schemas.check(headers.as_deref().unwrap_or(message.headers), message.payload)?;
+        }
+        if !message.is_probe {
+            self.account.topics.produced(&self.route.topic.name, 1);
+        }
         targets.push(Target {
             stream,
             subject: subject.to_vec(),

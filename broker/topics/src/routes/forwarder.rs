@@ -175,6 +175,11 @@ impl Partition {
         forwarder.complete().await?;
         state.forwarder = Some(forwarder);
         count(&routes.stats.forwarded, forwarded as u64);
+        outbound
+            .owner
+            .account()
+            .topics
+            .consumed(&self.topic.name, forwarded as u64);
         for (seq, reason, records) in chunk.skipped {
             routes.stats.skip(account, name, seq - 1, reason, records);
         }

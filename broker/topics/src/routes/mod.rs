@@ -17,7 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use foldhash::HashMap;
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
+use mainstem_registry::Registry;
 use mainstem_routing::Router;
+use mainstem_rpc::http::Identity;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
 use tokio::sync::{Semaphore, watch};
@@ -27,6 +29,7 @@ pub use self::partitioner::Partitioner;
 use self::pattern::Pattern;
 use self::rules::{FROM, Route, TO};
 use self::stats::Stats;
+use crate::schemas::SchemaSource;
 use crate::topic::{self, Topic};
 
 /// Chunks in flight on a node, which bounds memory, and of one topic, so that its stalled destination leaves room for others.
@@ -41,6 +44,7 @@ pub struct TopicRoutes {
     node: Arc<Node>,
     access: Arc<Access>,
     streams: Arc<OnceLock<Weak<Streams>>>,
+    pub(crate) registry: Registry,
     stats: Stats,
     accounts: Mutex<HashMap<Arc<str>, Entries>>,
     changes: watch::Sender<()>,
@@ -78,12 +82,22 @@ pub struct Report {
 }
 
 impl TopicRoutes {
+    /// The principal of a client that another node has authenticated. One without a user was authorized there.
+    pub(crate) fn principal(&self, identity: &Identity) -> Option<Principal> {
+        let account = self.node.accounts.get_or_create(&identity.account);
+        match &identity.user {
+            Some(user) => self.access.owner(user, &account, None),
+            None => Some(Principal::service("reader", account, None)),
+        }
+    }
+
     pub fn new(router: &Arc<Router>, node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
         Arc::new(Self {
             router: Arc::clone(router),
             node: Arc::clone(node),
             access: Arc::clone(access),
             streams: Arc::default(),
+            registry: Registry::default(),
             stats: Stats::default(),
             accounts: Mutex::default(),
             changes: watch::Sender::default(),
@@ -95,10 +109,17 @@ impl TopicRoutes {
 
     pub(crate) fn open(&self, streams: &Arc<Streams>) {
         self.streams.get_or_init(|| Arc::downgrade(streams));
+        self.registry.open(streams);
     }
 
     /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        if config.is_some() && stream.name()[..] == *mainstem_registry::STREAM {
+            let source = SchemaSource(self.registry.validator(stream.account()));
+            self.router
+                .routes(stream.account())
+                .set_source(stream, Arc::new(source));
+        }
         let Some((name, _)) = topic::partition_of(stream.name()) else {
             return;
         };
@@ -205,7 +226,7 @@ impl TopicRoutes {
             Some(_) => table.set(
                 &route_key(topic),
                 filters.collect(),
-                Arc::new(Capture::new(&self.streams, account, route)),
+                Arc::new(Capture::new(self, account, route)),
             ),
             None => table.unset(&route_key(topic)),
         }

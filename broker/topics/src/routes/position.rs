@@ -14,7 +14,7 @@ use crate::scope::Scope;
 use crate::service::Topics;
 use crate::topic;
 
-const GROUP_PREFIX: &str = "mainstem.to.";
+pub(crate) const GROUP_PREFIX: &str = "mainstem.to.";
 
 /// Commits `position` if there is one, and returns the committed one.
 pub(super) async fn exchange(
@@ -54,11 +54,13 @@ pub(crate) async fn serve(
     let partition = topic::partition_of(source.name())?;
     let group = store
         .group(source.account(), &format!("{GROUP_PREFIX}{}", partition.0))
+        .await
         .ok()?;
     if let Some(Position { offset, stored_ns }) = position {
         let committed = Committed {
             offset: offset as i64,
             leader_epoch: -1,
+            is_known_epoch: false,
             metadata: stored_ns.to_string(),
             stream,
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject;
-use mainstem_streams::config::StreamConfig;
+use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
 use wire_kafka::ErrorCode;
 
 use super::Partitioner;
@@ -145,11 +145,17 @@ impl Scope<'_> {
         if let Some((name, _)) = change
             .settings
             .iter()
-            .find(|(name, _)| name.ends_with(OWNER) || name == INCOMPLETE)
+            .find(|(name, _)| name.ends_with(OWNER) || name == INCOMPLETE || name == SOFT_LIMIT_KEY)
         {
             return Err(invalid(format!("unknown topic config {name:.100}")));
         }
         let config = change.apply(&topic.config)?;
+        if !validate_only && crate::settings::schema_strategies(&config).is_some() {
+            let level = self.store.streams.level_5().await.map_err(refused)?;
+            level.ok_or_else(|| {
+                invalid("schema validation requires format 5: upgrade all nodes first".into())
+            })?;
+        }
         if !change.settings.iter().any(|(name, _)| is_stored(name)) {
             return Ok(config);
         }

@@ -358,7 +358,7 @@ mod tests {
             let (mut known, producer) = ongoing(7);
             known.streams.extend(streams.into_iter().map(StreamId));
             for (group, partition, offset) in offsets {
-                known.offsets.entry(group).or_default().insert(partition, Committed { offset, ..Committed::default() });
+                known.offsets.entry(group).or_default().insert(partition, Committed { is_known_epoch: true, offset, ..Committed::default() });
             }
             if let Some(commits) = ends {
                 known.end(producer, commits, true).unwrap();

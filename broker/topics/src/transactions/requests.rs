@@ -187,7 +187,7 @@ impl Scope<'_> {
         };
         let noted = async {
             let turn = Turn::take(self.store, self.account(), &request.transactional_id).await?;
-            let entry = self.entry(&request.group)?;
+            let entry = self.entry(&request.group).await?;
             // Who gets these partitions next asks for their offsets before this member is found to have them, or after they are noted.
             let _offsets = entry.offsets.lock().await;
             let noted = turn.change(|transaction| {

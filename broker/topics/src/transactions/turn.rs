@@ -144,7 +144,7 @@ impl<'a> Turn<'a> {
         let of_groups = async {
             for (group, offsets) in &transaction.offsets {
                 if commits {
-                    let entry = self.store.group(self.book.stream.account(), group)?;
+                    let entry = self.store.group(self.book.stream.account(), group).await?;
                     entry.commit(self.store, offsets.clone(), seq).await?;
                 }
             }

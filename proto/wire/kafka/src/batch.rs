@@ -37,6 +37,8 @@ pub enum InvalidBatch {
     Count { count: i32, last: i32 },
     #[error("unknown compression type {0}")]
     Compression(i16),
+    #[error("incomplete or unsupported compression frame")]
+    Framing,
 }
 
 /// A batch, in place.
@@ -76,7 +78,10 @@ impl<'a> Batch<'a> {
         if count < 1 || last != count - 1 {
             return Err(InvalidBatch::Count { count, last });
         }
-        self.compression().map(drop)
+        self.compression()?
+            .is_well_framed(self.packed())
+            .then_some(())
+            .ok_or(InvalidBatch::Framing)
     }
 
     pub fn bytes(&self) -> &'a [u8] {
@@ -90,12 +95,6 @@ impl<'a> Batch<'a> {
 
     pub fn compression(&self) -> Result<Compression, InvalidBatch> {
         Compression::of(self.attributes()).ok_or(InvalidBatch::Compression(self.attributes() & 7))
-    }
-
-    /// An upper bound of the decompressed size, found without decompressing.
-    pub fn max_unpacked_bytes(&self) -> usize {
-        self.compression()
-            .map_or(0, |compression| compression.max_unpacked_bytes(self.packed()))
     }
 
     pub fn is_transactional(&self) -> bool {
@@ -150,19 +149,27 @@ impl<'a> Batch<'a> {
     }
 
     /// How a batch begins that stands at `offset`, and so many of its bytes that are no longer needed.
-    pub fn placed(&self, offset: i64) -> [u8; PLACE_BYTES] {
+    pub fn placed(&self, offset: i64, leader_epoch: i32) -> [u8; PLACE_BYTES] {
         let mut start = [0; PLACE_BYTES];
         start[..8].copy_from_slice(&offset.to_be_bytes());
         start[8..LENGTH_END].copy_from_slice(&self.bytes[8..LENGTH_END]);
-        // Records have no leader epochs here: what is committed never changes.
-        start[LENGTH_END..].copy_from_slice(&(-1_i32).to_be_bytes());
+        start[LENGTH_END..].copy_from_slice(&leader_epoch.to_be_bytes());
         start
     }
 
     /// The same batch, all of whose records have the time at which it is stored.
     pub fn appended_at(&self, timestamp_ms: i64) -> Vec<u8> {
+        self.stamped(self.attributes() | APPEND_TIME, timestamp_ms)
+    }
+
+    /// The same batch with a corrected header.
+    pub fn with_max_timestamp(&self, timestamp_ms: i64) -> Vec<u8> {
+        self.stamped(self.attributes(), timestamp_ms)
+    }
+
+    fn stamped(&self, attributes: i16, timestamp_ms: i64) -> Vec<u8> {
         let mut bytes = self.bytes.to_vec();
-        bytes[21..23].copy_from_slice(&(self.attributes() | APPEND_TIME).to_be_bytes());
+        bytes[21..23].copy_from_slice(&attributes.to_be_bytes());
         bytes[35..43].copy_from_slice(&timestamp_ms.to_be_bytes());
         seal(&mut bytes);
         bytes

@@ -1,12 +1,9 @@
 //! Writing batches: of messages that came by other protocols, and of what is left of one whose records were removed.
 
-use std::io::{self, Write as _};
-
-use flate2::write::GzEncoder;
+use std::io;
 
 use crate::batch::{APPEND_TIME, CONTROL, HEADER_BYTES, MAGIC, TRANSACTIONAL, seal};
-
-const GZIP: i16 = 1;
+use crate::compression::Compression;
 
 /// What a record is made of.
 #[derive(Clone, Copy, Debug)]
@@ -103,15 +100,15 @@ impl BatchBuilder {
         self.attributes |= APPEND_TIME;
     }
 
-    /// Ends it compressed, in the one way that every client reads.
+    /// Ends it compressed, optionally at a level other than the codec's default.
     ///
     /// # Errors
     /// The compressor fails.
-    pub fn finish_gzip(mut self) -> io::Result<Vec<u8>> {
-        let mut packed = GzEncoder::new(vec![0; HEADER_BYTES], flate2::Compression::new(3));
-        packed.write_all(&self.bytes[HEADER_BYTES..])?;
-        self.bytes = packed.finish()?;
-        self.attributes |= GZIP;
+    pub fn finish_compressed(mut self, compression: Compression, level: Option<i32>) -> io::Result<Vec<u8>> {
+        let mut packed = vec![0; HEADER_BYTES];
+        compression.pack(&self.bytes[HEADER_BYTES..], level, &mut packed)?;
+        self.bytes = packed;
+        self.attributes |= compression as i16;
         Ok(self.finish())
     }
 

@@ -1,19 +1,19 @@
-//! Unpacking what producers compressed, a piece at a time.
+//! The compression codecs of record batches.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 
-use flate2::read::MultiGzDecoder;
-use lz4_flex::frame::FrameDecoder;
-use ruzstd::decoding::StreamingDecoder;
+use flate2::bufread::MultiGzDecoder;
+use flate2::write::GzEncoder;
+use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 /// How the records of a batch are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
-    None,
-    Gzip,
-    Snappy,
-    Lz4,
-    Zstd,
+    None = 0,
+    Gzip = 1,
+    Snappy = 2,
+    Lz4 = 3,
+    Zstd = 4,
 }
 
 /// Begins what snappy-java writes: blocks with their lengths. Others write one block and nothing else.
@@ -22,6 +22,7 @@ const BLOCKS: &[u8] = b"\x82SNAPPY\0";
 const BLOCKS_HEADER_BYTES: usize = 16;
 /// A block that unpacks to more is taken for damage. Producers make blocks of 32 KiB, or one of the whole batch.
 const MAX_BLOCK_BYTES: usize = 64 << 20;
+const MAX_SNAPPY_RATIO: usize = 22;
 
 impl Compression {
     /// What a batch with these attributes has; `None`: none that is known.
@@ -36,16 +37,41 @@ impl Compression {
         })
     }
 
-    /// By the format's highest compression ratio, or by its block headers.
-    pub(crate) fn max_unpacked_bytes(self, packed: &[u8]) -> usize {
-        let by_ratio = |ratio| packed.len().saturating_mul(ratio);
+    /// Appends the compressed form of `plain`. Only gzip and zstd have levels; `None` selects the default.
+    pub(crate) fn pack(self, plain: &[u8], level: Option<i32>, out: &mut Vec<u8>) -> io::Result<()> {
         match self {
-            Self::None => packed.len(),
-            Self::Gzip => by_ratio(1032),
-            Self::Snappy => by_ratio(22),
-            Self::Lz4 => lz4_bound(packed).unwrap_or(usize::MAX).min(by_ratio(255)),
-            Self::Zstd => zstd_bound(packed).unwrap_or(usize::MAX),
+            Self::None => out.extend_from_slice(plain),
+            Self::Gzip => {
+                let level = level.filter(|level| (1..=9).contains(level)).unwrap_or(6);
+                let mut encoder = GzEncoder::new(out, flate2::Compression::new(level as u32));
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+            Self::Snappy => {
+                out.extend_from_slice(BLOCKS);
+                out.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 1]);
+                let mut encoder = snap::raw::Encoder::new();
+                for block in plain.chunks(32 << 10) {
+                    let block = encoder.compress_vec(block)?;
+                    out.extend_from_slice(&(block.len() as u32).to_be_bytes());
+                    out.extend(block);
+                }
+            }
+            Self::Lz4 => {
+                let mut encoder =
+                    FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), out);
+                encoder.write_all(plain)?;
+                encoder.finish()?;
+            }
+            // Higher levels take seconds and hundreds of megabytes for a large batch.
+            Self::Zstd => out.extend(zstd::bulk::compress(plain, level.unwrap_or(3).min(12))?),
         }
+        Ok(())
+    }
+
+    /// Catches framing that our decoder tolerates and those of clients do not.
+    pub(crate) fn is_well_framed(self, packed: &[u8]) -> bool {
+        self != Self::Lz4 || after_lz4_frame(packed).is_some_and(<[u8]>::is_empty)
     }
 
     pub(crate) fn unpack<'a>(self, packed: &'a [u8]) -> io::Result<Box<dyn Read + 'a>> {
@@ -54,61 +80,27 @@ impl Compression {
             Self::Gzip => Box::new(MultiGzDecoder::new(packed)),
             Self::Snappy => Box::new(Snappy::new(packed)),
             Self::Lz4 => Box::new(FrameDecoder::new(packed)),
-            Self::Zstd => Box::new(StreamingDecoder::new(packed).map_err(io::Error::other)?),
+            Self::Zstd => Box::new(zstd::Decoder::with_buffer(packed)?),
         })
     }
 }
 
-/// `None` unless it is exactly one frame.
-fn lz4_bound(packed: &[u8]) -> Option<usize> {
-    let ([flags, descriptor], rest) = packed
+/// What follows a complete frame of independent blocks, the only kind that the Java client reads.
+fn after_lz4_frame(packed: &[u8]) -> Option<&[u8]> {
+    let ([flags, _], rest) = packed
         .strip_prefix(&[0x04, 0x22, 0x4d, 0x18])?
         .split_first_chunk()?;
     let field = |bit: u8, bytes: usize| usize::from(flags >> bit & 1) * bytes;
     // Content size, dictionary ID and header checksum.
-    let (mut rest, mut bound) = (rest.get(field(3, 8) + field(0, 4) + 1..)?, 0_usize);
+    let mut rest = rest
+        .get(field(3, 8) + field(0, 4) + 1..)
+        .filter(|_| flags & 0x20 != 0)?;
     loop {
         let (header, block) = rest.split_first_chunk()?;
         match u32::from_le_bytes(*header) {
-            0 => return (block.len() == field(2, 4)).then_some(bound),
+            0 => return block.get(field(2, 4)..),
             header => rest = block.get((header & 0x7fff_ffff) as usize + field(4, 4)..)?,
         }
-        bound = bound.saturating_add(1 << (8 + 2 * (descriptor >> 4 & 7)));
-    }
-}
-
-/// Of the first frame, which is all that the decoder reads (RFC 8878, section 3.1.1).
-fn zstd_bound(packed: &[u8]) -> Option<usize> {
-    const RLE: usize = 1;
-    const COMPRESSED: usize = 2;
-    const BLOCK_BYTES: usize = 128 << 10;
-    let header = |bytes: &[u8]| {
-        bytes
-            .first_chunk()
-            .map(|&[low, middle, high]| u32::from_le_bytes([low, middle, high, 0]) as usize)
-    };
-    let (&flags, rest) = packed.strip_prefix(&[0x28, 0xb5, 0x2f, 0xfd])?.split_first()?;
-    let (flags, single_segment) = (usize::from(flags), usize::from(flags >> 5 & 1));
-    // Window descriptor, dictionary ID and content size.
-    let mut rest =
-        rest.get(1 - single_segment + [0, 1, 2, 4][flags & 3] + [single_segment, 2, 4, 8][flags >> 6]..)?;
-    let mut bound = 0_usize;
-    loop {
-        let (block, content) = (header(rest)?, rest.get(3..)?);
-        let (kind, size) = (block >> 1 & 3, block >> 3);
-        // The decoder does not hold run-length literals to the block limit.
-        let literals = header(content)
-            .filter(|literals| literals & 15 == 13)
-            .map_or(0, |literals| literals >> 4);
-        bound = bound.saturating_add(if kind == COMPRESSED {
-            BLOCK_BYTES + literals
-        } else {
-            size
-        });
-        if block & 1 == 1 {
-            return Some(bound);
-        }
-        rest = content.get(if kind == RLE { 1 } else { size }..)?;
     }
 }
 
@@ -141,9 +133,7 @@ impl<'a> Snappy<'a> {
             }
             false => std::mem::take(&mut self.rest),
         };
-        if snap::raw::decompress_len(packed)?
-            > MAX_BLOCK_BYTES.min(Compression::Snappy.max_unpacked_bytes(packed))
-        {
+        if snap::raw::decompress_len(packed)? > MAX_BLOCK_BYTES.min(MAX_SNAPPY_RATIO * packed.len()) {
             return Err(damaged());
         }
         self.block = io::Cursor::new(snap::raw::Decoder::new().decompress_vec(packed)?);
@@ -159,54 +149,6 @@ impl Read for Snappy<'_> {
                 return Ok(count);
             }
             self.next_block()?;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Write as _;
-
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-
-    use super::*;
-
-    #[test]
-    fn size_bounds_hold_and_block_formats_are_tight() {
-        let text: Vec<u8> = (0..200_000_u32)
-            .flat_map(|number| number.to_string().into_bytes())
-            .collect();
-        for plain in [vec![1], vec![0; 3_000_000], text] {
-            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-            let blocks = lz4_flex::frame::FrameInfo::new()
-                .block_size(lz4_flex::frame::BlockSize::Max64KB)
-                .block_checksums(true);
-            let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(blocks, Vec::new());
-            gzip.write_all(&plain).unwrap();
-            lz4.write_all(&plain).unwrap();
-            for (compression, packed, slack) in [
-                (Compression::Gzip, gzip.finish().unwrap(), usize::MAX),
-                (
-                    Compression::Snappy,
-                    snap::raw::Encoder::new().compress_vec(&plain).unwrap(),
-                    usize::MAX,
-                ),
-                (Compression::Lz4, lz4.finish().unwrap(), 64 << 10),
-                (
-                    Compression::Zstd,
-                    compress_to_vec(&plain[..], CompressionLevel::Fastest),
-                    128 << 10,
-                ),
-            ] {
-                let excess = compression.max_unpacked_bytes(&packed).checked_sub(plain.len());
-                assert!(
-                    excess.is_some_and(|excess| excess <= slack),
-                    "{compression:?}: {excess:?}"
-                );
-                for length in 0..packed.len().min(40) {
-                    compression.max_unpacked_bytes(&packed[..length]);
-                }
-            }
         }
     }
 }

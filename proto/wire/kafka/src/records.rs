@@ -1,9 +1,11 @@
 //! Taking a batch apart, one record at a time, whatever it unpacks to.
 
-use std::io::{self, BufReader, Read, Take};
+use std::borrow::Cow;
+use std::io::{self, Read, Take};
 
 use crate::batch::{Batch, InvalidBatch};
 use crate::codec::{Malformed, Reader};
+use crate::compression::Compression;
 
 /// What the records of one batch may unpack to in all: a few bytes may announce any amount of zeros.
 const MAX_UNPACKED_BYTES: u64 = 256 << 20;
@@ -11,7 +13,8 @@ const MAX_UNPACKED_BYTES: u64 = 256 << 20;
 /// Headers of a record: more than fit into an uncompressed batch of the default size.
 const MAX_HEADERS: i32 = 1 << 20;
 /// Bytes that are unpacked at once.
-const PIECE_BYTES: usize = 8 << 10;
+const PIECE_BYTES: usize = 32 << 10;
+const MAX_LENGTH_BYTES: usize = 5;
 
 /// Why no more records of a batch can be read.
 #[derive(Debug, thiserror::Error)]
@@ -28,11 +31,14 @@ pub enum InvalidRecords {
 
 /// The records of a batch, in order.
 pub struct Records<'a> {
-    unpacked: BufReader<Take<Box<dyn Read + 'a>>>,
+    /// A piece of the decompressed records, or all of an uncompressed batch. It is consumed up to `at`.
+    buffer: Cow<'a, [u8]>,
+    at: usize,
+    /// `None` once it is exhausted.
+    decoder: Option<Take<Box<dyn Read + 'a>>>,
     left: i32,
     bytes_left: usize,
     max_record_bytes: usize,
-    record: Vec<u8>,
 }
 
 /// What stands where a record should be.
@@ -66,13 +72,20 @@ impl<'a> Records<'a> {
     /// # Errors
     /// It is compressed in a way that is not known, or not as it says.
     pub fn new(batch: &Batch<'a>, max_record_bytes: usize) -> Result<Self, InvalidRecords> {
-        let unpacked = batch.compression()?.unpack(batch.packed())?;
+        let (buffer, decoder) = match batch.compression()? {
+            Compression::None => (batch.packed(), None),
+            compression => (
+                &[][..],
+                Some(compression.unpack(batch.packed())?.take(MAX_UNPACKED_BYTES)),
+            ),
+        };
         Ok(Self {
-            unpacked: BufReader::with_capacity(PIECE_BYTES, unpacked.take(MAX_UNPACKED_BYTES)),
+            buffer: buffer.into(),
+            at: 0,
+            decoder,
             left: batch.count(),
             bytes_left: usize::MAX,
             max_record_bytes,
-            record: Vec::new(),
         })
     }
 
@@ -101,30 +114,63 @@ impl<'a> Records<'a> {
             .checked_sub(length)
             .ok_or(InvalidRecords::TooLarge)?;
         if length > self.max_record_bytes {
-            let mut skipped = (&mut self.unpacked).take(length as u64);
-            if io::copy(&mut skipped, &mut io::sink())? < length as u64 {
-                return Err(Malformed::Short.into());
+            for skipped in (0..length).step_by(PIECE_BYTES) {
+                self.take(PIECE_BYTES.min(length - skipped))?;
             }
             return Ok(Some(Seen::TooLarge));
         }
-        self.record.clear();
-        let mut record = (&mut self.unpacked).take(length as u64);
-        if record.read_to_end(&mut self.record)? < length {
-            return Err(Malformed::Short.into());
+        Ok(Some(Seen::Record(Record::read(self.take(length)?)?)))
+    }
+
+    /// Call it after the last record.
+    ///
+    /// # Errors
+    /// More data follows, or the compressed stream ends badly.
+    pub fn finish(mut self) -> Result<(), InvalidRecords> {
+        match self.peek(1)? {
+            [] => Ok(()),
+            _ => Err(Malformed::Rest.into()),
         }
-        Ok(Some(Seen::Record(Record::read(&self.record)?)))
     }
 
     fn length(&mut self) -> Result<usize, InvalidRecords> {
-        let (mut value, mut byte) = (0, [0]);
-        for shift in (0..35).step_by(7) {
-            self.unpacked.read_exact(&mut byte)?;
-            value |= u64::from(byte[0] & 0x7f) << shift;
-            if byte[0] < 0x80 {
-                return usize::try_from(signed(value)).map_err(|_| Malformed::Length.into());
-            }
+        let bytes = self.peek(MAX_LENGTH_BYTES)?;
+        let mut reader = Reader::new(bytes, 0, false);
+        let length = signed(reader.varint()?.into());
+        let used = bytes.len() - reader.rest().len();
+        self.at += used;
+        usize::try_from(length).map_err(|_| Malformed::Length.into())
+    }
+
+    fn take(&mut self, length: usize) -> Result<&[u8], InvalidRecords> {
+        if self.peek(length)?.len() < length {
+            return Err(Malformed::Short.into());
         }
-        Err(Malformed::Length.into())
+        self.at += length;
+        Ok(&self.buffer[self.at - length..self.at])
+    }
+
+    /// At least `length` unread bytes, or all that are left.
+    #[inline]
+    fn peek(&mut self, length: usize) -> io::Result<&[u8]> {
+        if self.buffer.len() - self.at < length {
+            self.refill(length)?;
+        }
+        Ok(&self.buffer[self.at..])
+    }
+
+    fn refill(&mut self, length: usize) -> io::Result<()> {
+        let Some(decoder) = &mut self.decoder else {
+            return Ok(());
+        };
+        let buffer = self.buffer.to_mut();
+        buffer.drain(..std::mem::take(&mut self.at));
+        buffer.reserve(PIECE_BYTES);
+        let wanted = PIECE_BYTES.max(length - buffer.len());
+        if decoder.take(wanted as u64).read_to_end(buffer)? < wanted {
+            self.decoder = None;
+        }
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_streams::{Error, Streams};
+pub(crate) use mainstem_topics::broker_id as id_of;
 use mainstem_topics::calls;
 use tokio::time::{Instant, timeout};
 
@@ -49,12 +50,6 @@ impl Known {
         let told = self.said.iter().filter(|(node, _)| is_told(**node));
         told.map(|(_, broker)| broker.clone()).collect()
     }
-}
-
-/// A node's number among brokers, which has 31 bits: those of nodes are drawn from 64. One that is alone has none yet, and will be
-/// the first one.
-pub(crate) fn id_of(node: u64) -> i32 {
-    ((node.max(1) ^ (node >> 32)) & i32::MAX as u64) as i32
 }
 
 impl Context<'_> {

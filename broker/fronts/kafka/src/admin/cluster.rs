@@ -36,10 +36,7 @@ impl Context<'_> {
     }
 
     pub(crate) fn cluster_id(&self) -> String {
-        match self.streams.cluster_name() {
-            "" => "mainstem".to_owned(),
-            name => name.to_owned(),
-        }
+        mainstem_topics::cluster_id(self.streams)
     }
 
     /// What the replicas of this node hold. All stand in one log.

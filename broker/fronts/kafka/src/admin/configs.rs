@@ -119,7 +119,7 @@ pub(crate) async fn describe_configs(
             Ok(configs) => (ErrorCode::NONE, configs),
             Err(error) => (error, Vec::new()),
         };
-        if let Some(keys) = &resource.keys {
+        if let Some(keys) = resource.keys.as_ref().filter(|keys| !keys.is_empty()) {
             configs.retain(|config| keys.contains(&config.name));
         }
         if !request.with_synonyms {
@@ -169,11 +169,16 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
             } else {
                 host
             };
+            let limit = |value: u64| if value == 0 { -1 } else { value as i64 };
             Ok(vec![
                 settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
                 settings::of_broker("default.replication.factor", streams.usual_replicas()),
                 settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
                 settings::of_broker("auto.create.topics.enable", config.auto_create),
+                settings::of_broker("log.retention.ms", limit(config.retention_ms)),
+                settings::of_broker("log.retention.bytes", limit(config.retention_bytes)),
+                settings::of_broker("group.min.session.timeout.ms", config.min_session_ms),
+                settings::of_broker("group.max.session.timeout.ms", config.max_session_ms),
                 settings::of_broker("num.partitions", config.partitions),
                 settings::of_broker("message.max.bytes", config.max_batch_bytes),
             ])

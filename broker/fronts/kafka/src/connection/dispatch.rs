@@ -120,16 +120,16 @@ async fn dispatch(context: &Context<'_>, to: Reply, body: Body<'_>) -> Result<Ve
         Api::FIND_COORDINATOR => to.write(&groups::find_coordinator(context, body.read()?).await),
         Api::JOIN_GROUP => to.write(&context.join(body.read()?, groups::caller(context)).await),
         Api::SYNC_GROUP => to.write(&context.sync(body.read()?).await),
-        Api::HEARTBEAT => to.write(&context.beat(&body.read()?)),
-        Api::LEAVE_GROUP => to.write(&groups::leave(context, body.read()?)),
+        Api::HEARTBEAT => to.write(&context.beat(&body.read()?).await),
+        Api::LEAVE_GROUP => to.write(&groups::leave(context, body.read()?).await),
         Api::CONSUMER_GROUP_HEARTBEAT => {
-            to.write(&context.beat_assigned(body.read()?, groups::caller(context)))
+            to.write(&context.beat_assigned(body.read()?, groups::caller(context)).await)
         }
         Api::OFFSET_COMMIT => to.write(&context.commit(body.read()?).await),
         Api::OFFSET_FETCH => to.write(&offset_fetch::respond(context, body.read()?).await),
         Api::OFFSET_DELETE => to.write(&context.forget_offsets(body.read()?).await),
         Api::DESCRIBE_GROUPS => to.write(&groups::describe_groups(context, body.read()?).await),
-        Api::CONSUMER_GROUP_DESCRIBE => to.write(&groups::describe_assigned(context, body.read()?)),
+        Api::CONSUMER_GROUP_DESCRIBE => to.write(&groups::describe_assigned(context, body.read()?).await),
         Api::LIST_GROUPS => to.write(&context.list_groups(&body.read()?).await),
         Api::DELETE_GROUPS => to.write(&context.delete_groups(body.read()?).await),
 

@@ -13,7 +13,7 @@ use crate::error::Ended;
 /// Estimated memory of a list item and of its result.
 const ITEM_BYTES: usize = 256;
 /// The same for a result that lists a topic's settings.
-const SETTINGS_BYTES: usize = 4 << 10;
+const SETTINGS_BYTES: usize = 7 << 10;
 /// Admitted even when the budget is exhausted, so that ordinary clients stay connected.
 const SMALL_BYTES: usize = 256 << 10;
 

@@ -39,6 +39,8 @@ use crate::publish::produce;
 /// Produce requests that await their commit, and their total size.
 const MAX_WAITING: usize = 64;
 const MAX_WAITING_BYTES: usize = 64 << 20;
+/// The same count for `acks=0`, whose producers do not limit their requests in flight.
+const MAX_UNACKNOWLEDGED: usize = 16_384;
 const MAX_UNAUTHENTICATED_BYTES: usize = 64 << 10;
 
 /// What request handlers know of a connection.
@@ -51,12 +53,15 @@ pub(crate) struct Client {
     pub(crate) memory: Memory,
 }
 
+/// A Produce response, and the memory that its request holds.
+type Produced = Result<(Vec<Bytes>, usize), Ended>;
+
 struct Connection {
     client: Client,
     login: Login,
     socket: Socket,
-    /// Produce responses, each with the memory that its request holds.
-    waiting: FuturesOrdered<BoxFuture<'static, (Vec<Bytes>, usize)>>,
+    waiting: FuturesOrdered<BoxFuture<'static, Produced>>,
+    max_waiting: usize,
     waiting_bytes: usize,
 }
 
@@ -84,6 +89,7 @@ pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
                 socket,
                 waiting: FuturesOrdered::new(),
                 waiting_bytes: 0,
+                max_waiting: MAX_WAITING,
             };
             let (why, socket) = connection.run().await;
             if !matches!(why, Ended::Closed | Ended::Broken(_))
@@ -122,7 +128,7 @@ impl Connection {
         } else {
             MAX_UNAUTHENTICATED_BYTES
         };
-        let has_room = self.waiting.len() < MAX_WAITING && self.waiting_bytes < MAX_WAITING_BYTES;
+        let has_room = self.waiting.len() < self.max_waiting && self.waiting_bytes < MAX_WAITING_BYTES;
         tokio::select! {
             biased;
             rechecked = self.login.rechecked(&self.client) => rechecked,
@@ -135,8 +141,13 @@ impl Connection {
     }
 
     /// Sends the responses that one fsync completed in one write.
-    async fn acknowledge(&mut self, (mut responses, mut bytes): (Vec<Bytes>, usize)) -> Result<(), Ended> {
-        while let Some(Some((response, more))) = self.waiting.next().now_or_never() {
+    async fn acknowledge(&mut self, first: Produced) -> Result<(), Ended> {
+        let (mut responses, mut bytes) = first?;
+        while let Some(Some(next)) = self.waiting.next().now_or_never() {
+            let (response, more) = match next {
+                Ok(next) => next,
+                Err(why) => return self.write(responses).await.and(Err(why)),
+            };
             responses.extend(response);
             bytes += more;
         }
@@ -225,22 +236,26 @@ impl Connection {
         let bytes = length + self.client.memory.admit_request(reply.api, &body)?;
         let pending = produce::send(&Context::new(&self.client, &store, &principal, request), &produce).await;
         let wants_response = produce.acks != 0;
-        if wants_response || pending.is_numbered() {
-            let sequences = self.client.sequences.clone();
-            self.waiting_bytes += bytes;
-            self.socket.charge(self.waiting_bytes);
-            self.waiting.push_back(Box::pin(async move {
-                let response = pending.response(&sequences).await;
-                (
-                    if wants_response {
-                        reply.write(&response)
-                    } else {
-                        Vec::new()
-                    },
-                    bytes,
-                )
-            }));
-        }
+        self.max_waiting = if wants_response {
+            MAX_WAITING
+        } else {
+            MAX_UNACKNOWLEDGED
+        };
+        let sequences = self.client.sequences.clone();
+        self.waiting_bytes += bytes;
+        self.socket.charge(self.waiting_bytes);
+        self.waiting.push_back(Box::pin(async move {
+            let response = pending.response(&sequences).await;
+            if wants_response {
+                return Ok((reply.write(&response), bytes));
+            }
+            // Closing is the only way to make this producer refresh its metadata.
+            let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            match partitions.find(|partition| !partition.error.is_none()) {
+                Some(failed) => Err(Ended::ProduceFailed(failed.error.0)),
+                None => Ok((Vec::new(), bytes)),
+            }
+        }));
         Ok(())
     }
 

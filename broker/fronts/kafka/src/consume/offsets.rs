@@ -27,16 +27,16 @@ pub(crate) async fn answer(context: &Context<'_>, request: &ListOffsetsRequest) 
         let mut partitions = Vec::with_capacity(of_topic.partitions.len());
         for wanted in &of_topic.partitions {
             let found = find(context, topic.as_ref(), wanted, request.isolation_level).await;
-            let (error, (offset, timestamp_ms)) = match found {
+            let (error, (offset, timestamp_ms, leader_epoch)) = match found {
                 Ok(found) => (ErrorCode::NONE, found),
-                Err(error) => (error, (-1, -1)),
+                Err(error) => (error, (-1, -1, -1)),
             };
             partitions.push(ListedOffset {
                 partition: wanted.partition,
                 error,
                 timestamp_ms,
                 offset,
-                ..ListedOffset::default()
+                leader_epoch,
             });
         }
         topics.push(ListedOffsetsTopic {
@@ -81,13 +81,14 @@ pub(crate) async fn trim(context: &Context<'_>, request: DeleteRecordsRequest) -
     }
 }
 
-/// An offset, and the time of its record, if that was asked for. -1: there is none.
+/// An offset, the time of its record if that was asked for, and its leader epoch. -1: there is none.
 async fn find(
     context: &Context<'_>,
     topic: Option<&Topic>,
     wanted: &ListOffsetsPartition,
     isolation_level: i8,
-) -> Result<(i64, i64), ErrorCode> {
+) -> Result<(i64, i64, i32), ErrorCode> {
+    context.check_epoch(topic, wanted.partition, wanted.leader_epoch)?;
     let seek = match wanted.timestamp_ms {
         END => Seek::Latest,
         BEGINNING | LOCAL_BEGINNING => Seek::Earliest,
@@ -95,12 +96,29 @@ async fn find(
         0.. => Seek::Timestamp(wanted.timestamp_ms),
         _ => return Err(ErrorCode::UNSUPPORTED_VERSION),
     };
-    context
+    let (offset, timestamp_ms) = context
         .find_offset(topic, wanted.partition, seek, isolation(isolation_level))
-        .await
+        .await?;
+    Ok((
+        offset,
+        timestamp_ms,
+        context.epochs(topic, wanted.partition)?.of(offset),
+    ))
 }
 
-/// No leader ever takes a record back: whatever epoch a client knows goes on to the end.
+async fn end_of_epoch(
+    context: &Context<'_>,
+    topic: Option<&Topic>,
+    wanted: &EpochPartition,
+) -> Result<(i32, i64), ErrorCode> {
+    context.check_epoch(topic, wanted.partition, wanted.current_epoch)?;
+    // A new leader may not have applied all that the client has seen.
+    context
+        .find_offset(topic, wanted.partition, Seek::Latest, Isolation::ReadUncommitted)
+        .await?;
+    Ok(context.epochs(topic, wanted.partition)?.end_of(wanted.epoch))
+}
+
 pub(crate) async fn of_epochs(
     context: &Context<'_>,
     request: OffsetForLeaderEpochRequest,
@@ -108,22 +126,12 @@ pub(crate) async fn of_epochs(
     let mut topics = Vec::new();
     for of_topic in request.topics {
         let (topic, mut partitions) = (context.topic(&of_topic.name), Vec::new());
-        for EpochPartition { partition, epoch, .. } in of_topic.partitions {
-            let (error, offset) = match context
-                .find_offset(
-                    topic.as_ref(),
-                    partition,
-                    Seek::Latest,
-                    Isolation::ReadUncommitted,
-                )
-                .await
-            {
-                Ok((offset, _)) => (ErrorCode::NONE, offset),
-                Err(error) => (error, -1),
-            };
+        for wanted in of_topic.partitions {
+            let found = end_of_epoch(context, topic.as_ref(), &wanted).await;
+            let (epoch, offset) = found.unwrap_or((-1, -1));
             partitions.push(EpochEnd {
-                error,
-                partition,
+                error: found.err().unwrap_or_default(),
+                partition: wanted.partition,
                 epoch,
                 offset,
             });

@@ -15,6 +15,8 @@ const BATCHES: i16 = 3;
 const ENLISTS: i16 = 12;
 /// Invalid records that one response names.
 const MAX_RECORD_ERRORS: usize = 4096;
+/// Replaces a shorter timeout where Kafka would not wait for other replicas, and so would never time out.
+const LOCAL_TIMEOUT_MS: i32 = 30_000;
 
 type Partition = (i32, Result<Appending, Refusal>);
 
@@ -61,19 +63,18 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
         }
         topics.push((topic.name.to_owned(), partitions));
     }
+    let least_ms = if request.acks == -1 && context.streams.is_clustered() {
+        0
+    } else {
+        LOCAL_TIMEOUT_MS
+    };
     Pending {
         topics,
-        until: Instant::now() + Duration::from_millis(request.timeout_ms.max(0) as u64),
+        until: Instant::now() + Duration::from_millis(request.timeout_ms.max(least_ms) as u64),
     }
 }
 
 impl Pending {
-    /// Some batches are part of an order.
-    pub(crate) fn is_numbered(&self) -> bool {
-        let mut partitions = self.topics.iter().flat_map(|(_, partitions)| partitions);
-        partitions.any(|(_, sent)| sent.as_ref().is_ok_and(Appending::is_numbered))
-    }
-
     /// Waits for the outcomes of all batches.
     pub(crate) async fn response(self, sequences: &Sequences) -> ProduceResponse {
         let mut topics = Vec::with_capacity(self.topics.len());

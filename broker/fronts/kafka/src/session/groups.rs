@@ -74,7 +74,7 @@ async fn coordinator(context: &Context<'_>) -> Result<(i32, String, i32), Refuse
     Ok((broker.id, broker.host, broker.port.into()))
 }
 
-pub(crate) fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveGroupResponse {
+pub(crate) async fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveGroupResponse {
     let is_single = context.version < 3;
     let members = match is_single {
         true => vec![LeavingMember {
@@ -83,7 +83,7 @@ pub(crate) fn leave(context: &Context<'_>, request: LeaveGroupRequest) -> LeaveG
         }],
         false => request.members,
     };
-    let (error, members) = match context.leave(&request.group, members) {
+    let (error, members) = match context.leave(&request.group, members).await {
         Ok(left) => (
             left.first()
                 .filter(|_| is_single)
@@ -124,24 +124,27 @@ pub(crate) async fn describe_groups(
     }
 }
 
-pub(crate) fn describe_assigned(
+pub(crate) async fn describe_assigned(
     context: &Context<'_>,
     request: ConsumerGroupDescribeRequest,
 ) -> ConsumerGroupDescribeResponse {
     let operations = if_asked(request.with_operations, || context.group_operations());
-    let describe = |group: String| match context.describe_assigned(&group) {
-        Ok(described) => DescribedConsumers {
-            operations,
-            ..described
-        },
-        Err(error) => DescribedConsumers {
-            error,
-            group,
-            ..DescribedConsumers::default()
-        },
-    };
+    let mut groups = Vec::new();
+    for group in dedup::names(request.groups) {
+        groups.push(match context.describe_assigned(&group).await {
+            Ok(described) => DescribedConsumers {
+                operations,
+                ..described
+            },
+            Err(error) => DescribedConsumers {
+                error,
+                group,
+                ..DescribedConsumers::default()
+            },
+        });
+    }
     ConsumerGroupDescribeResponse {
         throttle_ms: 0,
-        groups: dedup::names(request.groups).into_iter().map(describe).collect(),
+        groups,
     }
 }

@@ -56,6 +56,7 @@ impl Bench {
 fn write(writer: Writer, (first, messages): (u32, u32), is_transactional: bool) -> Write<'static> {
     Write {
         made_ms: i64::from(first.wrapping_mul(7) % 11),
+        leader_epoch: None,
         numbering: Some(Numbering {
             writer,
             first,

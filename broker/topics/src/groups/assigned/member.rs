@@ -1,5 +1,7 @@
 //! A member on its way to its target.
 
+mod stored;
+
 use std::time::{Duration, Instant};
 
 use regex::{Regex, RegexBuilder};

@@ -150,6 +150,7 @@ proptest! {
         let wishes: [&[&str]; 3] = [&["3"], &["7"], &["3", "7"]];
         let (mut group, now) = (AssignedGroup::default(), Instant::now());
         let mut all = ["a", "b", "c", "d"].map(|member| Consumer::new(member, wishes[2]));
+        let mut stored = group.stored();
         for (who, what) in steps {
             let one = &mut all[who];
             match what {
@@ -161,8 +162,13 @@ proptest! {
                     one.beat(&mut group, now).unwrap();
                     one.0.epoch = JOINS;
                 }
+                5 => group = AssignedGroup::restore(stored.clone(), now, SESSION).unwrap(),
                 _ => one.beat(&mut group, now).unwrap(),
             }
+            if std::mem::take(&mut group.is_changed) {
+                stored = group.stored();
+            }
+            prop_assert_eq!(&group.stored(), &stored);
             let owned: Vec<_> = all.iter().flat_map(Consumer::owned).collect();
             prop_assert_eq!(owned.len(), owned.iter().collect::<BTreeSet<_>>().len());
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use wire_kafka::ErrorCode;
 use wire_kafka::messages::{GroupMember, GroupProtocol, JoinGroupRequest, JoinGroupResponse};
 
-use super::{Caller, Group, Member, State, Tell, Whom, failed};
+use super::{Caller, Group, Member, State, Tell, Whom, failed, topics};
 use crate::groups::MAX_MEMBERS;
 
 /// The first members of a group are waited for: mostly several start at once.
@@ -14,8 +14,6 @@ const GATHERING: Duration = Duration::from_millis(250);
 
 /// Assignment strategies of a member: comparing them takes quadratic time.
 const MAX_PROTOCOLS: usize = 64;
-/// What a member may ask for, as with Kafka but for the shortest one.
-const SESSIONS_MS: std::ops::RangeInclusive<i32> = 100..=1_800_000;
 
 impl Group {
     /// A member joins, for the first time or again. It is told when all have.
@@ -54,6 +52,7 @@ impl Group {
             return Err((error, request.member));
         }
         let session = Duration::from_millis(request.session_timeout_ms as u64);
+        let mut replaced = None;
         let id = match (&*request.member, request.instance.as_deref()) {
             ("", None) if client.requires_member_id => {
                 // So that a client that gives up waiting does not come back as one more.
@@ -63,14 +62,9 @@ impl Group {
             }
             ("", instance) => {
                 let id = new_id(&client);
-                let before = instance.and_then(|instance| self.id_of(instance));
-                if let Some(before) = before {
-                    self.replace(&before, &id);
-                    // It gets what it had, and nobody else hears of it.
-                    if self.state == State::Stable && self.has_same(&id, &request.protocols) {
-                        self.welcome_back(&before, &id, client.can_skip_assignment, now, tell);
-                        return Ok(());
-                    }
+                replaced = instance.and_then(|instance| self.id_of(instance));
+                if let Some(before) = &replaced {
+                    self.replace(before, &id);
                 }
                 id
             }
@@ -82,7 +76,9 @@ impl Group {
                 Err(error) => return Err((error, request.member)),
             },
         };
-        let is_same = self.has_same(&id, &request.protocols);
+        let is_same = replaced.is_none() && self.has_same(&id, &request.protocols);
+        let returned =
+            replaced.filter(|_| self.state == State::Stable && self.has_same_topics(&id, &request));
         let assignment = self.members.get(&id).map(|member| member.assignment.clone());
         let rebalance = u64::try_from(request.rebalance_timeout_ms).map_or(session, Duration::from_millis);
         self.protocol_type = request.protocol_type;
@@ -98,6 +94,10 @@ impl Group {
             syncing: None,
         };
         self.members.insert(id.clone(), member);
+        if let Some(before) = returned.filter(|_| self.elect() == self.protocol) {
+            self.welcome_back(&before, &id);
+            return Ok(());
+        }
         match self.state {
             // It did not hear what it was told.
             State::Syncing if is_same => self.tell_joined(&id, now),
@@ -115,15 +115,28 @@ impl Group {
             .is_some_and(|member| member.protocols == protocols)
     }
 
+    /// The rest of a subscription, such as the owned partitions, differs after any restart.
+    fn has_same_topics(&self, id: &str, request: &JoinGroupRequest) -> bool {
+        let before = self
+            .members
+            .get(id)
+            .and_then(|member| member.metadata(&self.protocol));
+        let now = request
+            .protocols
+            .iter()
+            .find(|of| of.name == self.protocol)
+            .map(|of| &of.metadata);
+        request.protocol_type != "consumer" || before.and_then(topics) == now.and_then(topics)
+    }
+
     fn cannot_join(&self, request: &JoinGroupRequest) -> Option<ErrorCode> {
-        if !SESSIONS_MS.contains(&request.session_timeout_ms) {
-            return Some(ErrorCode::INVALID_SESSION_TIMEOUT);
-        }
         if request.protocols.len() > MAX_PROTOCOLS {
             return Some(ErrorCode::INVALID_REQUEST);
         }
         let others = || {
-            let others = self.members.iter().filter(|(id, _)| **id != request.member);
+            let others = self.members.iter().filter(|(id, member)| {
+                **id != request.member && (member.instance.is_none() || member.instance != request.instance)
+            });
             others.map(|(_, member)| member)
         };
         let all_can = |name: &str| others().all(|member| member.can(name));
@@ -150,21 +163,20 @@ impl Group {
         if let Some(mut member) = self.members.remove(before) {
             member.refuse(ErrorCode::FENCED_INSTANCE_ID);
             self.members.insert(id.to_owned(), member);
+            self.is_changed = true;
         }
         if self.leader == before {
             self.leader = id.to_owned();
         }
     }
 
-    fn welcome_back(
-        &mut self,
-        before: &str,
-        id: &str,
-        can_skip_assignment: bool,
-        now: Instant,
-        tell: &mut Option<Tell<JoinGroupResponse>>,
-    ) {
+    /// A static member gets its assignment back without a rebalance.
+    fn welcome_back(&mut self, before: &str, id: &str) {
         let mut answer = self.joined(id);
+        let Some(member) = self.members.get_mut(id) else {
+            return;
+        };
+        let can_skip_assignment = member.client.can_skip_assignment;
         if self.leader == id {
             // It would hand out anew what nobody else asks for. In older versions, it is told that another one leads.
             answer.skips_assignment = can_skip_assignment;
@@ -173,10 +185,7 @@ impl Group {
                 answer.members = Vec::new();
             }
         }
-        if let Some(member) = self.members.get_mut(id) {
-            member.heard = now;
-        }
-        if let Some(tell) = tell.take() {
+        if let Some(tell) = member.joining.take() {
             let _ = tell.send(answer);
         }
     }
@@ -196,6 +205,7 @@ impl Group {
             };
             self.until = Some(now + patience);
             self.state = State::Joining;
+            self.is_changed = true;
         }
         self.go_on(now);
     }
@@ -217,6 +227,7 @@ impl Group {
 
     /// Those who joined are the next generation. Members with names of their own stay, as long as their sessions do.
     fn complete(&mut self, now: Instant) {
+        self.is_changed = true;
         self.members
             .retain(|_, member| member.joining.is_some() || member.instance.is_some());
         let joined = |members: &BTreeMap<String, Member>, id: &String| {

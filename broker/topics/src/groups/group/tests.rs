@@ -327,3 +327,23 @@ fn what_does_not_fit_is_refused() {
     assert_eq!(told.error, ErrorCode::UNKNOWN_MEMBER_ID);
     assert_eq!(bench.group.state(), State::Stable);
 }
+
+#[test]
+fn a_restored_group_accepts_commits_and_resumes_its_rebalance() {
+    let mut bench = Bench::new();
+    let (one, two) = bench.two();
+    let stored = bench.group.stored();
+    bench.group = Group::restore(stored.clone(), bench.now);
+    assert_eq!(bench.group.stored(), stored);
+    assert_eq!(bench.sync(&two, &[]).try_recv().unwrap().assignment, "y");
+
+    drop(bench.join(&mut Seat::default(), &["a"]));
+    bench.group = Group::restore(bench.group.stored(), bench.now);
+    assert_eq!(bench.group.may_commit(one.whom(), 1, bench.now), Ok(()));
+    assert_eq!(
+        (bench.beat(&two), bench.group.len()),
+        (Err(ErrorCode::REBALANCE_IN_PROGRESS), 2)
+    );
+    bench.wait(10_000);
+    assert_eq!(bench.group.state(), State::Empty);
+}

@@ -12,7 +12,9 @@ use kafka_protocol::records::{
 use proptest::prelude::*;
 
 use crate::batch::COVERED_FROM;
-use crate::{Batch, BatchBuilder, Entry, HEADER_BYTES, InvalidBatch, Records, Seen};
+use crate::{
+    Batch, BatchBuilder, Compression, Entry, HEADER_BYTES, InvalidBatch, InvalidRecords, Records, Seen,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Own {
@@ -167,7 +169,7 @@ proptest! {
         }
         let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
         lz4.write_all(body).unwrap();
-        let zstd = ruzstd::encoding::compress_to_vec(body, ruzstd::encoding::CompressionLevel::Fastest);
+        let zstd = zstd::encode_all(body, 1).unwrap();
         let all = [(1, gzip.finish().unwrap()), (2, snappy), (2, blocks), (3, lz4.finish().unwrap()), (4, zstd)];
         for (kind, body) in all {
             let batch = packed(&plain, kind, &body);
@@ -248,7 +250,51 @@ fn a_batch_is_put_in_its_place_without_a_new_checksum() {
     };
     let batch = build(0, &[record]);
     let (stored, _) = Batch::read(&batch).unwrap();
-    let placed = [&stored.placed(700)[..], &batch[16..]].concat();
+    let placed = [&stored.placed(700, 3)[..], &batch[16..]].concat();
     let (placed, _) = Batch::read(&placed).unwrap();
     assert_eq!((placed.check(), placed.base_offset()), (Ok(()), 700));
+}
+
+#[test]
+fn every_codec_round_trips_and_detects_truncation_and_excess() {
+    let record = |len| Own {
+        timestamp_ms: 0,
+        key: None,
+        value: Some(vec![b'x'; len]),
+        headers: Vec::new(),
+    };
+    let records = [record(1), record(100_000), record(2)];
+    let plain = build(0, &records);
+    for kind in 0..5 {
+        let pack = |plain: &[u8]| {
+            let mut body = Vec::new();
+            Compression::of(kind.into())
+                .unwrap()
+                .pack(plain, None, &mut body)
+                .unwrap();
+            body
+        };
+        let validate = |body: &[u8]| -> Result<(), InvalidRecords> {
+            let bytes = packed(&plain, kind, body);
+            let (batch, _) = Batch::read(&bytes)?;
+            batch.check()?;
+            let mut records = Records::new(&batch, 1000)?;
+            while records.next()?.is_some() {}
+            records.finish()
+        };
+        let body = pack(&plain[HEADER_BYTES..]);
+        validate(&body).unwrap();
+        assert_eq!(
+            read(&Batch::read(&packed(&plain, kind, &body)).unwrap().0),
+            records
+        );
+        for cut in 1..20 {
+            assert!(validate(&body[..body.len() - cut]).is_err(), "{kind}, {cut}");
+        }
+        assert!(
+            validate(&pack(&plain[HEADER_BYTES..].repeat(2))).is_err(),
+            "{kind}"
+        );
+        assert!(validate(&[&body[..], b"junk"].concat()).is_err(), "{kind}");
+    }
 }

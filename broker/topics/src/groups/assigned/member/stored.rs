@@ -1,0 +1,100 @@
+//! A KIP-848 member as it is stored.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use mainstem_rpc::topics::{AssignedMember, PartitionCount, PartitionSet};
+
+use super::{Assignor, Beat, Caller, JOINS, Member, Partitions, Subscription, TopicId, by_topic};
+
+fn encode(partitions: &Partitions) -> Vec<PartitionSet> {
+    by_topic(partitions)
+        .into_iter()
+        .map(|of| PartitionSet {
+            topic_id: Bytes::copy_from_slice(&of.id),
+            partitions: of.partitions,
+        })
+        .collect()
+}
+
+fn decode(sets: Vec<PartitionSet>) -> Option<Partitions> {
+    let mut all = Partitions::new();
+    for set in sets {
+        let id = TopicId::try_from(&*set.topic_id).ok()?;
+        all.extend(set.partitions.into_iter().map(|partition| (id, partition)));
+    }
+    Some(all)
+}
+
+impl Member {
+    pub(crate) fn stored(&self, id: &str) -> AssignedMember {
+        let topics = self.topics.iter().map(|(id, count)| PartitionCount {
+            topic_id: Bytes::copy_from_slice(id),
+            count: *count,
+        });
+        AssignedMember {
+            id: id.to_owned(),
+            instance: self.instance.clone(),
+            rack: self.rack.clone(),
+            client_id: self.client.client_id.clone(),
+            host: self.client.host.clone(),
+            assignor: self.assignor.map(|assignor| assignor.name().to_owned()),
+            topic_names: self.subscription.names.clone(),
+            pattern: self.subscription.pattern.as_ref().map(|(text, _)| text.clone()),
+            topics: topics.collect(),
+            epoch: self.epoch,
+            whole_since: self.whole_since,
+            target: encode(&self.target),
+            assigned: encode(&self.assigned),
+            revoked: self
+                .revoked
+                .iter()
+                .flat_map(|(revoked, _)| encode(revoked))
+                .collect(),
+            rebalance_ms: self.rebalance.as_millis() as u32,
+        }
+    }
+
+    /// Adds the member's partitions to `held`.
+    pub(crate) fn restore(
+        stored: AssignedMember,
+        now: Instant,
+        session: Duration,
+        held: &mut Partitions,
+    ) -> Option<Self> {
+        let subscribed = Beat {
+            topics: Some(stored.topic_names),
+            pattern: stored.pattern,
+            ..Beat::default()
+        };
+        let topics = stored
+            .topics
+            .iter()
+            .map(|of| Some((TopicId::try_from(&*of.topic_id).ok()?, of.count)));
+        let (assigned, revoked) = (decode(stored.assigned)?, decode(stored.revoked)?);
+        let rebalance = Duration::from_millis(stored.rebalance_ms.into());
+        held.extend(assigned.union(&revoked));
+        Some(Self {
+            instance: stored.instance,
+            rack: stored.rack,
+            client: Caller {
+                client_id: stored.client_id,
+                host: stored.host,
+                ..Caller::default()
+            },
+            assignor: stored.assignor.as_deref().and_then(Assignor::of),
+            subscription: Subscription::default().after(&subscribed).ok()??,
+            topics: topics.collect::<Option<_>>()?,
+            resolved: now,
+            epoch: stored.epoch,
+            // It may have missed any number of responses.
+            said_epoch: JOINS,
+            whole_since: stored.whole_since,
+            target: decode(stored.target)?,
+            assigned,
+            revoked: (!revoked.is_empty()).then(|| (revoked, now + rebalance)),
+            rebalance,
+            until: now + session,
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Stored membership (format 5): the row `GROUP.members` beside a group's offsets.
+//!
+//! A member learns of a generation or an assignment only after it is stored, so the next coordinator accepts its commits.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use mainstem_rpc::Message as _;
+use mainstem_rpc::topics::Membership;
+use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::table::Expected;
+use mainstem_streams::{Chain, Error};
+use wire_kafka::ErrorCode;
+
+use super::assigned::AssignedGroup;
+use super::group::Group;
+use super::members::Members;
+use super::{Entry, offsets};
+use crate::error::of_coordinator;
+use crate::service::Topics;
+
+pub(super) const ALL: &str = "*.members";
+const MAX_ROW_BYTES: usize = 32 << 20;
+
+pub(super) fn key(group: &str) -> String {
+    format!("{}.members", offsets::token(group))
+}
+
+/// The groups that have members. Their sessions start over.
+pub(super) async fn load(store: &Topics, account: &str) -> Result<HashMap<String, Members>, Error> {
+    let session = Duration::from_millis(store.options.load().session_timeout_ms);
+    let restore = |row: &[u8]| {
+        let (row, now) = (Membership::decode(row).ok()?, Instant::now());
+        Some(Members {
+            classic: Group::restore(row.classic.unwrap_or_default(), now),
+            assigned: AssignedGroup::restore(row.assigned.unwrap_or_default(), now, session)?,
+        })
+    };
+    let (mut groups, mut rows) = (
+        HashMap::default(),
+        offsets::TABLE.of(&store.streams, account).scan(Some(ALL)),
+    );
+    while let Some(row) = rows.next().await? {
+        let group = offsets::group_of(&row.subject);
+        match restore(&row.payload) {
+            Some(members) if members.len() > 0 => drop(groups.insert(group, members)),
+            Some(_) => drop(groups.remove(&group)),
+            None => tracing::warn!(
+                account,
+                group,
+                "cannot decode stored group members; they will rejoin"
+            ),
+        }
+    }
+    Ok(groups)
+}
+
+impl Members {
+    fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.classic.is_changed) | std::mem::take(&mut self.assigned.is_changed)
+    }
+
+    /// Empty if there is nobody to restore.
+    fn encode(&self) -> Vec<u8> {
+        let classic = Some(self.classic.stored()).filter(|group| !group.members.is_empty());
+        let assigned = self.is_assigned().then(|| self.assigned.stored());
+        Membership { classic, assigned }.encode_to_vec()
+    }
+}
+
+impl Entry {
+    /// Stores all changes made before this call. Concurrent callers share a write.
+    pub(super) async fn save(&self, store: &Topics) -> Result<(), ErrorCode> {
+        let mut is_unsaved = self.is_unsaved.lock().await;
+        let is_retry = *is_unsaved;
+        *is_unsaved |= self.members().take_changed();
+        if !*is_unsaved {
+            return Ok(());
+        }
+        match Box::pin(self.write(store)).await {
+            Ok(is_written) => *is_unsaved = !is_written,
+            Err(error) => match of_coordinator(&error) {
+                code @ (ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) => {
+                    return Err(code);
+                }
+                // A full disk or account must not keep consumers from reading.
+                _ if is_retry => {}
+                _ => tracing::warn!(group = self.name, %error, "cannot store group members; will retry"),
+            },
+        }
+        Ok(())
+    }
+
+    /// Returns false while format 5 is not available.
+    async fn write(&self, store: &Topics) -> Result<bool, Error> {
+        if !matches!(store.streams.level_5().await, Ok(Some(_))) {
+            return Ok(false);
+        }
+        let mut value = self.members().encode();
+        if value.len() > MAX_ROW_BYTES {
+            tracing::warn!(
+                group = self.name,
+                "group is too large to store; its members will rejoin after a failover"
+            );
+            value = Vec::new();
+        }
+        let has_members = !value.is_empty();
+        if self.is_stored.fetch_or(has_members, Ordering::Relaxed) || has_members {
+            let (key, chain) = (key(&self.name), Chain::during(self.lead));
+            if !store.streams.may_go_on(&chain, &self.stream) {
+                return Err(Error::NotAvailable);
+            }
+            // The chain fences a deposed coordinator, so the row needs no condition.
+            let row = Publish {
+                conditions: Conditions::default(),
+                ..offsets::TABLE.row(&key, &value, Expected::Row(0))
+            };
+            let stored = store.streams.store_next(&chain, &self.stream, &row);
+            stored.await?;
+            self.is_stored.store(has_members, Ordering::Relaxed);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,173 @@
+//! Kafka's topic settings: types, defaults and valid values.
+
+pub(super) struct Setting {
+    pub(super) name: &'static str,
+    pub(super) kind: Kind,
+    pub(super) default: &'static str,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Switch,
+    Text,
+    Choice(&'static [&'static str]),
+    /// The minimum and the maximum.
+    Int(i32, i32),
+    /// The minimum.
+    Long(i64),
+    Ratio,
+    /// With the test for an item.
+    List(fn(&str) -> bool),
+}
+
+use Kind::{Choice, Int, List, Long, Ratio, Switch, Text};
+
+const fn row(name: &'static str, kind: Kind, default: &'static str) -> Setting {
+    Setting { name, kind, default }
+}
+
+const NEVER: &str = "9223372036854775807";
+const SIZE: Kind = Int(0, i32::MAX);
+const REPLICAS: Kind = List(|item| {
+    let numbers = item.split_once(':').map(<[&str; 2]>::from);
+    item == "*" || numbers.is_some_and(|both| both.iter().all(|one| one.parse::<u32>().is_ok()))
+});
+const CODECS: Kind = Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
+
+pub(super) const RETENTION_MS: Setting = row("retention.ms", Long(-1), "-1");
+pub(super) const RETENTION_BYTES: Setting = row("retention.bytes", Long(i64::MIN), "-1");
+pub(super) const MAX_MESSAGE: Setting = row("max.message.bytes", Int(-1, i32::MAX), "-1");
+pub(super) const MIN_IN_SYNC: Setting = row("min.insync.replicas", Int(1, i32::MAX), "1");
+pub(super) const POLICY: Setting = row(
+    "cleanup.policy",
+    List(|item| matches!(item, "compact" | "delete")),
+    "delete",
+);
+pub(super) const TIME: Setting = row(
+    "message.timestamp.type",
+    Choice(&["CreateTime", "LogAppendTime"]),
+    "CreateTime",
+);
+pub(super) const MAX_BEFORE: Setting = row("message.timestamp.before.max.ms", Long(0), NEVER);
+pub(super) const MAX_AFTER: Setting = row("message.timestamp.after.max.ms", Long(0), NEVER);
+pub(super) const MIN_LAG: Setting = row("min.compaction.lag.ms", Long(0), "0");
+pub(super) const MAX_LAG: Setting = row("max.compaction.lag.ms", Long(0), NEVER);
+pub(super) const TOMBSTONES: Setting = row("delete.retention.ms", Long(0), "86400000");
+pub(super) const SEGMENT: Setting = row("segment.ms", Long(0), "604800000");
+pub(super) const DIRTY: Setting = row("min.cleanable.dirty.ratio", Ratio, "0.5");
+pub(super) const COMPRESSION: Setting = row("compression.type", CODECS, "producer");
+pub(super) const GZIP_LEVEL: Setting = row("compression.gzip.level", Int(-1, 9), "-1");
+pub(super) const ZSTD_LEVEL: Setting = row("compression.zstd.level", Int(-131_072, 22), "3");
+
+pub(super) const STRATEGIES: [&str; 3] = [
+    "io.confluent.kafka.serializers.subject.TopicNameStrategy",
+    "io.confluent.kafka.serializers.subject.RecordNameStrategy",
+    "io.confluent.kafka.serializers.subject.TopicRecordNameStrategy",
+];
+pub(super) const KEY_VALIDATION: Setting = row("confluent.key.schema.validation", Switch, "false");
+pub(super) const VALUE_VALIDATION: Setting = row("confluent.value.schema.validation", Switch, "false");
+pub(super) const KEY_STRATEGY: Setting = row(
+    "confluent.key.subject.name.strategy",
+    Choice(&STRATEGIES),
+    STRATEGIES[0],
+);
+pub(super) const VALUE_STRATEGY: Setting = row(
+    "confluent.value.subject.name.strategy",
+    Choice(&STRATEGIES),
+    STRATEGIES[0],
+);
+
+/// The settings of Kafka 4.3.
+pub(super) const STANDARD: &[Setting] = &[
+    RETENTION_MS,
+    RETENTION_BYTES,
+    MAX_MESSAGE,
+    MIN_IN_SYNC,
+    POLICY,
+    TIME,
+    MAX_BEFORE,
+    MAX_AFTER,
+    MIN_LAG,
+    MAX_LAG,
+    TOMBSTONES,
+    SEGMENT,
+    DIRTY,
+    COMPRESSION,
+    GZIP_LEVEL,
+    ZSTD_LEVEL,
+    // The rest have no effect here.
+    row("compression.lz4.level", Int(1, 17), "9"),
+    row("segment.bytes", SIZE, "1073741824"),
+    row("segment.index.bytes", SIZE, "10485760"),
+    row("segment.jitter.ms", Long(0), "0"),
+    row("index.interval.bytes", SIZE, "4096"),
+    row("file.delete.delay.ms", Long(0), "60000"),
+    row("flush.messages", Long(0), "1"),
+    row("flush.ms", Long(0), "0"),
+    row("preallocate", Switch, "false"),
+    row("unclean.leader.election.enable", Switch, "false"),
+    row("leader.replication.throttled.replicas", REPLICAS, ""),
+    row("follower.replication.throttled.replicas", REPLICAS, ""),
+    row("remote.storage.enable", Switch, "false"),
+    row("remote.log.copy.disable", Switch, "false"),
+    row("remote.log.delete.on.disable", Switch, "false"),
+    row("local.retention.ms", Long(-2), "-2"),
+    row("local.retention.bytes", Long(-2), "-2"),
+];
+
+/// Shown only when set.
+pub(super) const OPTIONAL: &[Setting] = &[
+    KEY_VALIDATION,
+    VALUE_VALIDATION,
+    KEY_STRATEGY,
+    VALUE_STRATEGY,
+    // MirrorMaker copies these from Kafka 3. They have no effect.
+    row("message.format.version", Text, ""),
+    row("message.downconversion.enable", Switch, "true"),
+    row("message.timestamp.difference.max.ms", Long(0), NEVER),
+];
+
+pub(super) fn all() -> impl Iterator<Item = &'static Setting> {
+    STANDARD.iter().chain(OPTIONAL)
+}
+
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+impl Kind {
+    /// The type's number in DescribeConfigs.
+    pub(super) fn code(self) -> i8 {
+        match self {
+            Switch => 1,
+            Text | Choice(_) => 2,
+            Int(..) => 3,
+            Long(_) => 5,
+            Ratio => 6,
+            List(_) => 7,
+        }
+    }
+
+    /// A valid value as Kafka shows it.
+    pub(super) fn normalize(self, value: &str) -> Option<String> {
+        let value = value.trim();
+        let number = |min: i64, max: i64| {
+            let number: i64 = value.parse().ok()?;
+            (min..=max).contains(&number).then(|| number.to_string())
+        };
+        match self {
+            Switch => Some(value.to_ascii_lowercase()).filter(|value| value.parse::<bool>().is_ok()),
+            Text => Some(value.to_owned()),
+            Choice(choices) => choices.contains(&value).then(|| value.to_owned()),
+            Int(min, max) => number(min.into(), max.into()),
+            Long(min) => number(min, i64::MAX),
+            Ratio => {
+                let ratio: f64 = value.parse().ok()?;
+                (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
+            }
+            List(is_valid) => items(value)
+                .all(is_valid)
+                .then(|| Vec::from_iter(items(value)).join(",")),
+        }
+    }
+}

@@ -1,0 +1,185 @@
+"""Behavior that applications expect from Apache Kafka: `kafka_parity.py BROKERS CHECK...`; see ../README.md."""
+
+import sys
+import time
+
+from checks import expect, expect_equal
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from kafka_wire import GZIP, TIMEOUT_MS, Connection, batch, batches, until
+
+CLIENT = {"bootstrap.servers": sys.argv[1], "log_level": 2, "reconnect.backoff.max.ms": 200}
+ONE = [(1, b"key", b"value")]
+broker = Connection(sys.argv[1].split(",")[0])
+
+
+def restart():
+    """Has the test kill and restart every node."""
+    global broker
+    broker = Connection(input("restart\n").split(",")[0])
+
+
+def create(topic, settings=None, **options):
+    expect_equal(broker.create(topic, settings, **options).error_code, 0, f"creating {topic}")
+    return topic
+
+
+def send(topic, values):
+    producer = Producer(CLIENT | {"message.max.bytes": 5_000_000, "enable.idempotence": True})
+    producer.list_topics(topic, 60)
+    for value in values:
+        producer.produce(topic, value)
+    expect_equal(producer.flush(60), 0, "unsent records")
+
+
+def take(consumer, count):
+    got = []
+    until(f"{count} records", lambda: got.extend(consumer.consume(count, 0.05)) or len(got) >= count)
+    return [message.value() for message in got]
+
+
+def settings():
+    defaults = {name: value for name, (value, _) in broker.settings(create("defaults")).items()}
+    expect_equal((len(defaults), defaults["retention.ms"]), (33, "-1"), "defaults")
+    topic = create("explicit", defaults)
+    expect_equal(broker.settings(topic), {name: (value, 1) for name, value in defaults.items()}, "own settings")
+    expect_equal(broker.alter(topic, [(name, 1, None) for name in [*defaults, "unknown"]]), 0, "resetting")
+    expect_equal(broker.settings(topic), broker.settings("defaults"), "after resetting")
+
+
+def large_batches():
+    send(create("large", {"max.message.bytes": "3000000"}), [bytes(2_000_000)])
+    send(create("small"), [bytes(2_000_000)])
+    expect_equal([broker.offset(topic, -1).offset for topic in ("large", "small")], [1, 0], "stored")
+
+
+def dry_runs():
+    huge = str(1 << 60)
+    for options, code in [({"replicas": 2}, 38), ({"replicas": 7}, 38), ({"settings": {"retention.bytes": huge}}, 44)]:
+        codes = [broker.create("dry", validate_only=dry, **options).error_code for dry in (True, False)]
+        expect_equal(codes, [code] * 2, options)
+    expect_equal((broker.partitions(create("dry", validate_only=True))), [], "partitions")
+    expect_equal(broker.alter(create("dry"), [("retention.bytes", 0, huge)], True), 44, "altering")
+
+
+def malformed_batches():
+    topic = create("malformed")
+    for codec in (0, GZIP):
+        for damage in (lambda body: body[:-1], lambda body: body * 2, lambda _: b"junk"):
+            expect_equal(broker.produce(topic, batch(ONE, codec, damage=damage)).error_code, 87, "error")
+    expect_equal(broker.offset(topic, -1).offset, 0, "end")
+
+
+def timestamps():
+    topic = create("timestamps", {"message.timestamp.after.max.ms": "60000"})
+    for timestamp, claimed in [(1000, 9000), (2000, -1), (3000, 1)]:
+        broker.produce(topic, batch([(timestamp, None, b"")], max_timestamp=claimed))
+    expect_equal([broker.offset(topic, at).offset for at in (1, 1500, 3000, 3001, -3)], [0, 1, 2, -1, 2], "offsets")
+    expect_equal(broker.produce(topic, batch([(int(time.time() + 3600) * 1000, None, b"")])).error_code, 32, "error")
+
+
+def compression():
+    values, consumer = [b"x" * 100_000, None, b"y"], Consumer(CLIENT | {"group.id": "g", "fetch.wait.max.ms": 10})
+    for number, codec in enumerate(["uncompressed", "gzip", "snappy", "lz4", "zstd"]):
+        topic = create(codec, {"compression.type": codec})
+        for sent in (0, GZIP):
+            broker.produce(topic, batch([(1, None, value) for value in values], sent))
+        expect_equal([one.compression_type for one in batches(broker.fetch(topic, 0))], [number] * 2, codec)
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        expect_equal(take(consumer, 6), values * 2, codec)
+
+
+def acks_and_full_fetches():
+    topic = create("acks")
+    expect_equal({broker.produce(topic, batch(ONE), acks=1, timeout_ms=0).error_code for _ in range(50)}, {0}, "errors")
+    expect_equal(len(batches(broker.fetch(topic, 0, min_bytes=200, max_bytes=200))), 2, "batches")
+    other = Connection(sys.argv[1])
+    other.send("Produce", 8, None, 0, TIMEOUT_MS, [("missing", [(0, batch(ONE))])])
+    expect_equal(other.input.read(), b"", "the response")
+
+
+def recreated_topic():
+    producer = Producer(CLIENT | {"transactional.id": "recreated"})
+    producer.init_transactions(60)
+    for _ in range(2):
+        producer.begin_transaction()
+        producer.list_topics(create("recreated"), 60)
+        producer.produce("recreated", b"x")
+        producer.commit_transaction(60)
+        broker.call("DeleteTopics", 3, ["recreated"], TIMEOUT_MS)
+
+
+def join(group, topic, **options):
+    broker.await_coordinator(group)
+    broker.send_join(group, topic, instance="static", **options)
+    joined = broker.receive()
+    broker.call("SyncGroup", 3, group, joined.generation_id, joined.member_id, "static", [(joined.member_id, b"all")])
+    return joined
+
+
+def static_members():
+    expect_equal([join("static", "a", session_ms=ms).error_code for ms in (5999, 1_800_001)], [26, 26], "errors")
+    expect_equal([join("static", "a", user_data=data).generation_id for data in (b"old", b"")], [1, 1], "generations")
+    restart()
+    expect_equal([join("static", topic).generation_id for topic in "ab"], [1, 2], "generations")
+
+
+def leader_epochs():
+    topic, epochs = create("epochs"), []
+    for step in (restart, lambda: None):
+        broker.produce(topic, batch(ONE * 2))
+        epochs.append(broker.partitions(topic)[0].leader_epoch)
+        step()
+    expect_equal([one.leader_epoch for one in batches(broker.fetch(topic, 0))], epochs, "batches")
+    expect_equal([broker.offset(topic, at).leader_epoch for at in (-2, -1)], epochs, "offsets")
+    epochs.append(epochs[-1] + 1)
+    expect_equal([broker.epoch_end(topic, epoch).end_offset for epoch in epochs], [2, 4, -1], "ends")
+    for request in (broker.fetch, broker.offset):
+        expect_equal([request(topic, 0, epoch=epoch).error_code for epoch in epochs], [74, 0, 75], "errors")
+
+
+def retention():
+    """Needs kafka.retention: 1h, retention_bytes: 2500B and offsets_retention: 1s."""
+    topic = create("retained", {"retention.ms": "-1"})
+    broker.alter(topic, [("retention.ms", 1, None)])
+    expect_equal(broker.settings(topic)["retention.ms"], ("3600000", 4), "the default")
+    broker.produce(topic, batch([(1, None, bytes(1000))] * 5))
+    expect_equal(len(list(batches(broker.fetch(topic, 0))[0])), 5, "records of a burst")
+    for _ in range(4):
+        broker.produce(topic, batch([(1, None, bytes(1000))]))
+    member = join("active", topic).member_id
+    errors = [broker.commit("active", topic, 1, generation=1, member=member), broker.commit("unused", topic, 1)]
+    expect_equal(errors, [0, 0], "commits")
+    compacted = create("compacted", {"cleanup.policy": "compact"})
+    expect_equal(broker.delete_records(compacted, -1).error_code, 44, "deleting compacted records")
+    until("expiry", lambda: not broker.committed("unused"))
+    until("trimming", lambda: broker.offset(topic, -2).offset == 6)
+    expect(broker.committed("active"), "an active group lost its offsets")
+
+
+def failover():
+    topic, members, assignments = "failover", [], []
+    until("three brokers", lambda: len(broker.call("Metadata", 7, [], False).brokers) == 3)
+    expect_equal(broker.create(topic, replicas=2).replication_factor, 3, "replicas")
+    send(topic, [b"before"])
+    for protocol in ("classic", "consumer"):
+        options = {"group.id": protocol, "group.protocol": protocol, "enable.auto.commit": False}
+        members.append(Consumer(CLIENT | options | {"auto.offset.reset": "earliest"}))
+        members[-1].subscribe([topic], on_assign=lambda _, partitions: assignments.extend(partitions))
+        expect_equal(take(members[-1], 1), [b"before"], protocol)
+    restart()
+    send(topic, [b"after"])
+
+    def commit(member):
+        try:
+            return member.commit(asynchronous=False)
+        except KafkaException as error:
+            expect("COORD" in error.args[0].name(), error)
+
+    for member in members:
+        until("a commit", lambda member=member: commit(member))
+        expect_equal(take(member, 1), [b"after"], "records")
+    expect_equal(len(assignments), 2, "assignments")
+
+
+for check in sys.argv[2:]:
+    globals()[check]()
