@@ -56,6 +56,7 @@ pub(super) fn read_answer(answer: &async_nats::Message) -> Result<Value> {
     }
     let read: Value = serde_json::from_slice(&answer.payload)?;
     match read["error"]["description"].as_str() {
+        Some(problem) if read["nodes"] == 1 => bail!("{}", tame::text(problem)),
         Some(problem) => bail!("{}: {}", tame::cell(&read["node"]), tame::text(problem)),
         None => Ok(read),
     }

@@ -101,13 +101,8 @@ impl Server {
         let payload = content.payload(self.client.server_info().max_payload)?.into();
         self.unless_refused(async {
             if request {
-                return self.print_live(
-                    &self
-                        .client
-                        .request_with_headers(subject, headers, payload)
-                        .await?,
-                    "",
-                );
+                let reply = self.client.request_with_headers(subject, headers, payload).await;
+                return self.print_live(&reply.map_err(|error| anyhow!("{}", error.kind()))?, "");
             }
             self.client
                 .publish_with_headers(subject, headers, payload)

@@ -173,14 +173,14 @@ fn values_of_the_wrong_type() {
                 "1:7: nats: \"4222\" is not a section; allowed: a mapping with the keys host, port, client_advertise, \
              no_advertise, max_payload, max_control_line, max_connections, max_subscriptions, max_subject_tokens, \
              max_connections_per_second, ping_interval, max_pings_out, write_deadline, auth_timeout, \
-             no_header_support, lame_duck_duration, lame_duck_grace, allow_non_tls, tls, websocket",
+             no_header_support, lame_duck_duration, lame_duck_grace, allow_non_tls, tls, websocket, fixtures_dir",
             ],
         ),
         (
             "- nats\n",
             &[
                 "1:1: a list is not a section; allowed: a mapping with the keys server_name, data_dir, pid_file, \
-             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, bridges, streams, cluster, admin, limits, auth, log",
+             ports_file_dir, drain_timeout, reload_interval, nats, mqtt, stomp, amqp, kafka, http, rest, registry, bridges, fixtures, streams, cluster, admin, limits, auth, log",
             ],
         ),
         (
