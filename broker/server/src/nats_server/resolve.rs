@@ -9,6 +9,7 @@ use front_stomp::config::StompConfig;
 use mainstem_admin::config::AdminConfig;
 use mainstem_core::auth::is_hashed;
 use mainstem_core::config::{AuthConfig, CoreLimits, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
+use mainstem_http::{Api, HttpConfig};
 use mainstem_net::config::{ListenAddr, TlsConfig};
 
 use super::draft::{DEFAULT_HOST, Draft, port};
@@ -77,6 +78,10 @@ pub(super) fn options(mut draft: Draft) -> Result<Options, String> {
             enabled: false,
             ..KafkaConfig::default()
         },
+        http: Api::ALL.map(|api| HttpConfig {
+            enabled: false,
+            ..HttpConfig::new(api)
+        }),
         auth,
         admin,
         limits,

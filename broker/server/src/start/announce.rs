@@ -95,6 +95,7 @@ pub(super) fn exposure(broker: &super::Broker) {
     let mut nats = all.front.client.into_iter().chain(all.front.websocket);
     let mut others = [all.mqtt, all.stomp, all.amqp, all.kafka]
         .into_iter()
+        .chain(all.http)
         .filter_map(|other| other.client);
     if let Some(addr) = nats.find(|addr| !addr.ip().is_loopback())
         && broker.serving.front.access.users().admits_anonymous()

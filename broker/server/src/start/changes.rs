@@ -73,6 +73,7 @@ fn files_of(options: &Options) -> Vec<&Path> {
     ]
     .into_iter()
     .chain(websockets)
+    .chain(options.http.iter().map(|http| &http.tls))
     .flatten();
     let of_clients =
         of_clients.flat_map(|tls| [Some(&tls.cert_file), Some(&tls.key_file), tls.ca_file.as_ref()]);

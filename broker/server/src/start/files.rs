@@ -1,5 +1,6 @@
 //! Files that tell other programs about this process.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ pub(super) struct Listening {
     pub(super) stomp: ports::Listening,
     pub(super) amqp: ports::Listening,
     pub(super) kafka: ports::Listening,
+    pub(super) http: [ports::Listening; 3],
     pub(super) monitoring: Option<SocketAddr>,
     pub(super) cluster: Option<SocketAddr>,
 }
@@ -59,6 +61,8 @@ struct Ports {
     amqp: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kafka: Vec<String>,
+    #[serde(flatten)]
+    http: BTreeMap<&'static str, Vec<String>>,
 }
 
 impl Ports {
@@ -71,7 +75,14 @@ impl Ports {
         let mqtt_websocket_tls = mqtt.websocket.as_ref().is_some_and(|ws| ws.tls.is_some());
         let stomp = &options.stomp;
         let stomp_websocket_tls = stomp.websocket.as_ref().is_some_and(|ws| ws.tls.is_some());
+        let http = options.http.iter().zip(&listening.http).map(|(http, listening)| {
+            (
+                http.api.section(),
+                urls(scheme(http.tls.is_some(), "https", "http"), listening.client),
+            )
+        });
         Self {
+            http: http.filter(|(_, urls)| !urls.is_empty()).collect(),
             stomp: urls(
                 scheme(stomp.tls.is_some(), "stomp+ssl", "stomp"),
                 listening.stomp.client,
@@ -164,6 +175,7 @@ mod tests {
             stomp: ports::Listening::default(),
             amqp: ports::Listening::default(),
             kafka: ports::Listening::default(),
+            http: Default::default(),
             monitoring: "0.0.0.0:8222".parse().ok(),
             cluster: "[::]:6222".parse().ok(),
         }

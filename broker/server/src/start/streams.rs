@@ -24,7 +24,7 @@ use self::settings::{
 use super::cluster::{Clustered, of_number};
 use super::fronts::Others;
 use super::outlet::Fronts;
-use super::{StartError, damage, identity, recover};
+use super::{StartError, damage, http, identity, recover};
 use crate::nats_server::default_store_dir;
 use crate::options::{Options, Personality, StreamsOptions};
 
@@ -99,8 +99,10 @@ pub(super) struct Running {
     pub(super) queues: Arc<Queues>,
     mqtt: Arc<front_mqtt::Front>,
     stomp: Arc<front_stomp::Front>,
+    clients: Arc<mainstem_inproc::Clients>,
     amqp: Arc<front_amqp::Front>,
     kafka: Arc<front_kafka::Front>,
+    http: http::Fronts,
     /// Its own, so that neither handshakes nor monitoring wait for streams, nor they for those.
     runtime: Option<Runtime>,
 }
@@ -233,7 +235,11 @@ pub(super) async fn start(
     let ways = (Arc::clone(&streams), Arc::clone(&queues), topologies);
     let of_stomp = front_stomp::Store::new(&front.node, ways, Handle::current());
     stomp.set_store(Some(of_stomp));
+    others.clients.streams.store(Some(Arc::clone(&streams)));
+    others.clients.router.store(Some(Arc::clone(&router)));
     kafka.set_streams(Some((Arc::clone(&streams), topics)));
+    let http = others.http_fronts();
+    http::attach(&http, &streams, front, kafka);
     tracing::info!("Took {:.3} s to start JetStream", began.elapsed().as_secs_f64());
     Ok(Some(Running {
         store: Arc::new(store),
@@ -243,8 +249,10 @@ pub(super) async fn start(
         queues,
         mqtt: Arc::clone(mqtt),
         stomp: Arc::clone(stomp),
+        clients: Arc::clone(&others.clients),
         amqp: Arc::clone(amqp),
         kafka: Arc::clone(kafka),
+        http,
         runtime: running.0.take(),
     }))
 }
@@ -311,6 +319,7 @@ pub(super) fn is_new(options: &Options) -> bool {
 
 /// What a node of a cluster hands to others because it has no streams itself; `None`: it has some, or is alone.
 pub(super) fn hand_over(
+    options: &Options,
     cluster: Option<&Clustered>,
     front: &Arc<Front>,
     others: &Others,
@@ -318,14 +327,14 @@ pub(super) fn hand_over(
     let transport = &cluster?.transport;
     let of_front = GuestFront::new(front);
     let told = Arc::clone(&of_front);
-    let stomp = Arc::clone(&others.stomp.front);
-    of_front.open(Guest::new(
+    let guest = Guest::new(
         transport,
-        Box::new(move |captured| {
-            stomp.note_remote_stream(&captured.account);
-            told.captured(captured);
-        }),
-    ));
+        options.cluster.peers.len(),
+        Box::new(move |captured| told.captured(captured)),
+    );
+    others.stomp.front.guest.store(Some(Arc::clone(&guest)));
+    others.clients.guest.store(Some(Arc::clone(&guest)));
+    of_front.open(guest);
     Some(of_front)
 }
 
@@ -354,7 +363,10 @@ impl Running {
         self.front.close();
         self.mqtt.set_store(None);
         self.stomp.set_store(None);
+        self.clients.streams.store(None);
+        self.clients.router.store(None);
         self.amqp.set_store(None);
+        http::detach(&self.http);
         self.kafka.set_streams(None);
         self.store.give_up_waiting();
         let streams = Arc::clone(&self.streams);
