@@ -28,6 +28,14 @@ impl MetricSource for Shown {
             families.push(router.failures().fold(failures, |family, (reason, count)| {
                 family.with(&[("reason", reason)], count)
             }));
+            let mut undeliverable = Family::counter(
+                "mainstem_undeliverable_messages_total",
+                "Messages that could never be delivered, by source and by whether they were stored or discarded.",
+            );
+            for (source, outcome, count) in router.undeliverable() {
+                undeliverable.add(&[("source", source), ("outcome", outcome)], count);
+            }
+            families.push(undeliverable);
             families.extend(of_replication(&streams));
             families
         })
