@@ -1,10 +1,10 @@
 //! TLS of a listener: certificates and keys from files, client certificates, what a handshake told about the peer.
 
 mod clients;
-mod der;
 mod files;
 mod flaw;
 pub mod name;
+mod outbound;
 pub mod peer;
 
 use std::io;
@@ -19,10 +19,12 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ServerConnection, SupportedProtocolVersion};
 use thiserror::Error;
+use x509_parser::prelude::X509Certificate;
 
 use crate::config::TlsConfig;
 pub(crate) use clients::reason;
 pub use files::Role;
+pub use outbound::client_config;
 pub use peer::{PeerCertificate, TlsInfo, peer_names};
 
 /// How long a handshake may take when the settings say 0, as in nats-server.
@@ -64,7 +66,7 @@ pub enum TlsError {
     Version(String),
     #[error("pinned certificate '{0}' is not the SHA-256 of a public key in lower-case hex (64 digits)")]
     Pin(String),
-    #[error("no system CA certificates found to verify client certificates: set ca_file")]
+    #[error("no system CA certificates found: set ca_file")]
     NoAuthorities,
     #[error("{0}")]
     Rustls(#[from] rustls::Error),
@@ -88,6 +90,10 @@ impl TlsError {
             Self::NoAuthorities => "ca_file",
         }
     }
+}
+
+fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    Some(x509_parser::parse_x509_certificate(der).ok()?.1)
 }
 
 /// The TLS of one listener, loaded and checked: what a handshake needs.

@@ -10,9 +10,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 
-use super::TlsError;
-use super::der::Certificate;
 use super::flaw::Flaw;
+use super::{TlsError, parse};
 
 /// What a file is read for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +39,7 @@ pub(super) fn certified_key(
     key: &Path,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(Role::Certificate, cert)?;
-    if chain.iter().any(|one| Certificate::parse(one).is_none()) {
+    if chain.iter().any(|one| parse(one).is_none()) {
         return Err(unusable(Role::Certificate, cert, "malformed certificate".into()));
     }
     let der = private_key(key)?;
@@ -64,7 +63,7 @@ fn is_of(certificate: &CertificateDer<'_>, signer: &dyn SigningKey) -> bool {
     let Some(public_key) = signer.public_key() else {
         return true;
     };
-    Certificate::parse(certificate).is_some_and(|certificate| certificate.spki == public_key.as_ref())
+    parse(certificate).is_some_and(|certificate| certificate.public_key().raw == public_key.as_ref())
 }
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -81,7 +80,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     })
 }
 
-fn certificates(role: Role, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(role: Role, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read(role, path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match found {

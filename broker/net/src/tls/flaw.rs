@@ -1,6 +1,10 @@
 //! Certificates that other servers take and rustls does not, with what helps.
 
-use super::der::Certificate;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::prelude::X509Version;
+use x509_parser::public_key::PublicKey;
+
+use super::parse;
 
 /// Bits of the smallest RSA key that is taken.
 const LEAST_RSA_BITS: usize = 2048;
@@ -33,11 +37,11 @@ pub enum Flaw {
 impl Flaw {
     /// What is wrong with a certificate that a client shows.
     pub(super) fn of(der: &[u8]) -> Option<Self> {
-        let certificate = Certificate::parse(der)?;
-        if certificate.version < 3 {
+        let certificate = parse(der)?;
+        if certificate.version() != X509Version::V3 {
             return Some(Self::Version1);
         }
-        if certificate.is_authority() {
+        if certificate.is_ca() {
             return Some(Self::Authority);
         }
         Self::of_key(der)
@@ -45,7 +49,11 @@ impl Flaw {
 
     /// What is wrong with the key that a certificate is about.
     pub(super) fn of_key(der: &[u8]) -> Option<Self> {
-        let bits = Certificate::parse(der)?.rsa_bits()?;
+        let certificate = parse(der)?;
+        let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else {
+            return None;
+        };
+        let bits = BigUint::from_bytes_be(key.modulus).bits() as usize;
         (bits < LEAST_RSA_BITS).then_some(Self::SmallRsaKey { bits })
     }
 }

@@ -1,6 +1,7 @@
 //! Distinguished names: from a certificate, from the text an operator writes (RFC 4514), and as Go prints them.
 
-use super::der::{Reader, tag};
+use x509_parser::asn1_rs::{Any, Tag};
+use x509_parser::prelude::X509Name;
 
 /// Attribute types with a short name, as nats-server knows them.
 const SHORT_NAMES: [(&str, &str); 10] = [
@@ -36,18 +37,14 @@ pub struct Subject(Vec<Vec<(String, String)>>);
 
 impl Subject {
     /// `None` when an attribute is malformed or not a string.
-    pub(super) fn from_der(mut names: Reader<'_>) -> Option<Self> {
-        let mut subject = Vec::new();
-        while !names.0.is_empty() {
-            let mut set = names.enter(tag::SET)?;
-            let mut relative = Vec::new();
-            while !set.0.is_empty() {
-                let mut pair = set.enter(tag::SEQUENCE)?;
-                relative.push((dotted(pair.take(tag::OID)?.content)?, text(&mut pair)?));
-            }
-            subject.push(relative);
-        }
-        Some(Self(subject))
+    pub(super) fn of(name: &X509Name<'_>) -> Option<Self> {
+        let names = name.iter().map(|relative| {
+            relative
+                .iter()
+                .map(|pair| Some((pair.attr_type().to_id_string(), text(pair.attr_value())?)))
+                .collect::<Option<Vec<_>>>()
+        });
+        names.collect::<Option<_>>().map(Self)
     }
 
     /// As Go's `Subject.ToRDNSequence().String()`: known attributes only, in Go's own fixed order, joined values of a
@@ -260,37 +257,14 @@ fn short_name(oid: &str) -> Option<&'static str> {
         .map(|(_, short)| *short)
 }
 
-/// An object identifier's content as `2.5.4.3`.
-fn dotted(content: &[u8]) -> Option<String> {
-    let mut arcs: Vec<u64> = Vec::new();
-    let mut arc: u64 = 0;
-    for &byte in content {
-        arc = arc.checked_mul(128)? | u64::from(byte & 0x7f);
-        if byte & 0x80 == 0 {
-            if arcs.is_empty() {
-                let root = (arc / 40).min(2);
-                arcs.extend([root, arc - root * 40]);
-            } else {
-                arcs.push(arc);
-            }
-            arc = 0;
+fn text(value: &Any<'_>) -> Option<String> {
+    match value.tag() {
+        Tag::Utf8String | Tag::NumericString | Tag::PrintableString | Tag::TeletexString | Tag::Ia5String => {
+            String::from_utf8(value.data.to_vec()).ok()
         }
-    }
-    let arcs: Vec<_> = arcs.iter().map(u64::to_string).collect();
-    Some(arcs.join("."))
-}
-
-fn text(reader: &mut Reader<'_>) -> Option<String> {
-    let element = reader.next()?;
-    match element.tag {
-        tag::UTF8_STRING
-        | tag::NUMERIC_STRING
-        | tag::PRINTABLE_STRING
-        | tag::T61_STRING
-        | tag::IA5_STRING => String::from_utf8(element.content.to_vec()).ok(),
-        tag::BMP_STRING => {
-            let units = element
-                .content
+        Tag::BmpString => {
+            let units = value
+                .data
                 .chunks_exact(2)
                 .map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
             String::from_utf16(&units.collect::<Vec<_>>()).ok()
@@ -352,14 +326,5 @@ mod tests {
         for bad in ["bob", "=x", "CN=#0401", "CN=a\\", "CN=a+", "CN=a\\g1"] {
             assert!(parse(bad).is_none(), "{bad}");
         }
-    }
-
-    #[test]
-    fn object_identifiers_are_dotted() {
-        assert_eq!(dotted(&[0x55, 0x04, 0x03]).unwrap(), "2.5.4.3");
-        assert_eq!(
-            dotted(&[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 0x01, 0x19]).unwrap(),
-            DOMAIN_COMPONENT
-        );
     }
 }

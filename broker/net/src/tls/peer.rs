@@ -2,8 +2,8 @@
 
 use aws_lc_rs::digest::{SHA256, digest};
 use rustls::ServerConnection;
+use x509_parser::prelude::{GeneralName, X509Certificate};
 
-use super::der::{Certificate, tag};
 use super::name::{DistinguishedName, Subject};
 use super::version_name;
 
@@ -52,8 +52,8 @@ impl PeerCertificate {
     }
 
     fn parse(der: &[u8]) -> Option<Self> {
-        let certificate = Certificate::parse(der)?;
-        let subject = Subject::from_der(certificate.subject).unwrap_or_default();
+        let certificate = super::parse(der)?;
+        let subject = Subject::of(certificate.subject()).unwrap_or_default();
         let go_string = subject.to_go_string();
         let components = subject.domain_components();
         let mut subjects = Vec::new();
@@ -65,7 +65,7 @@ impl PeerCertificate {
             alternative_names: alternative_names(&certificate),
             distinguished_name: subject.distinguished_name(),
             subjects,
-            spki_sha256: sha256_hex(certificate.spki),
+            spki_sha256: sha256_hex(certificate.public_key().raw),
             certificate_sha256: sha256_hex(der),
         })
     }
@@ -115,19 +115,18 @@ pub fn peer_names(connection: &ServerConnection) -> Vec<String> {
         .unwrap_or_default()
 }
 
-fn alternative_names(certificate: &Certificate<'_>) -> Vec<String> {
-    let mut names = Vec::new();
-    for kind in [tag::SAN_EMAIL, tag::SAN_DNS, tag::SAN_URI] {
-        let mut general = certificate.alternative_names();
-        while let Some(name) = general.next() {
-            if name.tag == kind
-                && let Ok(text) = std::str::from_utf8(name.content)
-            {
-                names.push(text.to_owned());
-            }
+fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let (mut addresses, mut hosts, mut uris) = (Vec::new(), Vec::new(), Vec::new());
+    for name in extension.iter().flat_map(|names| &names.value.general_names) {
+        match *name {
+            GeneralName::RFC822Name(address) => addresses.push(address.to_owned()),
+            GeneralName::DNSName(host) => hosts.push(host.to_owned()),
+            GeneralName::URI(uri) => uris.push(uri.to_owned()),
+            _ => {}
         }
     }
-    names
+    [addresses, hosts, uris].concat()
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {
