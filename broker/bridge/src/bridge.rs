@@ -5,20 +5,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use front_mqtt::{Front, Keeper};
+use front_mqtt::{BridgeStore, Front, Keeper, StoreError};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 use crate::config::BridgeConfig;
+use crate::connect;
+use crate::dialect::Negotiation;
 use crate::error::BridgeError;
+use crate::events::Event;
+use crate::flow::suspects::Suspects;
+use crate::relay::Relay;
+use crate::retained::{Ledger, rows};
 use crate::status::{State, Status};
+use crate::subscribe::Subscriptions;
 use crate::topics::Topics;
-use crate::{connect, relay};
+use crate::via::Via;
 
 /// The first and the longest pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// A connection that ends sooner counts as an attempt that failed.
+/// A connection that ends sooner does not reset the backoff.
 const SOUND: Duration = Duration::from_secs(10);
 /// Time between two looks at which node is to run the bridge.
 const LOOK: Duration = Duration::from_millis(250);
@@ -39,23 +46,51 @@ pub(crate) struct Bridge {
 /// What is known of the peer's session while the process lives.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// What the bridge subscribes to there.
-    pub(crate) filters: Vec<(String, u8)>,
-    /// Filters whose retained messages it does not have yet.
-    pub(crate) retained: Vec<String>,
-    /// It may not know the mark of bridges.
-    pub(crate) is_unmarked: bool,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) ledger: Ledger,
+    pub(crate) negotiation: Negotiation,
+    /// Outward and inward.
+    pub(crate) suspects: (Suspects, Suspects),
+    /// A CONNACK had no session, and this broker has not been told yet.
+    pub(crate) is_session_lost: bool,
+    /// When the last attempt succeeded, if it did.
+    pub(crate) connected_at: Option<Instant>,
+    /// A message probably ended the last connection.
+    pub(crate) has_suspect: bool,
 }
 
-/// Why a bridge has parted from its peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    Stopped,
-    /// Another node runs it.
-    Moved,
+impl Memory {
+    /// What still holds after the bridge's settings have changed.
+    pub(crate) fn reconfigured(self) -> Self {
+        let mut memory = Self {
+            is_session_lost: self.is_session_lost,
+            ..Self::default()
+        };
+        memory.subscriptions.active = self.subscriptions.active;
+        memory.ledger.is_peer_reset = self.ledger.is_peer_reset;
+        memory
+    }
 }
 
 impl Bridge {
+    pub(crate) async fn store(&self) -> Result<Option<BridgeStore>, StoreError> {
+        self.front
+            .bridge_store(&self.config.account, &self.config.name)
+            .await
+    }
+
+    /// Records whether a broker refuses a filter, and logs a new refusal.
+    pub(crate) fn note_filter(&self, side: &'static str, filter: &str, refusal: Option<String>) {
+        if self.status.set_refusal(side, filter, refusal.clone())
+            && let Some(why) = refusal
+        {
+            tracing::warn!(
+                "bridge {}: {side} refused the subscription to {filter:?}: {why}; other topics are unaffected",
+                self.config.name
+            );
+        }
+    }
+
     pub(crate) async fn is_elsewhere(&self) -> bool {
         self.front.keeper(&self.config.account).await == Keeper::Elsewhere
     }
@@ -63,73 +98,107 @@ impl Bridge {
     /// Keeps the bridge up until it is to stop.
     pub(crate) async fn run(&self, mut memory: Memory, mut stop: watch::Receiver<bool>) -> Memory {
         let name = &self.config.name;
-        let mut failures = 0;
+        let (mut failed_attempts, mut backoff, mut is_announced) = (0_u32, 0_u32, false);
         loop {
-            let mut connected = None;
-            let once = AssertUnwindSafe(self.once(&mut memory, &mut stop, &mut connected));
+            let once = AssertUnwindSafe(self.once(&mut memory, &mut stop));
             let ended = once.catch_unwind().await.unwrap_or(Err(BridgeError::Panicked));
-            let error = match ended {
-                Ok(End::Stopped) => return memory,
-                Ok(End::Moved) => continue,
-                Err(error) => error.to_string(),
+            let connected_at = memory.connected_at.take();
+            let Err(error) = ended else {
+                if connected_at.is_some() {
+                    self.emit(Event::Stopped, None).await;
+                }
+                return memory;
             };
-            if self.is_elsewhere().await {
+            if matches!(error, BridgeError::Moved) || self.is_elsewhere().await {
                 // That node has taken the sessions over, on both sides.
+                (failed_attempts, backoff, is_announced) = (0, 0, false);
                 continue;
             }
-            let is_sound = connected.is_some_and(|since: Instant| since.elapsed() >= SOUND);
-            failures = if is_sound { 1 } else { failures + 1 };
+            let is_sound = std::mem::take(&mut memory.has_suspect)
+                || connected_at.is_some_and(|since| since.elapsed() >= SOUND);
+            backoff = if is_sound { 1 } else { backoff.saturating_add(1) };
+            failed_attempts = if connected_at.is_some() {
+                0
+            } else {
+                failed_attempts.saturating_add(1)
+            };
             self.status.failures.fetch_add(1, Ordering::Relaxed);
-            let is_over = self.config.max_attempts.is_some_and(|most| failures >= most);
-            let state = if is_over { State::GivenUp } else { State::Waiting };
+            let is_over = self
+                .config
+                .max_attempts
+                .is_some_and(|most| failed_attempts >= most);
+            let (state, error) = (
+                if is_over { State::GivenUp } else { State::Waiting },
+                error.to_string(),
+            );
             if self.status.failed(state, &error) {
                 tracing::warn!(
                     "bridge {name} has no connection to {}: {error}",
                     self.config.address
                 );
             }
-            let pause = match is_over {
-                true => {
-                    tracing::error!(
-                        "bridge {name} stopped retrying after {failures} attempts (max_attempts); reload to retry"
-                    );
-                    Duration::MAX
-                }
-                false => pause(failures),
-            };
+            if connected_at.is_some() || !is_announced {
+                let event = if connected_at.is_some() {
+                    Event::ConnectionLost
+                } else {
+                    Event::ConnectFailed
+                };
+                self.emit(event, Some(&error)).await;
+                is_announced = true;
+            }
+            if is_over {
+                tracing::error!(
+                    "bridge {name} stopped retrying after {failed_attempts} attempts (max_attempts); reload to retry"
+                );
+                self.emit(Event::GaveUp, Some(&error)).await;
+            }
+            let pause = if is_over { Duration::MAX } else { pause(backoff) };
             if tokio::time::timeout(pause, stopped(&mut stop)).await.is_ok() {
                 return memory;
             }
         }
     }
 
-    /// Waits until the bridge is this node's, connects it, and serves it until it ends.
-    async fn once(
-        &self,
-        memory: &mut Memory,
-        stop: &mut watch::Receiver<bool>,
-        connected: &mut Option<Instant>,
-    ) -> Result<End, BridgeError> {
+    /// Waits until the bridge is this node's, connects it, and serves it until it is stopped or fails.
+    async fn once(&self, memory: &mut Memory, stop: &mut watch::Receiver<bool>) -> Result<(), BridgeError> {
         let connecting = async {
-            while self.front.keeper(&self.config.account).await != Keeper::Here {
+            while let keeper @ (Keeper::Elsewhere | Keeper::Nobody) =
+                self.front.keeper(&self.config.account).await
+            {
+                if keeper == Keeper::Elsewhere {
+                    *memory = Memory::default();
+                    self.status.clear_refusals();
+                }
                 self.status.set(State::Elsewhere);
                 tokio::time::sleep(LOOK).await;
             }
             self.status.set(State::Connecting);
-            connect::connect(self, memory).await
+            let links = connect::connect(self, memory).await?;
+            let (store, mut origin) = (self.store().await?, self.start);
+            if let Some(store) = &store {
+                origin = self
+                    .front
+                    .origin(&self.config.account)
+                    .await
+                    .ok_or(StoreError::NotAvailable)?;
+                if !memory.ledger.is_loaded {
+                    memory.ledger.rows = rows::load(self, store).await?;
+                    memory.ledger.is_loaded = true;
+                }
+            }
+            Ok::<_, BridgeError>((links, store, Via(format!("{}.{origin:x}", self.config.name))))
         };
-        let links = tokio::select! {
-            links = connecting => links?,
-            () = stopped(stop) => return Ok(End::Stopped),
+        let (links, store, via) = tokio::select! {
+            connected = Box::pin(connecting) => connected?,
+            () = stopped(stop) => return Ok(()),
         };
-        *connected = Some(Instant::now());
-        self.status.connected();
-        tracing::info!(
-            "bridge {} is connected to {}",
-            self.config.name,
-            self.config.address
-        );
-        relay::run(self, links, memory, stop).await
+        let mut relay = Relay::new(self, links, memory, store.as_ref(), &via);
+        let ended = tokio::select! {
+            ended = Box::pin(relay.run()) => ended,
+            () = stopped(stop) => Ok(()),
+        };
+        relay.close(ended.as_ref().err()).await;
+        ended
     }
 }
 

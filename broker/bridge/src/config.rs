@@ -31,6 +31,15 @@ pub struct BridgeConfig {
     pub keep_alive_ms: u64,
     /// Topic at the peer that has `1` while the bridge is connected, and else `0`.
     pub state_topic: Option<String>,
+    pub will: Option<WillConfig>,
+    /// Unacknowledged messages to the peer; `None`: what it announces, or a safe default for MQTT 3.1.1.
+    pub max_inflight: Option<u16>,
+    /// Larger packets are not sent to the peer; `None`: what it announces.
+    pub max_packet_bytes: Option<usize>,
+    /// The peer has retained messages, unless it turns out not to.
+    pub remote_retain: bool,
+    /// Identify as a bridge with MQTT 3.1.1, unless the peer refuses that.
+    pub bridge_flag: bool,
     /// Attempts in a row that may fail; `None`: any number.
     pub max_attempts: Option<u32>,
     pub topics: Vec<TopicConfig>,
@@ -59,6 +68,15 @@ pub struct TlsConfig {
     pub key_file: Option<PathBuf>,
     /// Name that the peer's certificate has to have; `None`: the host of the address.
     pub server_name: Option<String>,
+}
+
+/// What the peer publishes when it loses the bridge.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WillConfig {
+    pub topic: String,
+    pub payload: String,
+    pub qos: u8,
+    pub retain: bool,
 }
 
 /// What is spoken with the peer.
@@ -97,6 +115,11 @@ impl Default for BridgeConfig {
             session_expiry_ms: 24 * 3_600_000,
             keep_alive_ms: 60_000,
             state_topic: None,
+            will: None,
+            max_inflight: None,
+            max_packet_bytes: None,
+            remote_retain: true,
+            bridge_flag: true,
             max_attempts: None,
             topics: Vec::new(),
         }
@@ -117,6 +140,23 @@ impl Default for TopicConfig {
 }
 
 impl BridgeConfig {
+    pub(crate) fn last_will(&self) -> Option<WillConfig> {
+        let of_state = |topic| WillConfig {
+            topic,
+            payload: "0".into(),
+            qos: 1,
+            retain: true,
+        };
+        self.will
+            .clone()
+            .or_else(|| self.state_topic.clone().map(of_state))
+    }
+
+    /// Whether the peer is asked to keep the session between connections.
+    pub(crate) fn keeps_session(&self) -> bool {
+        !self.clean_start && (self.session_expiry_ms > 0 || self.version == Version::V3_1_1)
+    }
+
     /// Host, without the brackets of IPv6, and port.
     pub fn host_and_port(&self) -> (&str, u16) {
         let usual = if self.tls.is_some() { PORTS.1 } else { PORTS.0 };

@@ -1,35 +1,39 @@
-//! Both connections of a bridge, from the first byte to the last subscription.
+//! Both connections of a bridge, up to the point where messages can be relayed.
 //!
 //! The one inside comes first: it is let in only where the cluster can write down that it is there. So a node that is cut off from
 //! the others leaves the peer to the one that has taken over.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::QoS;
+use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::bridge::{Bridge, Memory};
-use crate::config::Version;
-use crate::error::BridgeError;
+use crate::config::{BridgeConfig, Version, WillConfig};
+use crate::dialect::{Dialect, Negotiation};
+use crate::error::{BridgeError, Result};
 use crate::link::{Link, Socket};
 use crate::pen::Hello;
+use crate::retained::rows;
 use crate::tls;
-use crate::topics::Way;
-use crate::wire::{Packet, Welcome};
+use crate::topics::{Way, is_filter};
+use crate::wire::{Packet, Step, Welcome, code_name};
 
 /// How long each step may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How often the connection inside has to say something.
-pub(crate) const INSIDE_KEEP_ALIVE_S: u16 = 60;
-/// Messages under way on each connection.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+const INSIDE_KEEP_ALIVE_S: u16 = 60;
+/// Unacknowledged messages that each broker may send to the bridge.
 const WINDOW: u16 = 100;
-/// No message that goes over the bridge has it: brokers begin with 1.
-const SUBSCRIBE_ID: u16 = u16::MAX;
+/// Mosquitto's default. With MQTT 3.1.1 it cannot announce it, and it acknowledges but discards QoS 2 messages beyond it.
+const V3_WINDOW: u16 = 20;
 
 pub(crate) const HOME: &str = "this broker";
 pub(crate) const PEER: &str = "the peer";
+
+type Early = Vec<(Packet, Instant)>;
 
 /// Both sides, ready for messages.
 pub(crate) struct Links {
@@ -37,186 +41,263 @@ pub(crate) struct Links {
     pub(crate) peer: Link,
     pub(crate) home_welcome: Welcome,
     pub(crate) peer_welcome: Welcome,
-    /// Ids that this broker remembers of messages that the peer has forgotten.
-    pub(crate) forgotten: Vec<u16>,
-    /// What came before both were ready.
-    pub(crate) early: (Vec<Packet>, Vec<Packet>),
+    /// What this broker sent before both were ready.
+    pub(crate) early: Early,
 }
 
-pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Links, BridgeError> {
-    let kept = bridge.front.kept(&bridge.config.account, &bridge.home_id).await;
-    let (mut early_home, mut early_peer) = (Vec::new(), Vec::new());
+pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Links> {
+    let mut early = Vec::new();
     let (mut home, home_welcome) = in_time("CONNECT", connect_home(bridge, false)).await?;
-    let old: &[_] = match home_welcome.session_present {
-        true => &kept.filters,
-        false => &[],
-    };
-    let outward = bridge.topics.filters(Way::Out);
-    let subscribing = subscribe(&mut home, HOME, old, &outward, false, &mut early_home);
-    let new = in_time("SUBSCRIBE", subscribing).await?;
-    memory.retained.extend(new.into_iter().map(|(filter, _)| filter));
-    let connecting = async {
-        let (mut peer, welcome) = connect_peer(bridge, memory, &home_welcome).await?;
-        if !welcome.session_present {
-            memory.filters.clear();
-            memory.retained = outward.into_iter().map(|(filter, _)| filter).collect();
-        }
-        let inward = bridge.topics.filters(Way::In);
-        let subscribing = subscribe(&mut peer, PEER, &memory.filters, &inward, true, &mut early_peer);
-        in_time("SUBSCRIBE", subscribing).await?;
-        memory.filters = inward;
-        Ok::<_, BridgeError>((peer, welcome))
-    };
+    let kept = bridge.front.kept(&bridge.config.account, &bridge.home_id).await;
+    in_time(
+        "SUBSCRIBE",
+        subscribe_home(bridge, &mut home, &kept.filters, &mut early),
+    )
+    .await?;
+    let window = home_welcome.limits.window.min(usize::from(WINDOW)) as u16;
     let (peer, peer_welcome) = tokio::select! {
-        connected = connecting => connected?,
-        error = hold(&mut home, &mut early_home) => return Err(error),
+        connected = connect_peer(bridge, memory, window) => connected?,
+        unexpected = response(&mut home, &mut early) => {
+            unexpected?;
+            return Err(home.inbox.malformed("unexpected response"));
+        }
     };
-    let forgotten = match peer_welcome.session_present {
-        true => Vec::new(),
-        false => kept.received,
-    };
+    if memory.is_session_lost {
+        // The peer will reuse these QoS 2 packet IDs for other messages.
+        for id in &kept.received {
+            home.outbox.pen.ack(Step::Rel.of(*id));
+        }
+        for _ in &kept.received {
+            in_time("PUBREL", response(&mut home, &mut early)).await?;
+        }
+        memory.subscriptions.active.clear();
+        (memory.is_session_lost, memory.ledger.is_peer_reset) = (false, true);
+    }
     Ok(Links {
         home,
         peer,
         home_welcome,
         peer_welcome,
-        forgotten,
-        early: (early_home, early_peer),
+        early,
     })
 }
 
-/// Ends the session that a bridge has here, with all that waits in it.
-pub(crate) async fn forget(bridge: &Bridge) -> Result<(), BridgeError> {
+/// Deletes the bridge's local session, with its backlog, and its rows.
+pub(crate) async fn forget(bridge: &Bridge) -> Result<()> {
     let (mut home, _) = in_time("CONNECT", connect_home(bridge, true)).await?;
     home.outbox.pen.disconnect();
-    in_time("DISCONNECT", home.outbox.send_all()).await
+    in_time("DISCONNECT", home.outbox.send_all()).await?;
+    if let Some(store) = bridge.store().await? {
+        let mut versions = Vec::new();
+        store.rows(&mut |version, _| versions.push(version)).await?;
+        rows::remove(&store, versions).await;
+    }
+    Ok(())
 }
 
-async fn in_time<T>(
-    what: &'static str,
-    step: impl Future<Output = Result<T, BridgeError>>,
-) -> Result<T, BridgeError> {
+async fn in_time<T>(what: &'static str, step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(PATIENCE, step)
         .await
         .map_err(|_| BridgeError::Late(what))?
 }
 
-async fn connect_home(bridge: &Bridge, is_last: bool) -> Result<(Link, Welcome), BridgeError> {
+async fn connect_home(bridge: &Bridge, is_last: bool) -> Result<(Link, Welcome)> {
     let socket = bridge.front.connect_inside().await?;
     let mut home = Link::new(HOME, Version::V5, Box::new(socket));
-    home.outbox.pen.hello(Hello {
+    let hello = Hello {
         client_id: bridge.home_id.clone(),
         login: Some((bridge.config.account.clone(), String::new())),
         clean_start: is_last,
         expiry_s: if is_last { 0 } else { u32::MAX },
         keep_alive_s: INSIDE_KEEP_ALIVE_S,
-        window: WINDOW,
+        window: WINDOW.max(bridge.config.max_inflight.unwrap_or_default()),
         ..Hello::default()
-    });
-    let welcome = home.welcome().await?;
+    };
+    let welcome = home.handshake(hello).await?;
     Ok((home, welcome))
 }
 
-async fn connect_peer(
+async fn subscribe_home(
+    bridge: &Bridge,
+    home: &mut Link,
+    old: &[(String, u8)],
+    early: &mut Early,
+) -> Result<()> {
+    let wanted = bridge.topics.filters(Way::Out);
+    let is_unwanted = |filter: &String| wanted.iter().all(|(wanted, _)| wanted != filter);
+    let gone: Vec<_> = old
+        .iter()
+        .map(|(filter, _)| filter.clone())
+        .filter(is_unwanted)
+        .collect();
+    if !gone.is_empty() {
+        home.outbox.pen.unsubscribe(gone);
+        response(home, early).await?;
+    }
+    let (new, invalid): (Vec<_>, Vec<_>) = wanted
+        .into_iter()
+        .filter(|one| !old.contains(one))
+        .partition(|(filter, _)| is_filter(filter));
+    for (filter, _) in invalid {
+        bridge.note_filter(
+            HOME,
+            &filter,
+            Some("prefix and filter do not form a valid filter".into()),
+        );
+    }
+    if !new.is_empty() {
+        home.outbox.pen.subscribe(&new, &RetainForwardRule::Never);
+        let Packet::Subscribed(codes) = response(home, early).await? else {
+            return Err(home.inbox.malformed("unexpected response"));
+        };
+        for ((filter, _), code) in new.iter().zip(codes) {
+            bridge.note_filter(HOME, filter, (code >= 0x80).then(|| code_name(code)));
+        }
+    }
+    Ok(())
+}
+
+/// The next response from this broker. Deliveries are kept for the relay, except those of QoS 0. Cancel safe.
+async fn response(home: &mut Link, early: &mut Early) -> Result<Packet> {
+    home.outbox.send_all().await?;
+    loop {
+        match home.inbox.next().await? {
+            Packet::Publish(message) if message.qos == QoS::AtMostOnce => {}
+            Packet::Ack(ack) if ack.step != Step::Rel => return Ok(Packet::Ack(ack)),
+            packet @ (Packet::Publish(_) | Packet::Ack(_)) => early.push((packet, Instant::now())),
+            packet => return Ok(packet),
+        }
+    }
+}
+
+async fn connect_peer(bridge: &Bridge, memory: &mut Memory, window: u16) -> Result<(Link, Welcome)> {
+    let (full, guess) = (
+        Dialect::full(&bridge.config),
+        memory.negotiation.guess(&bridge.config),
+    );
+    let mut outcome = negotiate(bridge, memory, window, guess).await;
+    if guess != full
+        && memory.negotiation.accepted != Some(guess)
+        && let Ok((peer, ..)) = &mut outcome
+    {
+        // The earlier attempts may have failed only because the peer was down.
+        peer.outbox.pen.disconnect();
+        in_time("DISCONNECT", peer.outbox.send_all()).await?;
+        for dialect in [full, full, guess] {
+            outcome = negotiate(bridge, memory, window, dialect).await;
+            if !is_refusal(&outcome) {
+                break;
+            }
+        }
+    }
+    memory.negotiation.refusals += usize::from(is_refusal(&outcome));
+    let (peer, welcome, dialect) = outcome?;
+    if memory.negotiation.accepted != Some(dialect) {
+        for (is_lacking, what) in [
+            (
+                dialect.bridge_flag != full.bridge_flag,
+                "the bridge flag, so it may echo messages and hide retain flags",
+            ),
+            (dialect.retain != full.retain, "retained messages"),
+            (dialect.will_qos != full.will_qos, "the will's QoS"),
+        ] {
+            if is_lacking {
+                tracing::warn!("bridge {}: the peer does not support {what}", bridge.config.name);
+            }
+        }
+    }
+    memory.negotiation = Negotiation {
+        accepted: Some(dialect),
+        refusals: 0,
+    };
+    Ok((peer, welcome))
+}
+
+fn is_refusal<T>(outcome: &Result<T>) -> bool {
+    matches!(
+        outcome,
+        Err(BridgeError::Refused { .. } | BridgeError::Ended { .. })
+    )
+}
+
+/// Connects, leaving out each feature that a CONNACK refuses.
+async fn negotiate(
     bridge: &Bridge,
     memory: &mut Memory,
-    home: &Welcome,
-) -> Result<(Link, Welcome), BridgeError> {
+    window: u16,
+    mut dialect: Dialect,
+) -> Result<(Link, Welcome, Dialect)> {
     let config = &bridge.config;
-    let password = config.secret()?;
-    let (host, port) = config.host_and_port();
-    let opening = async {
-        let stream = TcpStream::connect((host, port)).await?;
-        stream.set_nodelay(true)?;
-        let socket: Box<dyn Socket> = match &config.tls {
-            None => Box::new(stream),
-            Some(settings) => {
-                let connector = TlsConnector::from(tls::client_config(settings)?);
-                let name = tls::server_name(settings, host)?;
-                Box::new(connector.connect(name, stream).await?)
+    loop {
+        let hello = hello(bridge, window, dialect)?;
+        let mut peer = Link::new(
+            PEER,
+            config.version,
+            in_time("connection attempt", open(config)).await?,
+        );
+        let mut welcome = match in_time("CONNECT", peer.handshake(hello)).await {
+            Err(error @ BridgeError::Refused { code, .. }) => {
+                dialect = dialect.without(code).ok_or(error)?;
+                continue;
             }
+            welcome => welcome?,
         };
-        Ok::<_, BridgeError>(socket)
-    };
-    let mut peer = Link::new(
-        PEER,
-        config.version,
-        in_time("connection attempt", opening).await?,
-    );
-    let login = match (&config.user, password) {
+        memory.is_session_lost |= !welcome.session_present;
+        let default_window = if config.version == Version::V5 {
+            u16::MAX
+        } else {
+            V3_WINDOW
+        };
+        let limits = &mut welcome.limits;
+        limits.window = limits
+            .window
+            .min(config.max_inflight.unwrap_or(default_window).into())
+            .max(1);
+        limits.packet_bytes = limits
+            .packet_bytes
+            .min(config.max_packet_bytes.unwrap_or(usize::MAX));
+        limits.retain &= dialect.retain;
+        return Ok((peer, welcome, dialect));
+    }
+}
+
+/// It announces no packet size limit: the peer would silently discard larger messages, which the bridge sets aside.
+fn hello(bridge: &Bridge, window: u16, dialect: Dialect) -> Result<Hello> {
+    let config = &bridge.config;
+    let login = match (&config.user, config.secret()?) {
         (None, None) => None,
         (user, password) => Some((user.clone().unwrap_or_default(), password.unwrap_or_default())),
     };
     let seconds = |ms: u64| ms.div_ceil(1_000);
-    peer.outbox.pen.hello(Hello {
+    Ok(Hello {
         client_id: bridge.peer_id.clone(),
         login,
         clean_start: config.clean_start,
         expiry_s: seconds(config.session_expiry_ms).try_into().unwrap_or(u32::MAX),
         keep_alive_s: seconds(config.keep_alive_ms).try_into().unwrap_or(u16::MAX),
-        window: home.limits.window.min(usize::from(WINDOW)) as u16,
-        packet_bytes: u32::try_from(home.limits.packet_bytes).ok(),
-        will: config.state_topic.clone(),
-        is_marked: !memory.is_unmarked,
-    });
-    let welcome = in_time("CONNECT", peer.welcome()).await;
-    if config.version == Version::V3_1_1
-        && matches!(
-            &welcome,
-            Err(BridgeError::Refused { .. } | BridgeError::Ended { .. })
-        )
-    {
-        // The next attempt goes without the mark that it may not know, the one after that with it again.
-        memory.is_unmarked = !memory.is_unmarked;
-    }
-    Ok((peer, welcome?))
+        window,
+        will: config.last_will().map(|will| WillConfig {
+            qos: dialect.will_qos,
+            retain: will.retain && dialect.retain,
+            ..will
+        }),
+        is_marked: dialect.bridge_flag,
+    })
 }
 
-/// Makes a session's subscriptions those that are wanted. The ones that it has stay as they are; the others are returned.
-async fn subscribe(
-    link: &mut Link,
-    side: &'static str,
-    old: &[(String, u8)],
-    wanted: &[(String, u8)],
-    has_retained: bool,
-    early: &mut Vec<Packet>,
-) -> Result<Vec<(String, u8)>, BridgeError> {
-    let is_wanted = |filter: &str| wanted.iter().any(|(wanted, _)| wanted == filter);
-    let gone = old.iter().map(|(filter, _)| filter.clone());
-    let gone: Vec<_> = gone.filter(|filter| !is_wanted(filter)).collect();
-    let new: Vec<_> = wanted.iter().filter(|one| !old.contains(one)).cloned().collect();
-    let pen = &mut link.outbox.pen;
-    let mut answers = usize::from(!gone.is_empty()) + usize::from(!new.is_empty());
-    if !gone.is_empty() {
-        pen.unsubscribe(SUBSCRIBE_ID - 1, gone);
-    }
-    if !new.is_empty() {
-        pen.subscribe(SUBSCRIBE_ID, &new, has_retained);
-    }
-    link.outbox.send_all().await?;
-    while answers > 0 {
-        match link.inbox.next().await? {
-            Packet::Unsubscribed => answers -= 1,
-            Packet::Subscribed(taken) => {
-                if let Some(at) = taken.iter().position(|is_taken| !is_taken) {
-                    let filter = new.get(at).map(|(filter, _)| filter.clone()).unwrap_or_default();
-                    return Err(BridgeError::Filter { side, filter });
-                }
-                answers -= 1;
-            }
-            packet => early.push(packet),
-        }
-    }
-    Ok(new)
-}
-
-/// Takes what comes while the peer is not there yet: messages of QoS 0 do not wait for it. Returns when the connection has ended.
-async fn hold(home: &mut Link, early: &mut Vec<Packet>) -> BridgeError {
-    loop {
-        match home.inbox.next().await {
-            Ok(Packet::Publish(message)) if message.qos == QoS::AtMostOnce => {}
-            Ok(packet) => early.push(packet),
-            Err(error) => return error,
-        }
+async fn open(config: &BridgeConfig) -> Result<Box<dyn Socket>> {
+    let (host, port) = config.host_and_port();
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    let Some(settings) = &config.tls else {
+        return Ok(Box::new(stream));
+    };
+    let connector = TlsConnector::from(tls::client_config(settings)?);
+    match connector.connect(tls::server_name(settings, host)?, stream).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(error) => match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(rustls::Error::InvalidCertificate(_)) => Err(BridgeError::Certificate(error)),
+            _ => Err(error.into()),
+        },
     }
 }

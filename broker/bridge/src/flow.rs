@@ -1,260 +1,311 @@
-//! One way over a bridge: what one broker publishes under a packet id, the other gets under the same one, and its answers go back.
-//! So each message is acknowledged where it comes from only when it is safe where it goes, and both brokers' sessions remember all
-//! that a broken connection leaves open. No IO.
+//! One direction of a bridge. A message keeps its packet ID, and its sender is acknowledged only after its receiver has acknowledged
+//! it, so the two brokers' sessions hold everything that a broken connection leaves open. No I/O.
 
-use std::collections::{HashSet, VecDeque};
+mod item;
+pub(crate) mod suspects;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use rumqttc::v5::mqttbytes::QoS;
 
+pub(crate) use self::item::Item;
+use self::suspects::{Suspects, Verdict};
+use crate::connect::PEER;
 use crate::pen::Pen;
 use crate::status::Counts;
-use crate::wire::{Ack, Limits, Publish, Step};
+use crate::wire::{Ack, Limits, Step, code_name};
 
-/// Messages of QoS 1 and 2 that may wait here: a sender that speaks 3.1.1 can not be told how many it may send.
+/// Bounds of the queue: an MQTT 3.1.1 sender cannot be told how much it may send.
 const MAX_WAITING: usize = 1_000;
-/// Bytes that may wait for a side before messages of QoS 0 for it are dropped.
-pub(crate) const MAX_WAITING_BYTES: usize = 4 << 20;
+const MAX_WAITING_BYTES: usize = 128 << 20;
+/// With more unwritten bytes, QoS 0 messages are dropped.
+pub(crate) const MAX_UNSENT_BYTES: usize = 4 << 20;
+/// Doubles with each refusal, up to 16 times this.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// Retries of a message that the peer refuses without a specific reason.
+const MAX_RETRIES: u32 = 2;
 
 pub(crate) struct Flow {
-    limits: Limits,
-    /// Sent, and not done with.
-    under_way: HashSet<u16>,
-    /// More than the receiver takes at once. The sender bounds them by what it has under way.
-    waiting: VecDeque<Publish>,
-    /// Messages of QoS 2 for a receiver that knows only QoS 1.
-    lowered: HashSet<u16>,
-    /// The sender has forgotten its session, and the receiver has not: what it remembers of a packet id is of another message,
-    /// until the id was used once.
+    receiver: &'static str,
+    pub(crate) limits: Limits,
+    waiting: VecDeque<Item>,
+    waiting_bytes: usize,
+    unanswered: VecDeque<Item>,
+    /// QoS 2 messages between PUBREC and PUBCOMP, with the topics of retained ones.
+    open: HashMap<u16, Option<Bytes>>,
+    /// Undeliverable messages with their reasons, to be set aside and then [acknowledged](Self::acknowledge).
+    pub(crate) rejected: Vec<(Item, String)>,
+    /// If only the receiver has kept its session: the IDs used since. It may remember any other for an earlier message.
     reused: Option<HashSet<u16>>,
-    /// Ids that were released for that reason, which nobody is told of.
+    /// IDs that were released for that reason, without the sender.
     cleared: HashSet<u16>,
-    pub(crate) counts: Arc<Counts>,
+    pub(crate) is_paused: bool,
+    /// The receiver is full, and gets one message at a time until it accepts one.
+    pub(crate) is_stalled: bool,
+    pub(crate) retry_at: Option<Instant>,
+    pub(crate) suspects: Suspects,
+    is_isolating: bool,
+    last_sent: Instant,
+    pub(crate) last_number: u64,
+    counts: Arc<Counts>,
 }
 
 impl Flow {
     /// `begins_anew`: the sender has no session from before, and the receiver has.
-    pub(crate) fn new(limits: Limits, begins_anew: bool, counts: Arc<Counts>) -> Self {
+    pub(crate) fn new(
+        receiver: &'static str,
+        mut limits: Limits,
+        begins_anew: bool,
+        counts: Arc<Counts>,
+        suspects: Suspects,
+    ) -> Self {
+        limits.retain &= !suspects.refuses_retain();
         Self {
+            receiver,
             limits,
-            under_way: HashSet::new(),
             waiting: VecDeque::new(),
-            lowered: HashSet::new(),
+            waiting_bytes: 0,
+            unanswered: VecDeque::new(),
+            open: HashMap::new(),
+            rejected: Vec::new(),
             reused: begins_anew.then(HashSet::new),
             cleared: HashSet::new(),
+            is_paused: false,
+            is_stalled: false,
+            retry_at: None,
+            suspects,
+            is_isolating: false,
+            last_sent: Instant::now(),
+            last_number: 0,
             counts,
         }
     }
 
-    /// Has the receiver forget these ids, which are of messages that the sender knows nothing of any more.
-    pub(crate) fn clear(&mut self, ids: &[u16], to: &mut Pen) {
-        self.cleared.extend(ids);
-        ids.iter().for_each(|id| to.ack(Step::Rel.of(*id)));
-    }
-
-    /// No more are taken for now.
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MAX_WAITING
+        self.waiting.len() >= MAX_WAITING || self.waiting_bytes >= MAX_WAITING_BYTES
     }
 
-    /// Some have not been sent yet.
-    pub(crate) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    /// The messages that the receiver has not accepted yet.
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = &Item> {
+        self.unanswered.iter().chain(&self.waiting)
     }
 
-    /// A message comes `from` one side `to` the other, with the topic that it has there.
-    pub(crate) fn publish(&mut self, mut message: Publish, from: &mut Pen, to: &mut Pen) {
+    pub(crate) fn has_finished(&self, number: u64) -> bool {
+        self.unfinished().all(|item| item.number > number)
+    }
+
+    /// How much of the sender's window is in use.
+    pub(crate) fn outstanding(&self) -> usize {
+        self.open.len()
+            + self
+                .unfinished()
+                .filter(|item| item.source_qos != QoS::AtMostOnce)
+                .count()
+    }
+
+    /// Takes a message `from` the sender. Returns false if it has QoS 0 and was dropped.
+    pub(crate) fn publish(&mut self, mut item: Item, from: &mut Pen, to: &mut Pen) -> bool {
+        let message = &mut item.message;
+        // Some MQTT 3.1.1 brokers retransmit on a live connection.
+        if message.dup
+            && self
+                .unfinished()
+                .any(|other| other.source_qos != QoS::AtMostOnce && other.message.pkid == message.pkid)
+        {
+            return true;
+        }
         message.retain &= self.limits.retain;
-        let is_too_long = message.size() > self.limits.packet_bytes || message.topic.len() > 65_535;
-        let is_too_much = message.qos == QoS::AtMostOnce && to.out.len() > MAX_WAITING_BYTES;
-        if is_too_long || is_too_much {
+        if message.size() > self.limits.packet_bytes || message.topic.len() > usize::from(u16::MAX) {
             self.counts.dropped();
-            return self.skip(&message, from);
+            self.rejected
+                .push((item, format!("too large for {}", self.receiver)));
+            return true;
         }
-        if message.qos == QoS::AtMostOnce || self.limits.qos == QoS::AtMostOnce {
-            self.skip(&message, from);
-            (message.qos, message.pkid, message.dup) = (QoS::AtMostOnce, 0, false);
-            self.counts.sent();
-            return to.publish(message);
+        if message.qos == QoS::AtMostOnce {
+            // It bypasses the queue, unless an older retained value would then replace it.
+            let topic = &message.topic;
+            let must_wait = message.retain
+                && (self.is_unreleased(topic) || self.waiting.iter().any(|other| other.retains(topic)));
+            if to.out.len() > MAX_UNSENT_BYTES || (must_wait && self.is_full()) {
+                self.counts.dropped();
+                return false;
+            }
+            if !must_wait {
+                self.counts.sent();
+                to.publish(item.message);
+                return true;
+            }
         }
-        self.waiting.push_back(message);
-        self.pump(to);
+        if message.qos > self.limits.qos {
+            message.qos = self.limits.qos;
+        }
+        self.last_number += 1;
+        item.number = self.last_number;
+        self.enqueue(item);
+        self.pump(from, to);
+        true
     }
 
-    /// Has the sender forget a message that does not go on.
-    pub(crate) fn skip(&self, message: &Publish, from: &mut Pen) {
-        match message.qos {
+    fn enqueue(&mut self, item: Item) {
+        self.waiting_bytes += item.message.size();
+        let at = self.waiting.partition_point(|other| other.number < item.number);
+        self.waiting.insert(at, item);
+    }
+
+    /// Lets the sender forget a message. Its PUBREL goes to the receiver in any case, which may know the ID from an earlier connection.
+    pub(crate) fn acknowledge(&mut self, item: &Item, from: &mut Pen) {
+        let message = &item.message;
+        match item.source_qos {
             QoS::AtMostOnce => {}
             QoS::AtLeastOnce => from.ack(Step::Ack.of(message.pkid)),
-            // What it says then is answered by the receiver, which does not know the id.
-            QoS::ExactlyOnce => from.ack(Step::Rec.of(message.pkid)),
+            QoS::ExactlyOnce => {
+                self.open
+                    .insert(message.pkid, message.retain.then(|| message.topic.clone()));
+                from.ack(Step::Rec.of(message.pkid));
+            }
         }
     }
 
-    fn pump(&mut self, to: &mut Pen) {
-        while self.under_way.len() < self.limits.window
-            && let Some(mut message) = self.waiting.pop_front()
+    /// Many brokers apply a QoS 2 message only when it is released, which a lower QoS would overtake.
+    fn is_unreleased(&self, topic: &Bytes) -> bool {
+        self.open.values().flatten().any(|open| open == topic)
+            || self
+                .unanswered
+                .iter()
+                .any(|item| item.message.qos == QoS::ExactlyOnce && item.retains(topic))
+    }
+
+    fn is_in_use(&self, id: u16) -> bool {
+        self.unanswered.iter().any(|item| item.message.pkid == id)
+    }
+
+    /// Sends what waits, as far as the receiver takes it.
+    pub(crate) fn pump(&mut self, from: &mut Pen, to: &mut Pen) {
+        while !self.is_paused
+            && self.retry_at.is_none()
+            && self.unanswered.len() + self.open.len() < self.limits.window
+            && to.out.len() < MAX_UNSENT_BYTES / 2
+            && let Some(Item { message, .. }) = self.waiting.front()
         {
-            let id = message.pkid;
-            if message.qos > self.limits.qos {
-                message.qos = self.limits.qos;
-                self.lowered.insert(id);
+            let verdict = self.suspects.verdict(message);
+            let goes_alone = self.is_stalled || self.is_isolating || verdict != Verdict::Send;
+            if (goes_alone && !self.unanswered.is_empty())
+                || self.is_in_use(message.pkid)
+                || (message.retain && message.qos != QoS::ExactlyOnce && self.is_unreleased(&message.topic))
+            {
+                return;
             }
-            let is_first = |reused: &mut HashSet<u16>| reused.insert(id);
-            if message.qos == QoS::ExactlyOnce && self.reused.as_mut().is_some_and(is_first) {
-                self.clear(&[id], to);
+            self.waiting_bytes -= message.size();
+            if let Some(item) = self.waiting.pop_front() {
+                self.send(item, verdict, from, to);
             }
-            self.under_way.insert(id);
-            self.counts.sent();
-            to.publish(message);
         }
     }
 
-    /// The receiver answers.
-    pub(crate) fn answer(&mut self, ack: Ack, from: &mut Pen, to: &mut Pen) {
-        let id = ack.id;
-        if ack.is_refused {
+    fn send(&mut self, mut item: Item, verdict: Verdict, from: &mut Pen, to: &mut Pen) {
+        if verdict == Verdict::SetAside {
+            self.suspects.convict(&item.message);
             self.counts.refused();
+            return self.rejected.push((
+                item,
+                format!(
+                    "{} closes the connection when it receives the message",
+                    self.receiver
+                ),
+            ));
         }
-        let mut answer = ack.step.of(id);
-        match ack.step {
-            Step::Ack if self.lowered.remove(&id) => answer.step = Step::Rec,
-            Step::Comp if self.cleared.remove(&id) => return,
-            // It has not taken the message, and knows nothing of the id.
-            Step::Rec if !ack.is_refused => return from.ack(answer),
-            _ => {}
+        if item.source_qos == QoS::AtMostOnce {
+            let mut ids = (1..=u16::MAX / 2).rev();
+            item.message.pkid = ids
+                .find(|id| !self.is_in_use(*id) && !self.open.contains_key(id))
+                .unwrap_or(1);
         }
-        self.under_way.remove(&id);
-        from.ack(answer);
-        self.pump(to);
+        let Some(mut packet) = item.packet() else {
+            self.counts.dropped();
+            return self.acknowledge(&item, from);
+        };
+        packet.retain &= self.limits.retain && verdict != Verdict::SendAloneUnretained;
+        let id = packet.pkid;
+        if packet.qos == QoS::ExactlyOnce && self.reused.as_mut().is_some_and(|reused| reused.insert(id)) {
+            self.cleared.insert(id);
+            to.ack(Step::Rel.of(id));
+        }
+        if item.refusals == 0 {
+            self.counts.sent();
+        }
+        if packet.qos == QoS::AtMostOnce {
+            packet.dup = false;
+            self.acknowledge(&item, from);
+        } else {
+            (self.is_isolating, self.last_sent) = (verdict != Verdict::Send, Instant::now());
+            self.unanswered.push_back(item);
+        }
+        to.publish(packet);
     }
 
-    /// The sender has forgotten a message of QoS 2 but for its id.
-    pub(crate) fn release(&self, id: u16, from: &mut Pen, to: &mut Pen) {
-        match self.limits.qos {
-            QoS::ExactlyOnce => to.ack(Step::Rel.of(id)),
-            _ => from.ack(Step::Comp.of(id)),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::BytesMut;
-
-    use super::*;
-    use crate::config::Version;
-    use crate::wire::{Packet, read};
-
-    struct Both {
-        flow: Flow,
-        from: Pen,
-        to: Pen,
-    }
-
-    impl Both {
-        fn new(limits: Limits, begins_anew: bool) -> Self {
-            Self {
-                flow: Flow::new(limits, begins_anew, Arc::default()),
-                from: Pen::new(Version::V5),
-                to: Pen::new(Version::V5),
+    /// The receiver's PUBACK, PUBREC or PUBCOMP.
+    pub(crate) fn answer(&mut self, Ack { step, id, code }: Ack, from: &mut Pen, to: &mut Pen) {
+        if step == Step::Comp {
+            if !self.cleared.remove(&id) && self.open.remove(&id).is_some() {
+                from.ack(Step::Comp.of(id));
             }
+        } else if let Some(at) = self.unanswered.iter().position(|item| item.message.pkid == id)
+            && let Some(item) = self.unanswered.remove(at)
+        {
+            self.limits.retain &= !self.suspects.acquit(&item.message);
+            self.settle(item, code, from);
         }
+        self.pump(from, to);
+    }
 
-        fn publish(&mut self, id: u16, qos: QoS) {
-            let mut message = Publish::new("a", qos, "m", None);
-            message.pkid = id;
-            self.flow.publish(message, &mut self.from, &mut self.to);
+    fn settle(&mut self, mut item: Item, code: u8, from: &mut Pen) {
+        // Unavailable, busy, or over a window, rate or quota; then the unspecific errors.
+        if matches!(code, 0x88 | 0x89 | 0x93 | 0x96 | 0x97)
+            || (matches!(code, 0x80 | 0x83 | 0x91) && self.receiver == PEER && item.refusals < MAX_RETRIES)
+        {
+            self.retry_at = Some(Instant::now() + RETRY_DELAY * (1 << item.refusals.min(4)));
+            self.is_stalled = true;
+            item.refusals = item.refusals.saturating_add(1);
+            return self.enqueue(item);
         }
-
-        fn answer(&mut self, step: Step, id: u16) {
-            self.flow.answer(step.of(id), &mut self.from, &mut self.to);
+        self.is_stalled &= self.retry_at.is_some();
+        if code >= 0x80 {
+            self.counts.refused();
+            return self
+                .rejected
+                .push((item, format!("refused by {}: {}", self.receiver, code_name(code))));
         }
+        // The retry of an older message must not replace this value.
+        for older in self
+            .waiting
+            .iter_mut()
+            .take_while(|other| other.number < item.number)
+        {
+            older.message.retain &= !item.retains(&older.message.topic);
+        }
+        self.acknowledge(&item, from);
+    }
 
-        /// What the sender and the receiver were sent since the last time.
-        fn said(&mut self) -> (Vec<String>, Vec<String>) {
-            (said(&mut self.from.out), said(&mut self.to.out))
+    /// The sender's PUBREL.
+    pub(crate) fn release(&mut self, id: u16, from: &mut Pen, to: &mut Pen) {
+        if self.limits.qos == QoS::ExactlyOnce {
+            self.open.entry(id).or_default();
+            to.ack(Step::Rel.of(id));
+        } else {
+            self.open.remove(&id);
+            from.ack(Step::Comp.of(id));
         }
     }
 
-    fn said(out: &mut BytesMut) -> Vec<String> {
-        let mut all = Vec::new();
-        while let Some(packet) = read(Version::V5, out).unwrap() {
-            all.push(match packet {
-                Packet::Publish(message) => format!("publish {} {}", message.pkid, message.qos as u8),
-                Packet::Ack(ack) => format!("{:?} {}", ack.step, ack.id),
-                other => panic!("{other:?}"),
-            });
-        }
-        all
-    }
-
-    #[test]
-    fn the_sender_is_answered_when_the_receiver_has_answered() {
-        let mut both = Both::new(Limits::default(), false);
-        both.publish(7, QoS::AtLeastOnce);
-        assert_eq!(both.said(), (vec![], vec!["publish 7 1".into()]));
-        both.answer(Step::Ack, 7);
-        assert_eq!(both.said(), (vec!["Ack 7".into()], vec![]));
-    }
-
-    #[test]
-    fn the_receivers_window_is_kept() {
-        let limits = Limits {
-            window: 1,
-            ..Limits::default()
-        };
-        let mut both = Both::new(limits, false);
-        both.publish(1, QoS::ExactlyOnce);
-        both.publish(2, QoS::AtLeastOnce);
-        assert_eq!(both.said().1, ["publish 1 2"]);
-        both.answer(Step::Rec, 1);
-        assert!(both.said().1.is_empty());
-        both.flow.release(1, &mut both.from, &mut both.to);
-        both.answer(Step::Comp, 1);
-        assert_eq!(
-            both.said(),
-            (vec!["Comp 1".into()], vec!["Rel 1".into(), "publish 2 1".into()])
-        );
-    }
-
-    #[test]
-    fn a_receiver_without_qos_2_gets_qos_1() {
-        let limits = Limits {
-            qos: QoS::AtLeastOnce,
-            ..Limits::default()
-        };
-        let mut both = Both::new(limits, false);
-        both.publish(1, QoS::ExactlyOnce);
-        both.answer(Step::Ack, 1);
-        both.flow.release(1, &mut both.from, &mut both.to);
-        assert_eq!(
-            both.said(),
-            (vec!["Rec 1".into(), "Comp 1".into()], vec!["publish 1 1".into()])
-        );
-    }
-
-    #[test]
-    fn an_id_of_a_forgotten_session_is_another_messages() {
-        let mut both = Both::new(Limits::default(), true);
-        both.publish(1, QoS::ExactlyOnce);
-        both.answer(Step::Comp, 1);
-        assert_eq!(both.said(), (vec![], vec!["Rel 1".into(), "publish 1 2".into()]));
-        both.answer(Step::Rec, 1);
-        both.answer(Step::Comp, 1);
-        assert_eq!(both.said().0, ["Rec 1", "Comp 1"]);
-        both.publish(1, QoS::ExactlyOnce);
-        assert_eq!(both.said().1, ["publish 1 2"]);
-    }
-
-    #[test]
-    fn what_is_too_long_does_not_come_again() {
-        let limits = Limits {
-            packet_bytes: 5,
-            ..Limits::default()
-        };
-        let mut both = Both::new(limits, false);
-        both.publish(1, QoS::AtLeastOnce);
-        assert_eq!(both.said(), (vec!["Ack 1".into()], vec![]));
+    /// The receiver closed the connection. Returns whether a message is the likely cause.
+    pub(crate) fn blame(&mut self) -> bool {
+        let unanswered: Vec<_> = self.unanswered.iter().map(|item| &item.message).collect();
+        let unsent = self.waiting.iter().map(|item| &item.message);
+        self.suspects.blame(&unanswered, unsent, self.last_sent.elapsed())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A bridge is a client of two brokers: of this one, by a connection inside the process, and of the peer. What one side publishes
 //! is published on the other under the same packet id, and acknowledged when that one has acknowledged it. So both brokers'
-//! sessions keep what is under way, and the bridge itself remembers nothing that must not be lost.
+//! sessions keep what is under way, and the bridge itself stores only which retained values both have.
 //!
 //! This crate owns connections to peers, and which topics go over them. It must never know a disk, a stream, or another front than
 //! MQTT's.
@@ -10,15 +10,20 @@
 mod bridge;
 pub mod config;
 mod connect;
+mod dialect;
 mod error;
+mod events;
 mod flow;
 mod link;
 mod monitor;
 mod pen;
 mod relay;
+mod retained;
 mod status;
+mod subscribe;
 pub mod tls;
 mod topics;
+mod via;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -140,9 +145,10 @@ impl Bridges {
             Some((old, _)) if old.config.address != config.address || old.peer_id != peer_id => {
                 (Arc::clone(&old.status), Memory::default())
             }
-            Some((old, memory)) => (Arc::clone(&old.status), memory),
+            Some((old, memory)) => (Arc::clone(&old.status), memory.reconfigured()),
             None => (Arc::<Status>::default(), Memory::default()),
         };
+        status.clear_refusals();
         let bridge = Arc::new(Bridge {
             front: Arc::clone(&self.front),
             config: config.clone(),

@@ -1,13 +1,13 @@
 //! One side of a bridge: a socket, what has come by it, and what is to go.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use crate::config::Version;
 use crate::error::BridgeError;
-use crate::pen::Pen;
+use crate::pen::{Hello, Pen};
 use crate::wire::{Packet, Welcome, read};
 
 const READ_BYTES: usize = 64 << 10;
@@ -19,6 +19,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 pub(crate) struct Link {
     pub(crate) inbox: Inbox,
     pub(crate) outbox: Outbox,
+    keep_alive: Duration,
+    last_ping: Instant,
+    pings: u64,
 }
 
 pub(crate) struct Inbox {
@@ -28,9 +31,11 @@ pub(crate) struct Inbox {
     from: ReadHalf<Box<dyn Socket>>,
     input: BytesMut,
     pub(crate) last_heard: Instant,
+    pub(crate) pongs: u64,
 }
 
 pub(crate) struct Outbox {
+    side: &'static str,
     to: WriteHalf<Box<dyn Socket>>,
     pub(crate) pen: Pen,
     is_flushed: bool,
@@ -46,8 +51,13 @@ impl Link {
                 from,
                 input: BytesMut::new(),
                 last_heard: Instant::now(),
+                pongs: 0,
             },
+            keep_alive: Duration::ZERO,
+            last_ping: Instant::now(),
+            pings: 0,
             outbox: Outbox {
+                side,
                 to,
                 pen: Pen::new(version),
                 is_flushed: true,
@@ -55,13 +65,42 @@ impl Link {
         }
     }
 
-    /// Sends what is to go, and waits for the answer to CONNECT.
-    pub(crate) async fn welcome(&mut self) -> Result<Welcome, BridgeError> {
-        let side = self.inbox.side;
+    /// Returns the value that [`Inbox::pongs`] has once this ping is answered.
+    pub(crate) fn ping(&mut self) -> u64 {
+        self.outbox.pen.ping();
+        self.last_ping = Instant::now();
+        self.pings += 1;
+        self.pings
+    }
+
+    pub(crate) fn keep_alive(&mut self) -> Result<(), BridgeError> {
+        if self.inbox.last_heard.elapsed() > self.keep_alive * 3 / 2 {
+            return Err(BridgeError::Silent {
+                side: self.inbox.side,
+            });
+        }
+        if self.last_ping.elapsed() >= self.keep_alive / 2 {
+            self.ping();
+        }
+        Ok(())
+    }
+
+    /// Sends CONNECT and waits for CONNACK.
+    pub(crate) async fn handshake(&mut self, hello: Hello) -> Result<Welcome, BridgeError> {
+        let (side, asked_s) = (self.inbox.side, hello.keep_alive_s);
+        self.outbox.pen.hello(hello);
         self.outbox.send_all().await?;
         match self.inbox.next().await? {
-            Packet::Welcome(welcome) => Ok(welcome),
-            Packet::Refused(why) => Err(BridgeError::Refused { side, why }),
+            Packet::Welcome(welcome) => {
+                // The bridge checks a broker that does not check it.
+                let seconds = welcome
+                    .keep_alive_s
+                    .filter(|seconds| *seconds > 0)
+                    .unwrap_or(asked_s);
+                self.keep_alive = Duration::from_secs(seconds.into());
+                Ok(welcome)
+            }
+            Packet::Refused(code, why) => Err(BridgeError::Refused { side, code, why }),
             _ => Err(self.inbox.malformed("unexpected packet before CONNACK")),
         }
     }
@@ -70,9 +109,17 @@ impl Link {
 impl Inbox {
     /// Reads some bytes. Cancel safe.
     pub(crate) async fn fill(&mut self) -> Result<(), BridgeError> {
-        self.input.reserve(READ_BYTES);
-        if self.from.read_buf(&mut self.input).await? == 0 {
-            return Err(self.ended("closed".into()));
+        if self.input.capacity() - self.input.len() < READ_BYTES / 8 {
+            self.input.reserve(READ_BYTES);
+        }
+        if self
+            .from
+            .read_buf(&mut self.input)
+            .await
+            .map_err(|error| ended(self.side, &error))?
+            == 0
+        {
+            return Err(ended(self.side, &"closed"));
         }
         self.last_heard = Instant::now();
         Ok(())
@@ -81,8 +128,15 @@ impl Inbox {
     /// The next packet of those that have come whole.
     pub(crate) fn take(&mut self) -> Result<Option<Packet>, BridgeError> {
         match read(self.version, &mut self.input) {
-            Ok(Some(Packet::Bye(why))) => Err(self.ended(why)),
-            Ok(packet) => Ok(packet),
+            Ok(Some(Packet::Bye(code, why))) => Err(BridgeError::Ended {
+                side: self.side,
+                code,
+                why,
+            }),
+            Ok(packet) => {
+                self.pongs += u64::from(matches!(packet, Some(Packet::Pong)));
+                Ok(packet)
+            }
             Err(why) => Err(self.malformed(&why)),
         }
     }
@@ -103,9 +157,13 @@ impl Inbox {
             why: why.to_owned(),
         }
     }
+}
 
-    fn ended(&self, why: String) -> BridgeError {
-        BridgeError::Ended { side: self.side, why }
+fn ended(side: &'static str, why: &impl ToString) -> BridgeError {
+    BridgeError::Ended {
+        side,
+        code: None,
+        why: why.to_string(),
     }
 }
 
@@ -117,11 +175,14 @@ impl Outbox {
     /// Writes some of what is to go. Cancel safe.
     pub(crate) async fn send(&mut self) -> Result<(), BridgeError> {
         if self.pen.out.is_empty() {
-            self.to.flush().await?;
+            self.to.flush().await.map_err(|error| ended(self.side, &error))?;
             self.is_flushed = true;
         } else {
             self.is_flushed = false;
-            self.to.write_buf(&mut self.pen.out).await?;
+            self.to
+                .write_buf(&mut self.pen.out)
+                .await
+                .map_err(|error| ended(self.side, &error))?;
         }
         Ok(())
     }

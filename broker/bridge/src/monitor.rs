@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::Bridges;
 use crate::bridge::Bridge;
-use crate::status::{Messages, State};
+use crate::status::{Messages, RefusedFilter, State};
 
 /// Adds `/bridgez` and the metrics of bridges.
 pub fn register(registry: &mut Registry, bridges: &Arc<Bridges>) {
@@ -52,6 +52,7 @@ struct Seen {
     outward: Messages,
     connections: u64,
     failures: u64,
+    refused_filters: Vec<RefusedFilter>,
 }
 
 impl Seen {
@@ -70,6 +71,7 @@ impl Seen {
             state: now.state,
             since_ms: now.since_ms,
             error: now.error,
+            refused_filters: status.refusals().clone(),
             waiting,
             inward: status.inward.now(),
             outward: status.outward.now(),
@@ -115,11 +117,20 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
     let mut messages = Family::counter("mainstem_bridge_messages_total", "Messages forwarded.");
     let mut dropped = Family::counter(
         "mainstem_bridge_dropped_messages_total",
-        "Messages dropped: too large, or QoS 0 while the send buffer was full.",
+        "Messages dropped: too large, expired, or QoS 0 while the send buffer was full.",
     );
     let mut refused = Family::counter(
         "mainstem_bridge_refused_messages_total",
         "Messages rejected by the receiving broker.",
+    );
+    let mut undeliverable = Family::counter(
+        "mainstem_bridge_undeliverable_messages_total",
+        "Messages set aside.",
+    );
+    let mut stalled = Family::gauge("mainstem_bridge_stalled", "1 while the receiving broker is full.");
+    let mut filters = Family::gauge(
+        "mainstem_bridge_refused_filters",
+        "Filters that a broker refuses.",
     );
     for bridge in bridges {
         let name = &*bridge.name;
@@ -130,11 +141,14 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
         }
         connections.add(&[label], bridge.connections);
         failures.add(&[label], bridge.failures);
+        filters.add(&[label], bridge.refused_filters.len() as u64);
         for (direction, counts) in [("in", bridge.inward), ("out", bridge.outward)] {
             let labels = [label, ("direction", direction)];
             messages.add(&labels, counts.messages);
             dropped.add(&labels, counts.dropped);
             refused.add(&labels, counts.refused);
+            undeliverable.add(&labels, counts.undeliverable);
+            stalled.add(&labels, u64::from(counts.stalled));
         }
     }
     vec![
@@ -145,5 +159,8 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
         messages,
         dropped,
         refused,
+        undeliverable,
+        stalled,
+        filters,
     ]
 }

@@ -4,11 +4,15 @@ use bytes::{Bytes, BytesMut};
 use rumqttc::mqttbytes::{self as v3, v4};
 use rumqttc::v5::mqttbytes::{QoS, v5};
 
-use crate::config::Version;
+use crate::config::{Version, WillConfig};
+use crate::topics::SHARE;
 use crate::wire::{Ack, MAX_PACKET_BYTES, Publish, Step, qos};
 
 /// Sets 3.1.1 apart as a bridge's: it gets none of its own messages back, and sees which ones are retained.
 const BRIDGE_BIT: u8 = 0x80;
+/// Brokers number their messages from 1, so these two rarely meet one in flight.
+const SUBSCRIBE_ID: u16 = u16::MAX;
+const UNSUBSCRIBE_ID: u16 = u16::MAX - 1;
 
 /// What is said of a client when it connects.
 #[derive(Clone, Debug, Default)]
@@ -19,9 +23,7 @@ pub(crate) struct Hello {
     pub(crate) expiry_s: u32,
     pub(crate) keep_alive_s: u16,
     pub(crate) window: u16,
-    pub(crate) packet_bytes: Option<u32>,
-    /// Topic that gets `0`, retained, when the connection is lost.
-    pub(crate) will: Option<String>,
+    pub(crate) will: Option<WillConfig>,
     /// 3.1.1 with the mark of bridges, which not every broker knows.
     pub(crate) is_marked: bool,
 }
@@ -48,7 +50,6 @@ impl Pen {
                 let properties = v5::ConnectProperties {
                     session_expiry_interval: Some(hello.expiry_s),
                     receive_maximum: Some(hello.window),
-                    max_packet_size: hello.packet_bytes,
                     ..v5::ConnectProperties::default()
                 };
                 let connect = v5::Connect {
@@ -57,12 +58,16 @@ impl Pen {
                     clean_start: hello.clean_start,
                     properties: Some(properties),
                 };
-                let will = |topic| v5::LastWill::new(topic, "0", QoS::AtLeastOnce, true, None);
+                let will = |will: WillConfig| {
+                    v5::LastWill::new(will.topic, will.payload, qos(will.qos), will.retain, None)
+                };
                 let login = login.map(|(username, password)| v5::Login { username, password });
                 self.write_v5(&v5::Packet::Connect(connect, hello.will.map(will), login));
             }
             Version::V3_1_1 => {
-                let will = |topic: String| v4::LastWill::new(topic, "0", v3::QoS::AtLeastOnce, true);
+                let will = |will: WillConfig| {
+                    v4::LastWill::new(will.topic, will.payload, qos_v3(qos(will.qos)), will.retain)
+                };
                 let connect = v4::Connect {
                     protocol: rumqttc::Protocol::V4,
                     keep_alive: hello.keep_alive_s,
@@ -95,10 +100,10 @@ impl Pen {
         }
     }
 
-    /// A retained text with QoS 0.
-    pub(crate) fn announce(&mut self, topic: &str, text: &'static str) {
+    /// A text with QoS 0.
+    pub(crate) fn announce(&mut self, topic: &str, text: &'static str, retain: bool) {
         let mut message = Publish::new(topic, QoS::AtMostOnce, Bytes::from_static(text.as_bytes()), None);
-        message.retain = true;
+        message.retain = retain;
         self.publish(message);
     }
 
@@ -114,23 +119,20 @@ impl Pen {
         self.out.extend_from_slice(&[first, 2, high, low]);
     }
 
-    /// Subscribes so that no own message comes back, and that retained ones can be told. `has_retained`: those that are there
-    /// come, if the subscription is new.
-    pub(crate) fn subscribe(&mut self, id: u16, filters: &[(String, u8)], has_retained: bool) {
+    /// Subscribes so that no own message comes back, and that retained ones can be told.
+    pub(crate) fn subscribe(&mut self, filters: &[(String, u8)], retained: &v5::RetainForwardRule) {
         match self.version {
             Version::V5 => {
                 let filters = filters.iter().map(|(path, most)| v5::Filter {
                     path: path.clone(),
                     qos: qos(*most),
-                    nolocal: true,
+                    // A protocol error on a shared subscription [MQTT-3.8.3-4].
+                    nolocal: !path.starts_with(SHARE),
                     preserve_retain: true,
-                    retain_forward_rule: match has_retained {
-                        true => v5::RetainForwardRule::OnNewSubscribe,
-                        false => v5::RetainForwardRule::Never,
-                    },
+                    retain_forward_rule: retained.clone(),
                 });
                 let mut packet = v5::Subscribe::new_many(filters, None);
-                packet.pkid = id;
+                packet.pkid = SUBSCRIBE_ID;
                 self.write_v5(&v5::Packet::Subscribe(packet));
             }
             Version::V3_1_1 => {
@@ -139,21 +141,21 @@ impl Pen {
                     qos: qos_v3(qos(*most)),
                 });
                 let mut packet = v4::Subscribe::new_many(filters);
-                packet.pkid = id;
+                packet.pkid = SUBSCRIBE_ID;
                 self.write_v3(&v4::Packet::Subscribe(packet));
             }
         }
     }
 
-    pub(crate) fn unsubscribe(&mut self, id: u16, filters: Vec<String>) {
+    pub(crate) fn unsubscribe(&mut self, filters: Vec<String>) {
         match self.version {
             Version::V5 => self.write_v5(&v5::Packet::Unsubscribe(v5::Unsubscribe {
-                pkid: id,
+                pkid: UNSUBSCRIBE_ID,
                 filters,
                 properties: None,
             })),
             Version::V3_1_1 => self.write_v3(&v4::Packet::Unsubscribe(v4::Unsubscribe {
-                pkid: id,
+                pkid: UNSUBSCRIBE_ID,
                 topics: filters,
             })),
         }

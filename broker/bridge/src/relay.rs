@@ -1,296 +1,414 @@
-//! Passes messages on between two connections for as long as both are there.
+//! Relays packets between the two connections of a bridge.
+//!
+//! Subscribing and reconciling retained values are sequential procedures. Whenever they wait, they do so with [`Relay::until`] or
+//! [`Relay::during`], which keep the packets moving.
 
+use std::future::pending;
+use std::mem::take;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use rumqttc::v5::mqttbytes::v5::PublishProperties;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use front_mqtt::BridgeStore;
+use futures_util::future::try_join_all;
+use rumqttc::v5::mqttbytes::QoS;
+use tokio::time::{Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
-use crate::bridge::{Bridge, End, Memory, stopped};
+use crate::bridge::{Bridge, Memory};
 use crate::config::Version;
-use crate::connect::{HOME, INSIDE_KEEP_ALIVE_S, Links, PEER};
-use crate::error::BridgeError;
-use crate::flow::{Flow, MAX_WAITING_BYTES};
+use crate::connect::{HOME, Links, PEER};
+use crate::error::{BridgeError, Result};
+use crate::events::Event;
+use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
 use crate::link::Link;
 use crate::pen::Pen;
+use crate::retained::Observed;
 use crate::topics::Way;
-use crate::wire::{Packet, Publish, Step, read};
+use crate::via::{Passed, Via};
+use crate::wire::{Packet, Step};
 
-/// User property that names the bridges which a message has passed. It passes none of them a second time.
-const VIA: &str = "Bridge-Via";
-/// Time between two looks at whether the bridge is still this node's, and whether anything has to be said.
-const LOOK: Duration = Duration::from_secs(1);
-/// How long the last words may take.
-const FAREWELL: Duration = Duration::from_secs(1);
-/// Retained messages that were read and have not gone yet.
-const RETAINED_AHEAD: usize = 64;
+/// How often keep-alives and the bridge's placement are checked.
+const TICK: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// When retained messages of this side may go out: the peer's come first, and where both have one of the same topic, it is the
-/// peer's by then.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
-    /// The peer is sending its own.
-    Peers,
-    /// It has sent them, and they are on their way to this broker.
-    Passing,
-    /// This broker is asked whether it has them.
-    Asked,
-    Ours,
+pub(crate) struct Relay<'a> {
+    pub(crate) bridge: &'a Bridge,
+    pub(crate) memory: &'a mut Memory,
+    pub(crate) store: Option<&'a BridgeStore>,
+    pub(crate) via: &'a Via,
+    pub(crate) home: Link,
+    pub(crate) peer: Link,
+    pub(crate) outward: Flow,
+    pub(crate) inward: Flow,
+    /// QoS 1 and 2 messages that the peer has sent on this connection.
+    pub(crate) arrivals: usize,
+    /// Some of them were ignored for lack of room. The peer resends those on the next connection.
+    has_overflowed: bool,
+    /// What this broker delivered while the peer was being connected.
+    early: Vec<(Packet, Instant)>,
+    ticks: Interval,
 }
 
-struct Relay<'a> {
-    bridge: &'a Bridge,
-    /// The bridge, as [`VIA`] has it.
-    mark: String,
-    home: Link,
-    peer: Link,
-    outward: Flow,
-    inward: Flow,
-    beats: [Beat; 2],
-    turn: Turn,
-}
-
-/// When a side has to hear something.
-struct Beat {
-    every: Duration,
-    last: Instant,
-}
-
-impl Beat {
-    fn new(keep_alive: Duration) -> Self {
+impl<'a> Relay<'a> {
+    pub(crate) fn new(
+        bridge: &'a Bridge,
+        links: Links,
+        memory: &'a mut Memory,
+        store: Option<&'a BridgeStore>,
+        via: &'a Via,
+    ) -> Self {
+        let (home, peer, status) = (&links.home_welcome, &links.peer_welcome, &bridge.status);
+        let begins_anew = !home.session_present && peer.session_present;
+        let (outward, inward) = take(&mut memory.suspects);
+        let mut outward = Flow::new(PEER, peer.limits, begins_anew, status.outward.clone(), outward);
+        outward.is_paused = true;
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            every: keep_alive / 2,
-            last: Instant::now(),
+            outward,
+            inward: Flow::new(HOME, home.limits, false, status.inward.clone(), inward),
+            bridge,
+            memory,
+            store,
+            via,
+            home: links.home,
+            peer: links.peer,
+            arrivals: 0,
+            has_overflowed: false,
+            early: links.early,
+            ticks,
         }
     }
 
-    /// Asks the side whether it is there, if it is time to.
-    fn look(&mut self, link: &mut Link, side: &'static str) -> Result<(), BridgeError> {
-        if link.inbox.last_heard.elapsed() > 3 * self.every {
-            return Err(BridgeError::Silent { side });
+    /// Relays until a connection fails.
+    pub(crate) async fn run(&mut self) -> Result<()> {
+        for (packet, at) in take(&mut self.early) {
+            self.handle(Way::Out, packet, at)?;
         }
-        if self.last.elapsed() >= self.every {
-            self.last = Instant::now();
-            link.outbox.pen.ping();
+        self.process().await?;
+        self.unsubscribe_unwanted().await?;
+        self.await_backlog().await?;
+        self.subscribe_and_compare().await?;
+        loop {
+            self.checkpoint().await?;
+        }
+    }
+
+    /// Reports the bridge as connected and lets messages out. Until then, a close by the peer cannot be the fault of one.
+    pub(crate) async fn open(&mut self) -> Result<()> {
+        if !take(&mut self.outward.is_paused) {
+            return Ok(());
+        }
+        let bridge = self.bridge;
+        self.announce("1");
+        self.memory.connected_at = Some(Instant::now());
+        let event = if bridge.status.connected() {
+            Event::Connected
+        } else {
+            Event::Reconnected
+        };
+        tracing::info!(
+            "bridge {} is connected to {}",
+            bridge.config.name,
+            bridge.config.address
+        );
+        bridge.emit(event, None).await;
+        self.process().await
+    }
+
+    fn announce(&mut self, state: &'static str) {
+        if let Some(topic) = &self.bridge.config.state_topic {
+            self.peer
+                .outbox
+                .pen
+                .announce(topic, state, self.outward.limits.retain);
+        }
+    }
+
+    pub(crate) async fn until(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<()> {
+        while !is_done(self) {
+            self.step(pin!(pending::<()>())).await?;
         }
         Ok(())
     }
-}
 
-/// Returns when the bridge is to end, or has become another node's.
-pub(crate) async fn run(
-    bridge: &Bridge,
-    links: Links,
-    memory: &mut Memory,
-    stop: &mut watch::Receiver<bool>,
-) -> Result<End, BridgeError> {
-    let origin = bridge.front.origin(&bridge.config.account).await;
-    let mark = format!("{}.{:x}", bridge.config.name, origin.unwrap_or(bridge.start));
-    let (early_home, early_peer) = links.early;
-    let (home, peer) = (&links.home_welcome, &links.peer_welcome);
-    let begins_anew = !home.session_present && peer.session_present;
-    let asked = Duration::from_millis(bridge.config.keep_alive_ms);
-    // 0: the side does not look at it. The bridge does.
-    let keep_alive = |asked, said: Option<u16>| {
-        let said = said.filter(|said| *said > 0);
-        said.map_or(asked, |said| Duration::from_secs(said.into()))
-    };
-    let inside = Duration::from_secs(INSIDE_KEEP_ALIVE_S.into());
-    let mut relay = Relay {
-        outward: Flow::new(peer.limits, begins_anew, bridge.status.outward.clone()),
-        inward: Flow::new(home.limits, false, bridge.status.inward.clone()),
-        beats: [
-            Beat::new(keep_alive(inside, home.keep_alive_s)),
-            Beat::new(keep_alive(asked, peer.keep_alive_s)),
-        ],
-        turn: Turn::Peers,
-        bridge,
-        mark,
-        home: links.home,
-        peer: links.peer,
-    };
-    relay.inward.clear(&links.forgotten, &mut relay.home.outbox.pen);
-    if let Some(topic) = &bridge.config.state_topic {
-        relay.peer.outbox.pen.announce(topic, "1");
-    }
-    // What it has retained comes before the answer.
-    relay.peer.outbox.pen.ping();
-    for packet in early_home {
-        relay.heard_home(packet)?;
-    }
-    for packet in early_peer {
-        relay.heard_peer(packet)?;
-    }
-    let end = relay.pass(memory, stop).await?;
-    relay.part().await;
-    Ok(end)
-}
-
-impl Relay<'_> {
-    async fn pass(
-        &mut self,
-        memory: &mut Memory,
-        stop: &mut watch::Receiver<bool>,
-    ) -> Result<End, BridgeError> {
-        let bridge = self.bridge;
-        let filters = memory.retained.clone();
-        let (sender, mut retained) = mpsc::channel(RETAINED_AHEAD);
-        let account = &bridge.config.account;
-        let copying = async move { bridge.front.retained(account, &filters, &sender).await };
-        let mut copying = std::pin::pin!(copying);
-        // Reading is over; nothing was left out; and all were handed on.
-        let (mut is_read, mut is_whole, mut is_copied) = (false, false, memory.retained.is_empty());
-        let mut looks = interval(LOOK);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    pub(crate) async fn during<T>(&mut self, task: impl Future<Output = T>) -> Result<T> {
+        let mut task = pin!(task);
         loop {
-            let takes_more = !self.inward.is_full() && self.home.outbox.pen.out.len() < MAX_WAITING_BYTES;
-            let is_copying = self.turn == Turn::Ours && !is_copied;
-            let is_room = self.peer.outbox.pen.out.len() < MAX_WAITING_BYTES / 2;
-            tokio::select! {
-                read = self.home.inbox.fill() => read?,
-                read = self.peer.inbox.fill(), if takes_more => read?,
-                sent = self.home.outbox.send(), if self.home.outbox.has_more() => sent?,
-                sent = self.peer.outbox.send(), if self.peer.outbox.has_more() => sent?,
-                _ = looks.tick() => {
-                    if bridge.is_elsewhere().await {
-                        return Ok(End::Moved);
-                    }
-                    if !takes_more {
-                        self.peer.inbox.last_heard = Instant::now();
-                    }
-                    self.beats[0].look(&mut self.home, HOME)?;
-                    self.beats[1].look(&mut self.peer, PEER)?;
-                }
-                () = stopped(stop) => return Ok(End::Stopped),
-                read = &mut copying, if is_copying && !is_read => {
-                    is_read = true;
-                    match read {
-                        Ok(()) => is_whole = true,
-                        // The next connection tries it again.
-                        Err(error) => tracing::warn!(
-                            "bridge {}: failed to forward retained messages: {error}",
-                            bridge.config.name
-                        ),
-                    }
-                }
-                packet = retained.recv(), if is_copying && is_room => match packet {
-                    Some(packet) => self.copy(&packet),
-                    None => is_copied = true,
-                },
-            }
-            while let Some(packet) = self.home.inbox.take()? {
-                self.heard_home(packet)?;
-            }
-            while let Some(packet) = self.peer.inbox.take()? {
-                self.heard_peer(packet)?;
-            }
-            if is_whole && is_copied && !self.peer.outbox.has_more() {
-                memory.retained.clear();
-            }
-            if self.turn == Turn::Passing && !self.inward.is_waiting() {
-                self.turn = Turn::Asked;
-                self.home.outbox.pen.ping();
+            if let Some(output) = self.step(task.as_mut()).await? {
+                return Ok(output);
             }
         }
     }
 
-    /// A retained message that was there before the bridge.
-    fn copy(&mut self, packet: &[u8]) {
-        if let Ok(Some(Packet::Publish(message))) = read(Version::V5, &mut BytesMut::from(packet))
-            && let Passing::On(message) = self.carry(Way::Out, message)
-            && message.retain
-        {
-            let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
-            self.outward.publish(message, home, peer);
-        }
+    /// Returns when the receiver of `way` has processed all that the bridge has taken for it so far.
+    pub(crate) async fn flush(&mut self, way: Way) -> Result<()> {
+        self.process().await?;
+        let last = self.receiver(way).0.last_number;
+        self.until(|relay| relay.receiver(way).0.has_finished(last))
+            .await?;
+        self.round_trip(way).await
     }
 
-    fn heard_home(&mut self, packet: Packet) -> Result<(), BridgeError> {
-        if self.turn == Turn::Asked && matches!(packet, Packet::Pong) {
-            self.turn = Turn::Ours;
-        }
-        let packet = self.prepare(Way::Out, packet);
-        let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
-        let is_known = hand_on(packet, (&mut self.outward, &mut self.inward), home, peer);
-        is_known.ok_or_else(|| self.home.inbox.malformed("unexpected response"))
-    }
-
-    fn heard_peer(&mut self, packet: Packet) -> Result<(), BridgeError> {
-        if self.turn == Turn::Peers && matches!(packet, Packet::Pong) {
-            self.turn = Turn::Passing;
-        }
-        let packet = self.prepare(Way::In, packet);
-        let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
-        let is_known = hand_on(packet, (&mut self.inward, &mut self.outward), peer, home);
-        is_known.ok_or_else(|| self.peer.inbox.malformed("unexpected response"))
-    }
-
-    fn prepare(&self, way: Way, packet: Packet) -> Passing {
-        match packet {
-            Packet::Publish(message) => self.carry(way, message),
-            packet => Passing::Other(packet),
-        }
-    }
-
-    /// The message as the other side gets it, if it does.
-    fn carry(&self, way: Way, mut message: Publish) -> Passing {
-        let topic = std::str::from_utf8(&message.topic).ok();
-        let Some((topic, retain)) = topic.and_then(|topic| self.bridge.topics.carry(way, topic)) else {
-            return Passing::Skipped(message);
+    /// Pings the receiver of `way`.
+    pub(crate) async fn round_trip(&mut self, way: Way) -> Result<()> {
+        let ping = if way == Way::In {
+            self.home.ping()
+        } else {
+            self.peer.ping()
         };
-        let properties = message.properties.get_or_insert_with(PublishProperties::default);
-        let mut passed = properties.user_properties.iter();
-        if passed.any(|(name, bridge)| name == VIA && *bridge == self.mark) {
-            return Passing::Skipped(message);
-        }
-        properties
-            .user_properties
-            .push((VIA.to_owned(), self.mark.clone()));
-        let is_forbidden = |topic: &mut String| way == Way::In && !self.bridge.topics.allows_response(topic);
-        properties.response_topic.take_if(is_forbidden);
-        properties.topic_alias = None;
-        properties.subscription_identifiers.clear();
-        message.topic = topic.into();
-        message.retain &= retain;
-        Passing::On(message)
+        self.until(|relay| relay.receiver(way).1.inbox.pongs >= ping)
+            .await
     }
 
-    /// Says goodbye on both sides.
-    async fn part(&mut self) {
-        let pen = &mut self.peer.outbox.pen;
-        if let Some(topic) = &self.bridge.config.state_topic {
-            pen.announce(topic, "0");
+    fn receiver(&self, way: Way) -> (&Flow, &Link) {
+        match way {
+            Way::In => (&self.inward, &self.home),
+            Way::Out => (&self.outward, &self.peer),
         }
-        pen.disconnect();
+    }
+
+    /// A flow, and the pens of its sender and its receiver.
+    pub(crate) fn flow(&mut self, way: Way) -> (&mut Flow, &mut Pen, &mut Pen) {
+        let (home, peer) = (&mut self.home.outbox.pen, &mut self.peer.outbox.pen);
+        match way {
+            Way::In => (&mut self.inward, peer, home),
+            Way::Out => (&mut self.outward, home, peer),
+        }
+    }
+
+    /// A full store may only empty through the peer's acknowledgements, so the bridge has to read on.
+    fn may_overflow(&self) -> bool {
+        self.inward.is_stalled && self.bridge.config.keeps_session() && self.outward.outstanding() > 0
+    }
+
+    pub(crate) fn reads_peer(&self) -> bool {
+        (!self.inward.is_full() || self.may_overflow())
+            && self.home.outbox.pen.out.len() < MAX_UNSENT_BYTES / 2
+    }
+
+    async fn step<T>(&mut self, task: Pin<&mut impl Future<Output = T>>) -> Result<Option<T>> {
+        let reads_peer = self.reads_peer();
+        let retry_at = self
+            .inward
+            .retry_at
+            .into_iter()
+            .chain(self.outward.retry_at)
+            .min();
+        let retry = async move {
+            match retry_at {
+                Some(at) => sleep_until(at.into()).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            read = self.home.inbox.fill() => read?,
+            read = self.peer.inbox.fill(), if reads_peer => read?,
+            sent = self.home.outbox.send(), if self.home.outbox.has_more() => sent?,
+            sent = self.peer.outbox.send(), if self.peer.outbox.has_more() => sent?,
+            _ = self.ticks.tick() => self.tick().await?,
+            () = retry => {}
+            output = task => return Ok(Some(output)),
+        }
+        self.process().await.map(|()| None)
+    }
+
+    async fn tick(&mut self) -> Result<()> {
+        let bridge = self.bridge;
+        if bridge.is_elsewhere().await {
+            return Err(BridgeError::Moved);
+        }
+        if self.has_overflowed && self.inward.outstanding() == 0 {
+            return Err(BridgeError::Overflow);
+        }
+        for (flow, counts, side) in [
+            (&self.inward, &bridge.status.inward, HOME),
+            (&self.outward, &bridge.status.outward, PEER),
+        ] {
+            if counts.set_stalled(flow.is_stalled) {
+                tracing::warn!(
+                    "bridge {}: {side} is refusing messages for now; they wait at their sender",
+                    bridge.config.name
+                );
+            }
+        }
+        if !self.reads_peer() {
+            self.peer.inbox.last_heard = Instant::now();
+        }
+        self.home.keep_alive()?;
+        self.peer.keep_alive()
+    }
+
+    /// Handles the packets that were read, and stores what must be durable before the next write.
+    async fn process(&mut self) -> Result<()> {
+        let now = Instant::now();
+        while let Some(packet) = self.home.inbox.take()? {
+            self.handle(Way::Out, packet, now)?;
+        }
+        while let Some(packet) = self.peer.inbox.take()? {
+            self.handle(Way::In, packet, now)?;
+        }
+        for way in [Way::In, Way::Out] {
+            let (flow, from, to) = self.flow(way);
+            flow.retry_at.take_if(|at| *at <= now);
+            flow.pump(from, to);
+            if !flow.rejected.is_empty() {
+                Box::pin(self.set_aside(way)).await?;
+            }
+        }
+        if self.memory.ledger.has_new_topics() {
+            Box::pin(self.save_new_topics()).await;
+        }
+        Ok(())
+    }
+
+    async fn set_aside(&mut self, way: Way) -> Result<()> {
+        let rejected = take(&mut self.flow(way).0.rejected);
+        let bridge = self.bridge;
+        for (item, _) in rejected.iter().filter(|(item, _)| item.message.retain) {
+            let local = if way == Way::In {
+                &item.message.topic
+            } else {
+                &item.source_topic
+            };
+            self.memory
+                .ledger
+                .refused(way, &String::from_utf8_lossy(local), &item.message.payload);
+        }
+        if let Some(store) = self.store {
+            let storing: Vec<_> = rejected
+                .iter()
+                .map(|(item, reason)| item.set_aside(store, reason))
+                .collect();
+            try_join_all(storing).await?;
+        }
+        for (item, reason) in rejected {
+            let counts = if way == Way::In {
+                &bridge.status.inward
+            } else {
+                &bridge.status.outward
+            };
+            if counts.undeliverable() && self.store.is_none() {
+                tracing::warn!(
+                    "bridge {}: discarding undeliverable messages, because streams are disabled: {reason}",
+                    bridge.config.name
+                );
+            }
+            let (flow, from, _) = self.flow(way);
+            flow.acknowledge(&item, from);
+        }
+        Ok(())
+    }
+
+    /// Handles a packet from the sender of `way`.
+    fn handle(&mut self, way: Way, packet: Packet, at: Instant) -> Result<()> {
+        match packet {
+            Packet::Publish(message) => self.forward(way, Item::new(message, at)),
+            Packet::Ack(ack) if ack.step == Step::Rel => {
+                let (flow, from, to) = self.flow(way);
+                flow.release(ack.id, from, to);
+            }
+            Packet::Ack(ack) => {
+                let (flow, from, to) = self.flow(way.opposite());
+                flow.answer(ack, from, to);
+            }
+            Packet::Subscribed(codes) if way == Way::In => self.subscribed(codes),
+            Packet::Unsubscribed if way == Way::In => self.memory.subscriptions.answered(),
+            Packet::Pong => {}
+            _ => {
+                return Err(self
+                    .receiver(way.opposite())
+                    .1
+                    .inbox
+                    .malformed("unexpected response"));
+            }
+        }
+        Ok(())
+    }
+
+    fn forward(&mut self, way: Way, mut item: Item) {
+        let (bridge, message) = (self.bridge, &mut item.message);
+        if way == Way::In && message.qos != QoS::AtMostOnce {
+            self.arrivals += 1;
+            self.has_overflowed |= self.inward.is_full() && self.may_overflow();
+            if self.has_overflowed {
+                return;
+            }
+        }
+        let source = message.topic.clone();
+        let source = std::str::from_utf8(&source).unwrap_or_default();
+        let Some((target, retain)) = bridge.topics.carry(way, source) else {
+            return self
+                .flow(way)
+                .0
+                .rejected
+                .push((item, "no mapping gives the message a permitted topic".into()));
+        };
+        let local = if way == Way::In { &*target } else { source };
+        message.retain &= retain && self.receiver(way).0.limits.retain;
+        if let Some(properties) = &mut message.properties {
+            properties
+                .response_topic
+                .take_if(|topic| way == Way::In && !bridge.topics.allows_response(topic));
+            properties.topic_alias = None;
+            properties.subscription_identifiers.clear();
+        }
+        let has_stamps =
+            way == Way::In || bridge.config.version == Version::V5 || message.properties.is_some();
+        let passed = if has_stamps {
+            self.via.stamp(way, local, message)
+        } else {
+            Passed::Never
+        };
+        let observed = match way == Way::In && message.retain {
+            true => self.memory.ledger.observe(source, local, &message.payload),
+            false => Observed::Live,
+        };
+        if observed == Observed::Redundant || (observed == Observed::Live && passed == Passed::Unchanged) {
+            let (flow, from, _) = self.flow(way);
+            return flow.acknowledge(&item, from);
+        }
+        if passed == Passed::Renamed {
+            return self
+                .flow(way)
+                .0
+                .rejected
+                .push((item, "the message is in a loop of bridges".into()));
+        }
+        if message.retain {
+            self.memory.ledger.passed(way, local, message);
+        }
+        let is_repairable = message.retain && way == Way::Out;
+        message.topic = target.into();
+        let (flow, from, to) = self.flow(way);
+        if !flow.publish(item, from, to) && is_repairable {
+            self.memory.ledger.repair(source);
+        }
+    }
+
+    /// Keeps what the next connection needs, and disconnects in order unless a connection has failed.
+    pub(crate) async fn close(mut self, error: Option<&BridgeError>) {
+        let is_outward = error.is_some_and(|error| error.may_be_refusal(PEER));
+        self.memory.has_suspect = (is_outward && self.outward.blame())
+            || (error.is_some_and(|error| error.may_be_refusal(HOME)) && self.inward.blame());
+        let is_filter =
+            (is_outward && !self.memory.has_suspect) || matches!(error, Some(BridgeError::Late(_)));
+        self.memory.subscriptions.interrupt(is_filter);
+        self.memory.ledger.interrupt(
+            self.outward
+                .unfinished()
+                .chain(self.inward.unfinished())
+                .map(|item| &item.message),
+        );
+        self.memory.suspects = (take(&mut self.outward.suspects), take(&mut self.inward.suspects));
+        self.bridge.status.inward.set_stalled(false);
+        self.bridge.status.outward.set_stalled(false);
+        if matches!(error, None | Some(BridgeError::Moved | BridgeError::Overflow)) {
+            self.announce("0");
+            self.peer.outbox.pen.disconnect();
+        }
         self.home.outbox.pen.disconnect();
-        // Who does not take them sees the connection end.
-        let _ = timeout(FAREWELL, self.peer.outbox.send_all()).await;
-        let _ = timeout(FAREWELL, self.home.outbox.send_all()).await;
+        // Acknowledgements that still get through save duplicates.
+        let sending = async { tokio::join!(self.peer.outbox.send_all(), self.home.outbox.send_all()) };
+        let _ = timeout(DISCONNECT_TIMEOUT, sending).await;
     }
-}
-
-/// What a side has sent.
-enum Passing {
-    On(Publish),
-    Skipped(Publish),
-    Other(Packet),
-}
-
-/// Handles what a side sends. `flows`: that of its messages, and that of those which it gets. `None`: it makes no sense now.
-fn hand_on(
-    passing: Passing,
-    (sending, getting): (&mut Flow, &mut Flow),
-    own: &mut Pen,
-    other: &mut Pen,
-) -> Option<()> {
-    match passing {
-        Passing::On(message) => sending.publish(message, own, other),
-        Passing::Skipped(message) => sending.skip(&message, own),
-        Passing::Other(Packet::Ack(ack)) if ack.step == Step::Rel => sending.release(ack.id, own, other),
-        Passing::Other(Packet::Ack(ack)) => getting.answer(ack, other, own),
-        Passing::Other(Packet::Pong) => {}
-        Passing::Other(_) => return None,
-    }
-    Some(())
 }

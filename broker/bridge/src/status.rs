@@ -1,7 +1,7 @@
 //! How a bridge is, for monitoring.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
@@ -12,6 +12,8 @@ pub(crate) struct Counts {
     messages: AtomicU64,
     dropped: AtomicU64,
     refused: AtomicU64,
+    undeliverable: AtomicU64,
+    is_stalled: AtomicBool,
 }
 
 impl Counts {
@@ -27,6 +29,16 @@ impl Counts {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns whether it is the first.
+    pub(crate) fn undeliverable(&self) -> bool {
+        self.undeliverable.fetch_add(1, Ordering::Relaxed) == 0
+    }
+
+    /// Returns whether a stall has begun.
+    pub(crate) fn set_stalled(&self, is_stalled: bool) -> bool {
+        !self.is_stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled
+    }
+
     pub(crate) fn now(&self) -> Messages {
         let [messages, dropped, refused] =
             [&self.messages, &self.dropped, &self.refused].map(|count| count.load(Ordering::Relaxed));
@@ -34,6 +46,8 @@ impl Counts {
             messages,
             dropped,
             refused,
+            undeliverable: self.undeliverable.load(Ordering::Relaxed),
+            stalled: self.is_stalled.load(Ordering::Relaxed),
         }
     }
 }
@@ -43,10 +57,21 @@ impl Counts {
 pub struct Messages {
     /// Handed to the side that gets them.
     pub messages: u64,
-    /// Too long for that side, or of QoS 0 while too much waited for it.
+    /// Too long for that side, expired, or of QoS 0 while too much waited for it.
     pub dropped: u64,
     /// That side has answered that it does not take them.
     pub refused: u64,
+    /// Set aside, for whatever reason.
+    pub undeliverable: u64,
+    /// That side is full, and messages wait at their sender.
+    pub stalled: bool,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct RefusedFilter {
+    filter: String,
+    by: &'static str,
+    reason: String,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -75,6 +100,8 @@ pub(crate) struct Now {
 #[derive(Debug, Default)]
 pub(crate) struct Status {
     now: Mutex<Now>,
+    refusals: Mutex<Vec<RefusedFilter>>,
+    has_failed_to_save: AtomicBool,
     pub(crate) connections: AtomicU64,
     pub(crate) failures: AtomicU64,
     /// From the peer to here, and from here to the peer.
@@ -96,9 +123,37 @@ impl Status {
         });
     }
 
-    pub(crate) fn connected(&self) {
-        self.connections.fetch_add(1, Ordering::Relaxed);
+    /// Returns whether it is this node's first connection.
+    pub(crate) fn connected(&self) -> bool {
+        let earlier = self.connections.fetch_add(1, Ordering::Relaxed);
         self.change(State::Connected, |now| now.error = None);
+        earlier == 0
+    }
+
+    pub(crate) fn refusals(&self) -> MutexGuard<'_, Vec<RefusedFilter>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn clear_refusals(&self) {
+        self.refusals().clear();
+    }
+
+    /// Returns whether the filter was not refused before.
+    pub(crate) fn set_refusal(&self, by: &'static str, filter: &str, reason: Option<String>) -> bool {
+        let mut refusals = self.refusals();
+        let earlier = refusals
+            .extract_if(.., |known| known.by == by && known.filter == filter)
+            .count();
+        refusals.extend(reason.map(|reason| RefusedFilter {
+            filter: filter.to_owned(),
+            by,
+            reason,
+        }));
+        earlier == 0
+    }
+
+    pub(crate) fn is_first_save_failure(&self) -> bool {
+        !self.has_failed_to_save.swap(true, Ordering::Relaxed)
     }
 
     /// There is no connection. Returns whether the reason is news.

@@ -2,6 +2,8 @@
 
 use crate::config::{Direction, TopicConfig};
 
+pub(crate) const SHARE: &str = "$share/";
+
 /// One of the two ways over a bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
@@ -11,29 +13,124 @@ pub(crate) enum Way {
     Out,
 }
 
+impl Way {
+    pub(crate) fn opposite(self) -> Self {
+        if self == Self::In { Self::Out } else { Self::In }
+    }
+}
+
+/// A mapping in one direction.
+#[derive(Clone, Debug)]
+struct Rule {
+    way: Way,
+    /// `$share/GROUP/`, or empty. It is part of the subscription, but of no topic.
+    share: String,
+    topic: TopicConfig,
+}
+
+impl Rule {
+    fn new(way: Way, config: &TopicConfig) -> Self {
+        let mut topic = config.clone();
+        let [filter, local, remote] = [
+            &mut topic.filter,
+            &mut topic.local_prefix,
+            &mut topic.remote_prefix,
+        ]
+        .map(take_share);
+        let share = match way {
+            Way::In => filter.or(remote),
+            Way::Out => filter.filter(|_| config.direction == Direction::Out).or(local),
+        };
+        Self {
+            way,
+            share: share.unwrap_or_default(),
+            topic,
+        }
+    }
+
+    fn subscription(&self) -> String {
+        format!(
+            "{}{}{}",
+            self.share,
+            prefixes(&self.topic, self.way).0,
+            self.topic.filter
+        )
+    }
+
+    /// Shared subscriptions get no retained messages, and only some of the changes.
+    fn is_reconciled(&self) -> bool {
+        self.topic.retain && self.share.is_empty()
+    }
+}
+
+fn take_share(text: &mut String) -> Option<String> {
+    let group = text.strip_prefix(SHARE)?.find('/')?;
+    Some(text.drain(..=SHARE.len() + group).collect())
+}
+
 /// All topics of a bridge. The first that matches a message counts.
 #[derive(Clone, Debug)]
-pub(crate) struct Topics(Vec<TopicConfig>);
+pub(crate) struct Topics(Vec<Rule>);
 
 impl Topics {
     pub(crate) fn new(topics: &[TopicConfig]) -> Self {
-        Self(topics.to_vec())
+        let rules = topics.iter().flat_map(|topic| {
+            let ways: &[Way] = match topic.direction {
+                Direction::Both => &[Way::In, Way::Out],
+                Direction::In => &[Way::In],
+                Direction::Out => &[Way::Out],
+            };
+            ways.iter().map(move |way| Rule::new(*way, topic))
+        });
+        Self(rules.collect())
     }
 
-    fn of(&self, way: Way) -> impl Iterator<Item = &TopicConfig> {
-        let goes = move |topic: &&TopicConfig| match topic.direction {
-            Direction::Both => true,
-            Direction::In => way == Way::In,
-            Direction::Out => way == Way::Out,
-        };
-        self.0.iter().filter(goes)
+    fn of(&self, way: Way) -> impl Iterator<Item = &Rule> {
+        self.0.iter().filter(move |rule| rule.way == way)
+    }
+
+    /// Whether the retained values of this subscription at the peer are reconciled.
+    pub(crate) fn mirrors(&self, filter: &str) -> bool {
+        self.of(Way::In)
+            .any(|rule| rule.is_reconciled() && rule.subscription() == filter)
+    }
+
+    /// The local filters whose retained values are reconciled.
+    pub(crate) fn retained_filters(&self) -> Vec<String> {
+        let rules = self.0.iter().filter(|rule| rule.is_reconciled());
+        let filters = rules.map(|Rule { topic, .. }| format!("{}{}", topic.local_prefix, topic.filter));
+        let mut filters: Vec<_> = filters
+            .map(|filter| if is_filter(&filter) { filter } else { "#".into() })
+            .collect();
+        filters.sort();
+        filters.dedup();
+        filters
+    }
+
+    /// The remote topic that gets the retained value of a local one.
+    pub(crate) fn retained_target(&self, local: &str) -> Option<String> {
+        let (target, rule) = self.find(Way::Out, local)?;
+        rule.is_reconciled().then_some(target)
+    }
+
+    /// The remote topic that a local one gets its retained value from, and the QoS.
+    pub(crate) fn retained_source(&self, local: &str) -> Option<(String, u8)> {
+        self.of(Way::In).find_map(|Rule { topic, .. }| {
+            let source = format!(
+                "{}{}",
+                topic.remote_prefix,
+                local.strip_prefix(&topic.local_prefix)?
+            );
+            let (carried, rule) = self.find(Way::In, &source)?;
+            (carried == local && rule.is_reconciled()).then_some((source, rule.topic.qos))
+        })
     }
 
     /// What has to be subscribed where messages come from, each filter once, with its QoS.
     pub(crate) fn filters(&self, way: Way) -> Vec<(String, u8)> {
         let mut filters: Vec<(String, u8)> = Vec::new();
-        for topic in self.of(way) {
-            let filter = format!("{}{}", prefixes(topic, way).0, topic.filter);
+        for rule in self.of(way) {
+            let (filter, topic) = (rule.subscription(), &rule.topic);
             match filters.iter_mut().find(|(known, _)| *known == filter) {
                 Some((_, qos)) => *qos = topic.qos.max(*qos),
                 None => filters.push((filter, topic.qos)),
@@ -44,20 +141,28 @@ impl Topics {
 
     /// The topic of a message on the other side, and whether it may be retained there. `None`: it is not for there.
     pub(crate) fn carry(&self, way: Way, topic: &str) -> Option<(String, bool)> {
-        self.of(way).find_map(|rule| {
+        self.find(way, topic)
+            .map(|(carried, rule)| (carried, rule.topic.retain))
+    }
+
+    fn find(&self, way: Way, topic: &str) -> Option<(String, &Rule)> {
+        if topic.is_empty() || topic.contains(['+', '#', '\0']) {
+            return None;
+        }
+        self.of(way).find_map(|found @ Rule { topic: rule, .. }| {
             let (from, to) = prefixes(rule, way);
             let rest = topic.strip_prefix(from)?;
             // The filter's wildcards do not match a `$` that begins the whole topic.
             let is_hidden = from.is_empty() && rest.starts_with('$') && rule.filter.starts_with(['+', '#']);
             let carried = (!is_hidden && matches(rest, &rule.filter)).then(|| format!("{to}{rest}"))?;
             let is_allowed = way == Way::Out || !carried.starts_with('$') || names_literally(rule, &carried);
-            (is_allowed && !carried.is_empty()).then_some((carried, rule.retain))
+            (is_allowed && !carried.is_empty()).then_some((carried, found))
         })
     }
 
     /// Whether the peer may ask local clients to respond on this topic.
     pub(crate) fn allows_response(&self, topic: &str) -> bool {
-        !topic.starts_with('$') || self.0.iter().any(|rule| names_literally(rule, topic))
+        !topic.starts_with('$') || self.0.iter().any(|rule| names_literally(&rule.topic, topic))
     }
 }
 
@@ -75,7 +180,7 @@ fn prefixes(topic: &TopicConfig, way: Way) -> (&str, &str) {
     }
 }
 
-fn matches(topic: &str, filter: &str) -> bool {
+pub(crate) fn matches(topic: &str, filter: &str) -> bool {
     let mut levels = topic.split('/');
     for wanted in filter.split('/') {
         match (wanted, levels.next()) {
@@ -128,6 +233,27 @@ mod tests {
         assert_eq!(carried(Way::Out, "here/a/b").as_deref(), Some("there/a/b"));
         assert_eq!(carried(Way::In, "there/a").as_deref(), Some("here/a"));
         assert_eq!(carried(Way::In, "here/a"), None);
+    }
+
+    #[test]
+    fn a_share_is_part_of_the_subscription_only() {
+        for (filter, remote) in [("$share/g/jobs/#", "far/"), ("jobs/#", "$share/g/far/")] {
+            let topics = topics(Direction::Both, filter, ("", remote));
+            assert_eq!(topics.filters(Way::In)[0].0, "$share/g/far/jobs/#");
+            assert_eq!(topics.filters(Way::Out)[0].0, "jobs/#");
+            assert_eq!(topics.carry(Way::In, "far/jobs/1").unwrap().0, "jobs/1");
+            assert_eq!(topics.retained_source("jobs/1"), None);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_two_way_mapping_is_its_own_inverse(local in "([ab]/){0,2}", remote in "([ab]/){0,2}", rest in "[ab/]{1,6}") {
+            let topics = topics(Direction::Both, "#", (&local, &remote));
+            let (here, there) = (format!("{local}{rest}"), format!("{remote}{rest}"));
+            assert_eq!(topics.retained_target(&here).as_ref(), Some(&there));
+            assert_eq!(topics.retained_source(&here), Some((there, 1)));
+        }
     }
 
     #[test]

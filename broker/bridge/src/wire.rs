@@ -1,7 +1,7 @@
 //! Packets as they come, whichever version the other side speaks. rumqttc reads them.
 
-use bytes::BytesMut;
-use rumqttc::mqttbytes::{self as v3, v4};
+use bytes::{Buf as _, BytesMut};
+use rumqttc::mqttbytes::v4;
 use rumqttc::v5::mqttbytes::{Error, QoS, v5};
 
 pub(crate) use rumqttc::v5::mqttbytes::v5::Publish;
@@ -16,15 +16,15 @@ pub(crate) const MAX_PACKET_BYTES: usize = 268_435_460;
 pub(crate) enum Packet {
     Welcome(Welcome),
     /// No connection, with the reason.
-    Refused(String),
+    Refused(u8, String),
     Publish(Publish),
     Ack(Ack),
-    /// Which filters were taken.
-    Subscribed(Vec<bool>),
+    /// The reason code of each filter.
+    Subscribed(Vec<u8>),
     Unsubscribed,
     Pong,
     /// The connection ends, with the reason.
-    Bye(String),
+    Bye(Option<u8>, String),
 }
 
 /// What the other side takes.
@@ -61,7 +61,7 @@ impl Default for Limits {
 pub(crate) struct Ack {
     pub(crate) step: Step,
     pub(crate) id: u16,
-    pub(crate) is_refused: bool,
+    pub(crate) code: u8,
 }
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP.
@@ -78,44 +78,113 @@ impl Step {
         Ack {
             step: self,
             id,
-            is_refused: false,
+            code: 0,
         }
     }
 }
 
 /// Takes the next packet out of what has come; `None`: it is not whole yet.
 pub(crate) fn read(version: Version, input: &mut BytesMut) -> Result<Option<Packet>, String> {
-    let before = input.len();
-    if let (Version::V5, [0xE0, 1, code, ..]) = (version, &input[..]) {
-        // DISCONNECT with nothing behind its code, which rumqttc takes for cut off.
-        let reason = v5::DisconnectReasonCode::try_from(*code);
-        let why = reason.map_or_else(|_| format!("code {code}"), |code| words(&code, None));
-        return Ok(Some(Packet::Bye(why)));
-    }
-    let packet = match version {
-        Version::V5 => match v5::Packet::read(input, Some(MAX_PACKET_BYTES as u32)) {
-            Ok(packet) => of_v5(packet),
-            Err(Error::InsufficientBytes(_)) if input.len() == before => return Ok(None),
-            Err(Error::InsufficientBytes(_)) => {
-                return Err("truncated packet; check that the peer supports MQTT 5".into());
-            }
-            // DISCONNECT without a code.
-            Err(Error::PayloadRequired) => Some(Packet::Bye("disconnected".into())),
-            Err(error) => return Err(error.to_string()),
-        },
-        Version::V3_1_1 => match v4::Packet::read(input, MAX_PACKET_BYTES) {
-            Ok(packet) => of_v3(packet),
-            Err(v3::Error::InsufficientBytes(_)) if input.len() == before => return Ok(None),
-            Err(error) => return Err(error.to_string()),
-        },
+    let Some((length, body)) = varint(input.get(1..).unwrap_or_default())? else {
+        return Ok(None);
     };
-    packet
-        .map(Some)
-        .ok_or_else(|| "packet type is not valid from a server".into())
+    let (first, size) = (input[0], input.len() - body.len() + length);
+    let Some(body) = body.get(..length) else {
+        return Ok(None);
+    };
+    if let Some(packet) = response(version, first >> 4, body) {
+        input.advance(size);
+        return Ok(Some(packet));
+    }
+    let codes = (body.first().copied(), body.get(1).copied().unwrap_or_default());
+    let unreadable = unreadable(first, body);
+    let mut frame = input.split_to(size);
+    let packet = match version {
+        Version::V5 => v5::Packet::read(&mut frame, None)
+            .map(|packet| of_v5(packet, codes))
+            .map_err(|error| match error {
+                Error::InsufficientBytes(_) => "truncated packet; check that the peer supports MQTT 5".into(),
+                error => error.to_string(),
+            }),
+        Version::V3_1_1 => v4::Packet::read(&mut frame, MAX_PACKET_BYTES)
+            .map(|packet| of_v3(packet, codes.1))
+            .map_err(|error| error.to_string()),
+    };
+    match packet {
+        Ok(None) => Err("packet type is not valid from a server".into()),
+        Err(_) if unreadable.is_some() => Ok(unreadable),
+        packet => packet,
+    }
 }
 
-fn of_v5(packet: v5::Packet) -> Option<Packet> {
-    let ack = |step: Step, id, is_refused| Packet::Ack(Ack { step, id, is_refused });
+/// A variable byte integer and what follows it; `None` if it is incomplete.
+fn varint(bytes: &[u8]) -> Result<Option<(usize, &[u8])>, String> {
+    match bytes.iter().take(4).position(|byte| byte & 0x80 == 0) {
+        Some(last) => {
+            let (digits, rest) = bytes.split_at(last + 1);
+            Ok(Some((
+                digits
+                    .iter()
+                    .rfold(0, |value, digit| value << 7 | usize::from(digit & 0x7F)),
+                rest,
+            )))
+        }
+        None if bytes.len() < 4 => Ok(None),
+        None => Err("malformed length".into()),
+    }
+}
+
+/// The packets that rumqttc reads too strictly: brokers send reason codes that the specification does not list for them.
+fn response(version: Version, kind: u8, body: &[u8]) -> Option<Packet> {
+    Some(match (kind, body) {
+        (2, [_, code @ 0x80..=0xFF, ..]) if version == Version::V3_1_1 => {
+            Packet::Refused(*code, code_name(*code))
+        }
+        (4..=7, [high, low, rest @ ..]) => Packet::Ack(Ack {
+            step: [Step::Ack, Step::Rec, Step::Rel, Step::Comp][usize::from(kind - 4)],
+            id: u16::from_be_bytes([*high, *low]),
+            code: rest.first().copied().unwrap_or_default(),
+        }),
+        (9, [_, _, codes @ ..]) if version == Version::V3_1_1 => Packet::Subscribed(codes.to_vec()),
+        (9, [_, _, rest @ ..]) => {
+            let (properties, rest) = varint(rest).ok()??;
+            Packet::Subscribed(rest.get(properties..)?.to_vec())
+        }
+        (11, _) => Packet::Unsubscribed,
+        (14, []) => Packet::Bye(None, "disconnected".into()),
+        (14, [code]) => Packet::Bye(Some(*code), code_name(*code)),
+        _ => return None,
+    })
+}
+
+/// Stands in for a PUBLISH if it does not parse. It has no topic, so it is counted as undeliverable instead of being resent forever.
+fn unreadable(first: u8, mut body: &[u8]) -> Option<Packet> {
+    let topic_bytes = body.try_get_u16().ok().filter(|_| first >> 4 == 3)?;
+    let qos = qos(first >> 1 & 3);
+    let pkid = if qos == QoS::AtMostOnce {
+        0
+    } else {
+        body.get(usize::from(topic_bytes)..)?.try_get_u16().ok()?
+    };
+    Some(Packet::Publish(Publish {
+        qos,
+        pkid,
+        ..Publish::default()
+    }))
+}
+
+pub(crate) fn code_name(code: u8) -> String {
+    v5::DisconnectReasonCode::try_from(code)
+        .map_or_else(|_| format!("code {code}"), |code| words(&code, None))
+}
+
+/// Length and checksum; 0 only for no bytes. It is stored.
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    (bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes))
+}
+
+/// `codes`: the first two bytes of the body, where DISCONNECT and CONNACK have their reason codes.
+fn of_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
     Some(match packet {
         v5::Packet::ConnAck(ack) if ack.code == v5::ConnectReturnCode::Success => {
             let said = ack.properties.as_ref();
@@ -141,34 +210,13 @@ fn of_v5(packet: v5::Packet) -> Option<Packet> {
         }
         v5::Packet::ConnAck(ack) => {
             let reason = ack.properties.and_then(|said| said.reason_string);
-            Packet::Refused(words(&ack.code, reason))
+            Packet::Refused(codes.1, words(&ack.code, reason))
         }
         v5::Packet::Publish(publish) => Packet::Publish(publish),
-        v5::Packet::PubAck(packet) => {
-            let is_taken = matches!(
-                packet.reason,
-                v5::PubAckReason::Success | v5::PubAckReason::NoMatchingSubscribers
-            );
-            ack(Step::Ack, packet.pkid, !is_taken)
-        }
-        v5::Packet::PubRec(packet) => {
-            let is_taken = matches!(
-                packet.reason,
-                v5::PubRecReason::Success | v5::PubRecReason::NoMatchingSubscribers
-            );
-            ack(Step::Rec, packet.pkid, !is_taken)
-        }
-        v5::Packet::PubRel(packet) => ack(Step::Rel, packet.pkid, false),
-        v5::Packet::PubComp(packet) => ack(Step::Comp, packet.pkid, false),
-        v5::Packet::SubAck(ack) => {
-            let is_taken = |code: &_| matches!(code, v5::SubscribeReasonCode::Success(_));
-            Packet::Subscribed(ack.return_codes.iter().map(is_taken).collect())
-        }
-        v5::Packet::UnsubAck(_) => Packet::Unsubscribed,
         v5::Packet::PingResp(_) => Packet::Pong,
         v5::Packet::Disconnect(bye) => {
             let reason = bye.properties.and_then(|said| said.reason_string);
-            Packet::Bye(words(&bye.reason_code, reason))
+            Packet::Bye(codes.0, words(&bye.reason_code, reason))
         }
         _ => return None,
     })
@@ -190,14 +238,14 @@ fn words(code: &impl std::fmt::Debug, reason: Option<String>) -> String {
     }
 }
 
-fn of_v3(packet: v4::Packet) -> Option<Packet> {
+fn of_v3(packet: v4::Packet, code: u8) -> Option<Packet> {
     Some(match packet {
         v4::Packet::ConnAck(ack) if ack.code == v4::ConnectReturnCode::Success => Packet::Welcome(Welcome {
             session_present: ack.session_present,
             limits: Limits::default(),
             keep_alive_s: None,
         }),
-        v4::Packet::ConnAck(ack) => Packet::Refused(words(&ack.code, None)),
+        v4::Packet::ConnAck(ack) => Packet::Refused(code, words(&ack.code, None)),
         v4::Packet::Publish(publish) => Packet::Publish(Publish {
             dup: publish.dup,
             qos: qos(publish.qos as u8),
@@ -207,15 +255,6 @@ fn of_v3(packet: v4::Packet) -> Option<Packet> {
             payload: publish.payload,
             properties: None,
         }),
-        v4::Packet::PubAck(packet) => Packet::Ack(Step::Ack.of(packet.pkid)),
-        v4::Packet::PubRec(packet) => Packet::Ack(Step::Rec.of(packet.pkid)),
-        v4::Packet::PubRel(packet) => Packet::Ack(Step::Rel.of(packet.pkid)),
-        v4::Packet::PubComp(packet) => Packet::Ack(Step::Comp.of(packet.pkid)),
-        v4::Packet::SubAck(ack) => {
-            let is_taken = |code: &_| matches!(code, v4::SubscribeReasonCode::Success(_));
-            Packet::Subscribed(ack.return_codes.iter().map(is_taken).collect())
-        }
-        v4::Packet::UnsubAck(_) => Packet::Unsubscribed,
         v4::Packet::PingResp => Packet::Pong,
         _ => return None,
     })
@@ -260,12 +299,23 @@ mod tests {
         ] {
             let packet = read(Version::V5, &mut BytesMut::from(bytes));
             assert!(
-                matches!(&packet, Ok(Some(Packet::Bye(why))) if why == expected),
+                matches!(&packet, Ok(Some(Packet::Bye(_, why))) if why == expected),
                 "{packet:?}"
             );
         }
         let cut = read(Version::V5, &mut BytesMut::from(&[0xE0, 1][..]));
         assert!(matches!(cut, Ok(None)));
+    }
+
+    #[test]
+    fn a_publish_that_does_not_parse_keeps_its_id() {
+        let packet = read(
+            Version::V3_1_1,
+            &mut BytesMut::from(&[0x32, 5, 0, 1, 0xFF, 0, 7][..]),
+        );
+        assert!(
+            matches!(packet, Ok(Some(Packet::Publish(message))) if message.pkid == 7 && message.topic.is_empty())
+        );
     }
 
     #[test]

@@ -138,6 +138,12 @@ pub struct Bridge {
 pub enum BridgeVerb {
     /// List MQTT bridges with their node and backlog. Requires a system account user
     Ls,
+    /// Print the `connection` blocks of Mosquitto configuration files as a `bridges` section
+    Convert {
+        /// A mosquitto.conf, and the files of its include_dir
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
 }
 
 /// `mainstem stream`.

@@ -1,15 +1,16 @@
 //! `mainstem bridge`.
 
+pub(crate) mod convert;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
-use super::args::BridgeVerb;
 use super::{Server, print};
 
 impl Server {
-    pub(super) async fn bridge(&self, BridgeVerb::Ls: &BridgeVerb) -> Result<()> {
+    pub(super) async fn list_bridges(&self) -> Result<()> {
         let answers = self.ask_all("$SYS.REQ.SERVER.PING.BRIDGEZ").await;
         let answers = answers.context("/bridgez on the monitoring port shows bridges as well")?;
         let bridges = gather(&answers);
@@ -40,7 +41,24 @@ fn gather(answers: &[Value]) -> Vec<Value> {
     known.into_values().collect()
 }
 
+/// Why the bridge is disconnected, or else what does not pass.
+fn problems(bridge: &Value) -> String {
+    let stalled = ["in", "out"]
+        .into_iter()
+        .filter(|way| bridge[way]["stalled"] == true);
+    let refused = bridge["refused_filters"].as_array().into_iter().flatten();
+    let problems: Vec<_> = stalled
+        .map(|way| format!("{way}: the receiver is full"))
+        .chain(refused.map(|refusal| format!("filter {} refused", refusal["filter"])))
+        .collect();
+    match bridge["error"].is_null() && !problems.is_empty() {
+        true => problems.join("; "),
+        false => print::text(&bridge["error"]),
+    }
+}
+
 fn show(bridges: &[Value]) -> Result<()> {
+    let undeliverable = |counts: &Value| counts["undeliverable"].as_u64().unwrap_or_default();
     let row = |bridge: &Value| {
         vec![
             print::text(&bridge["name"]),
@@ -50,10 +68,21 @@ fn show(bridges: &[Value]) -> Result<()> {
             print::text(&bridge["waiting"]),
             print::text(&bridge["in"]["messages"]),
             print::text(&bridge["out"]["messages"]),
-            print::text(&bridge["error"]),
+            (undeliverable(&bridge["in"]) + undeliverable(&bridge["out"])).to_string(),
+            problems(bridge),
         ]
     };
-    let titles = ["NAME", "PEER", "STATE", "NODE", "WAITING", "IN", "OUT", "ERROR"];
+    let titles = [
+        "NAME",
+        "PEER",
+        "STATE",
+        "NODE",
+        "WAITING",
+        "IN",
+        "OUT",
+        "UNDELIVERABLE",
+        "ERROR",
+    ];
     print::table(
         &mut std::io::stdout().lock(),
         &titles,

@@ -5,8 +5,14 @@ mod cluster;
 #[allow(dead_code)] // it has more than these tests use
 #[path = "../common/mod.rs"]
 mod common;
+mod compatibility;
+mod convert;
+mod delivery;
 mod login;
 mod loops;
 mod passing;
 mod peer;
+mod proxy;
 mod reload;
+mod retained;
+mod tls;

@@ -1,15 +1,18 @@
 //! What bridges connect: mosquitto, and brokers of ours.
 
+use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::free_base;
-use mainstem_tests::mqtt::{Broker, Login, Wire};
+use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 use mainstem_tests::server::{Launch, PATIENCE, Server, Signal};
 use mainstem_tests::watch;
 use serde_json::Value;
+
+use crate::proxy::Proxy;
 
 /// A mosquitto that stays at its port.
 pub struct Mosquitto {
@@ -98,4 +101,77 @@ pub async fn subscriber(address: SocketAddr, filter: &str) -> Result<Wire> {
     let mut wire = Login::v5(&format!("sub-{filter}")).connect(address).await?;
     wire.subscribe(filter, 2).await?;
     Ok(wire)
+}
+
+/// Publishes from a client of its own, and returns when the broker has processed the messages.
+pub async fn send(address: SocketAddr, messages: impl IntoIterator<Item = Publish>) -> Result<()> {
+    let mut wire = Login::v5("sender").connect(address).await?;
+    for message in messages {
+        ensure!(
+            wire.publish(&message).await? < 0x80,
+            "{} was refused",
+            message.topic
+        );
+    }
+    wire.round_trip().await.map(drop)
+}
+
+/// Checks that a message on this topic gets from one broker to the other.
+pub async fn passes(from: SocketAddr, topic: &str, to: SocketAddr) -> Result<()> {
+    let mut reader = subscriber(to, topic).await?;
+    send(from, [Publish::new(topic, "probe").qos(1)]).await?;
+    reader.take_until("probe").await.map(drop)
+}
+
+pub async fn retained(address: SocketAddr, filter: &str) -> Result<BTreeMap<String, String>> {
+    let mut wire = Login::v5("retained").connect(address).await?;
+    wire.subscribe(filter, 0).await?;
+    let messages = wire
+        .round_trip()
+        .await?
+        .into_iter()
+        .filter(|message| message.retain);
+    Ok(messages
+        .map(|message| (message.topic.clone(), message.said().to_owned()))
+        .collect())
+}
+
+/// Waits until the first bridge's status has this value at a JSON pointer.
+pub async fn until_status(broker: &Broker, pointer: &str, value: impl Into<Value>) -> Result<()> {
+    let value = value.into();
+    let seen = watch::until(&broker.server, "/bridgez", |seen| {
+        seen["bridges"][0].pointer(pointer) == Some(&value)
+    })
+    .await;
+    seen.map(drop).with_context(|| broker.server.log())
+}
+
+/// A broker that is bridged to mosquitto through a proxy.
+pub struct Pair {
+    pub broker: Broker,
+    pub proxy: Proxy,
+    pub mosquitto: Mosquitto,
+}
+
+impl Pair {
+    pub async fn start(keys: &str, topics: &str) -> Result<Self> {
+        Self::with_peer("", keys, topics).await
+    }
+
+    pub async fn with_peer(lines: &str, keys: &str, topics: &str) -> Result<Self> {
+        let mosquitto =
+            Mosquitto::start_with(&format!("allow_anonymous true\nset_tcp_nodelay true\n{lines}"))?;
+        let proxy = Proxy::start(mosquitto.address())?;
+        let broker = start_connected(&bridge(proxy.address, keys, topics)).await?;
+        Ok(Self {
+            broker,
+            proxy,
+            mosquitto,
+        })
+    }
+
+    /// The local and the remote address.
+    pub fn sides(&self) -> Result<[SocketAddr; 2]> {
+        Ok([self.broker.address()?, self.mosquitto.address()])
+    }
 }

@@ -1,0 +1,79 @@
+//! A message on its way over the bridge.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use front_mqtt::{BridgeStore, Property, StoreError};
+use rumqttc::v5::mqttbytes::QoS;
+
+use crate::wire::Publish;
+
+pub(crate) struct Item {
+    /// As the receiver gets it.
+    pub(crate) message: Publish,
+    pub(crate) source_topic: Bytes,
+    /// Decides which acknowledgement the sender expects. The bridge's own messages have QoS 0 here, and no packet ID yet.
+    pub(super) source_qos: QoS,
+    received: Instant,
+    /// Its position in the flow.
+    pub(super) number: u64,
+    pub(super) refusals: u32,
+}
+
+impl Item {
+    pub(crate) fn new(message: Publish, received: Instant) -> Self {
+        Self {
+            source_topic: message.topic.clone(),
+            source_qos: message.qos,
+            message,
+            received,
+            number: 0,
+            refusals: 0,
+        }
+    }
+
+    /// A retained value that the bridge sets by itself. It goes at QoS 1, so that a refusal is noticed.
+    pub(crate) fn repair(message: Publish, topic: String) -> Self {
+        let mut item = Self::new(message, Instant::now());
+        (item.message.topic, item.message.qos, item.message.retain) = (topic.into(), QoS::AtLeastOnce, true);
+        item
+    }
+
+    pub(super) fn retains(&self, topic: &Bytes) -> bool {
+        self.message.retain && self.message.topic == *topic
+    }
+
+    /// The packet to send now; `None` if the message has expired while it waited.
+    pub(super) fn packet(&self) -> Option<Publish> {
+        let mut message = self.message.clone();
+        if let Some(left) = message
+            .properties
+            .as_mut()
+            .and_then(|all| all.message_expiry_interval.as_mut())
+            && let waited @ 1.. = self.received.elapsed().as_secs()
+        {
+            *left = left
+                .checked_sub(waited.try_into().ok()?)
+                .filter(|left| *left > 0)?;
+        }
+        Some(message)
+    }
+
+    pub(crate) async fn set_aside(&self, store: &BridgeStore, reason: &str) -> Result<(), StoreError> {
+        let mut properties = Vec::new();
+        if let Some(all) = &self.message.properties {
+            properties.extend(all.content_type.as_deref().map(Property::ContentType));
+            properties.extend(all.response_topic.as_deref().map(Property::ResponseTopic));
+            properties.extend(all.correlation_data.as_deref().map(Property::CorrelationData));
+            properties.extend(
+                all.user_properties
+                    .iter()
+                    .map(|(name, value)| Property::User(name, value)),
+            );
+        }
+        let topic = String::from_utf8_lossy(&self.source_topic);
+        store
+            .set_aside(reason, &topic, properties, &self.message.payload)
+            .await
+    }
+}

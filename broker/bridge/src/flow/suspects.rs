@@ -1,0 +1,124 @@
+//! Finding the message that makes a broker close the connection, which is the only refusal that MQTT 3.1.1 has.
+//!
+//! Each close scores against the unanswered messages. Those that score repeatedly are sent alone, and only one that was alone can
+//! be convicted. A late close scores little, because a failing network or a full broker looks like that.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::wire::{Publish, digest};
+
+const PROMPT: Duration = Duration::from_millis(900);
+const PROMPT_SCORE: u8 = 4;
+const ISOLATED: u8 = 2 * PROMPT_SCORE;
+/// The initial score of a message that resembles the last one convicted.
+const SIMILAR: u8 = 3 * PROMPT_SCORE;
+const CONVICTED: u8 = 5 * PROMPT_SCORE;
+/// How long a conclusion about the peer holds before it is tested again.
+pub(crate) const RETEST: Duration = Duration::from_secs(3_600);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Send,
+    SendAlone,
+    /// The last attempt: the receiver may have no retained messages.
+    SendAloneUnretained,
+    SetAside,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Suspects {
+    scores: HashMap<(u64, u64), u8>,
+    bad_topic: Option<Bytes>,
+    bad_size: Option<usize>,
+    refused_retain: Option<Instant>,
+    has_taken_retained: bool,
+}
+
+impl Suspects {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.scores.is_empty()
+    }
+
+    pub(crate) fn refuses_retain(&self) -> bool {
+        self.refused_retain.is_some_and(|at| at.elapsed() < RETEST)
+    }
+
+    fn score(&self, message: &Publish) -> u8 {
+        let is_similar = self.bad_topic.as_ref() == Some(&message.topic)
+            || self.bad_size.is_some_and(|size| message.payload.len() >= size);
+        let own = if self.is_empty() {
+            None
+        } else {
+            self.scores.get(&key(message))
+        };
+        own.copied()
+            .unwrap_or(0)
+            .max(if is_similar { SIMILAR } else { 0 })
+    }
+
+    pub(crate) fn verdict(&self, message: &Publish) -> Verdict {
+        match self.score(message) {
+            score if score < ISOLATED => Verdict::Send,
+            score if score < CONVICTED => Verdict::SendAlone,
+            score if message.retain && !self.has_taken_retained && score < CONVICTED + PROMPT_SCORE => {
+                Verdict::SendAloneUnretained
+            }
+            _ => Verdict::SetAside,
+        }
+    }
+
+    /// The receiver answered a message. Returns whether that took removing its retain flag.
+    pub(crate) fn acquit(&mut self, message: &Publish) -> bool {
+        let was_unretained = self.verdict(message) == Verdict::SendAloneUnretained;
+        if was_unretained {
+            tracing::warn!(
+                "a bridge's peer closes the connection on retained messages; sending them without the retain flag"
+            );
+            self.refused_retain = Some(Instant::now());
+        }
+        self.has_taken_retained |= message.retain && self.refused_retain.is_none();
+        self.bad_topic.take_if(|topic| *topic == message.topic);
+        self.bad_size.take_if(|size| message.payload.len() >= *size);
+        if !self.is_empty() {
+            self.scores.remove(&key(message));
+        }
+        was_unretained
+    }
+
+    pub(crate) fn convict(&mut self, message: &Publish) {
+        self.scores.remove(&key(message));
+        self.bad_topic = Some(Bytes::copy_from_slice(&message.topic));
+        self.bad_size = Some(message.payload.len());
+    }
+
+    /// The receiver closed the connection, `after` this long since the last publish. Returns whether that was prompt.
+    pub(crate) fn blame<'a>(
+        &mut self,
+        unanswered: &[&Publish],
+        unsent: impl Iterator<Item = &'a Publish>,
+        after: Duration,
+    ) -> bool {
+        if unanswered.is_empty() {
+            return false;
+        }
+        let points = if after < PROMPT { PROMPT_SCORE } else { 1 };
+        let mut scores: HashMap<_, _> = unsent
+            .map(key)
+            .filter_map(|key| Some((key, *self.scores.get(&key)?)))
+            .collect();
+        scores.extend(
+            unanswered
+                .iter()
+                .map(|message| (key(message), self.score(message).saturating_add(points))),
+        );
+        self.scores = scores;
+        after < PROMPT
+    }
+}
+
+fn key(message: &Publish) -> (u64, u64) {
+    (digest(&message.topic), digest(&message.payload))
+}

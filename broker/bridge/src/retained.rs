@@ -1,0 +1,325 @@
+//! Reconciling retained values, since sessions queue no QoS 0 messages.
+//!
+//! Each connection compares three states: the local values, the peer's as a SUBSCRIBE shows them, and the last ones that both had.
+//! Checkpoints then record what has passed, and send the local value wherever the peer ended up with another.
+
+mod ledger;
+pub(crate) mod rows;
+mod snapshot;
+
+use std::collections::HashMap;
+use std::mem::take;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use front_mqtt::BridgeStore;
+use rumqttc::v5::mqttbytes::QoS;
+use tokio::time::sleep;
+
+pub(crate) use self::ledger::Ledger;
+use self::ledger::{Action, Local, MAX_TOPICS};
+use self::rows::Row;
+pub(crate) use self::snapshot::Observed;
+use self::snapshot::{Expected, Phase, Snapshot};
+use crate::config::Version;
+use crate::error::Result;
+use crate::flow::Item;
+use crate::relay::Relay;
+use crate::topics::{Way, matches};
+use crate::wire::{Packet, Publish, digest, read};
+
+/// How long a topic must be quiet before its checkpoint, and how long a peer gets to send a retained message late.
+const SETTLE: Duration = Duration::from_millis(250);
+/// Topics that are read, sent or probed together.
+const BATCH: usize = 64;
+
+impl Relay<'_> {
+    fn target(&self, topic: &str) -> Option<String> {
+        self.bridge
+            .topics
+            .retained_target(topic)
+            .filter(|_| self.outward.limits.retain)
+    }
+
+    fn is_shared(&self, topic: &str) -> bool {
+        self.bridge
+            .topics
+            .retained_source(topic)
+            .is_some_and(|(source, _)| Some(source) == self.target(topic))
+    }
+
+    /// Reads local retained messages, and keeps of each what `keep` returns.
+    async fn read_local<T: Send>(
+        &mut self,
+        store: &BridgeStore,
+        filters: &[String],
+        keep: fn(Publish) -> T,
+    ) -> Result<HashMap<String, (Local, T)>> {
+        let (via, mut found) = (self.via, HashMap::new());
+        let mut visit = |seq, packet: &[u8]| {
+            if found.len() < MAX_TOPICS
+                && let Ok(Some(Packet::Publish(message))) = read(Version::V5, &mut BytesMut::from(packet))
+            {
+                let topic = String::from_utf8_lossy(&message.topic).into_owned();
+                let local = Local {
+                    digest: digest(&message.payload),
+                    seq,
+                    is_from_peer: via.is_from_peer(&topic, &message),
+                };
+                found.insert(topic, (local, keep(message)));
+            }
+        };
+        self.during(store.retained(filters, &mut visit)).await??;
+        Ok(found)
+    }
+
+    pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
+        if let Some(store) = self.store {
+            self.find_local_changes(store).await?;
+        }
+        self.memory.ledger.is_peer_reset = false;
+        let mirrored = self.subscribe().await?;
+        self.open().await?;
+        let snapshot = self.finish_snapshot().await?;
+        // Without a session, only a surviving value shows that the peer has not simply lost them all.
+        let has_kept_state = self.bridge.config.keeps_session() || snapshot.has_match;
+        let mut deleted = Vec::new();
+        for (topic, expected) in snapshot
+            .topics
+            .into_iter()
+            .filter(|(_, expected)| expected.is_missing())
+        {
+            let source = self.bridge.topics.retained_source(&topic);
+            let was_requested =
+                source.is_some_and(|(source, _)| mirrored.iter().any(|filter| matches(&source, filter)));
+            let is_shared = self.is_shared(&topic);
+            let ledger = &mut self.memory.ledger;
+            let was_shown = ledger.rows.get(&topic).is_some_and(|row| row.is_visible)
+                || ledger
+                    .changes
+                    .get(&topic)
+                    .is_some_and(|change| change.way == Way::In);
+            let was_at_peer = if is_shared {
+                has_kept_state && was_shown
+            } else {
+                expected.local.is_from_peer
+            };
+            if was_requested && was_at_peer {
+                deleted.push(topic);
+            } else if is_shared {
+                ledger.repair(&topic);
+            }
+        }
+        self.delete_local(&deleted).await
+    }
+
+    async fn find_local_changes(&mut self, store: &BridgeStore) -> Result<()> {
+        let bridge = self.bridge;
+        let mut values = self
+            .read_local(store, &bridge.topics.retained_filters(), drop)
+            .await?;
+        let ledger = &self.memory.ledger;
+        for topic in ledger.rows.keys().chain(ledger.changes.keys()) {
+            values.entry(topic.clone()).or_default();
+        }
+        let mut obsolete = Vec::new();
+        for (topic, (local, ())) in values {
+            let (is_outbound, is_shared) = (self.target(&topic).is_some(), self.is_shared(&topic));
+            let ledger = &mut self.memory.ledger;
+            let has_changed = ledger.has_changed(&topic, local);
+            if ledger.is_peer_reset && !has_changed && bridge.config.keeps_session() {
+                // As on the first connection, and durably: what the peer lacks was not deleted.
+                obsolete.extend(ledger.rows.remove(&topic).map(|row| row.version));
+                ledger.changes.remove(&topic);
+            }
+            if bridge.topics.retained_source(&topic).is_some() {
+                ledger.expect(&topic, local, is_shared);
+            }
+            let is_known = !ledger.is_peer_reset
+                && (ledger.rows.contains_key(&topic) || ledger.changes.contains_key(&topic));
+            let is_new = !is_known && !is_shared && !local.is_from_peer;
+            if is_outbound && (has_changed || is_new) && !ledger.is_in_transit(&topic) {
+                ledger.repair(&topic);
+            }
+        }
+        self.during(rows::remove(store, obsolete)).await
+    }
+
+    /// Waits for the retained messages of the subscriptions just made.
+    async fn finish_snapshot(&mut self) -> Result<Snapshot> {
+        if self.memory.ledger.snapshot.is_some() {
+            self.drain(Duration::MAX).await?;
+        }
+        if let Some(snapshot) = &mut self.memory.ledger.snapshot
+            && snapshot.topics.values().any(Expected::is_missing)
+        {
+            snapshot.phase = Phase::Lingering;
+            self.during(sleep(SETTLE)).await?;
+            self.drain(Duration::MAX).await?;
+        }
+        Ok(self.memory.ledger.snapshot.take().unwrap_or_default())
+    }
+
+    /// Asks the peer for each of these topics. Returns those that it has no value for, and that did not change meanwhile.
+    async fn find_absent(&mut self, topics: &[String]) -> Result<Vec<String>> {
+        let Some(store) = self.store.filter(|_| !topics.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        self.drain(Duration::MAX).await?;
+        let (mapping, mut probes) = (&self.bridge.topics, Vec::new());
+        let mut values = self.read_local(store, topics, drop).await?;
+        for topic in topics {
+            let (local, ()) = values.remove(topic).unwrap_or_default();
+            let is_shared = self.is_shared(topic);
+            if is_shared || local.is_from_peer {
+                self.memory.ledger.expect(topic, local, is_shared);
+                probes.extend(mapping.retained_source(topic));
+            }
+        }
+        let granted = self.probe(&probes).await?;
+        let snapshot = self.finish_snapshot().await?;
+        let asked = granted
+            .iter()
+            .filter_map(|source| Some(mapping.carry(Way::In, source)?.0));
+        Ok(asked
+            .filter(|topic| snapshot.topics.get(topic).is_some_and(Expected::is_missing))
+            .collect())
+    }
+
+    /// Brokers truncate what a wildcard brings, so each absence is confirmed before it deletes a value.
+    async fn delete_local(&mut self, candidates: &[String]) -> Result<()> {
+        let mut count = 0;
+        for batch in candidates.chunks(BATCH) {
+            for topic in self.find_absent(batch).await? {
+                self.push(Way::In, &topic, topic.clone(), None);
+                count += 1;
+            }
+            self.flush(Way::In).await?;
+        }
+        if count > 0 {
+            tracing::info!(
+                "bridge {}: deleted {count} retained messages that the peer no longer has",
+                self.bridge.config.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Sets a retained value, or deletes it.
+    fn push(&mut self, way: Way, topic: &str, target: String, message: Option<Publish>) {
+        let mut message = message.unwrap_or_else(|| Publish::new(topic, QoS::AtMostOnce, "", None));
+        self.via.stamp(way, topic, &mut message);
+        self.memory.ledger.passed(way, topic, &message);
+        let (flow, from, to) = self.flow(way);
+        flow.publish(Item::repair(message, target), from, to);
+    }
+
+    /// Waits for changes, and settles those of the topics that then stay quiet.
+    pub(crate) async fn checkpoint(&mut self) -> Result<()> {
+        let Some(store) = self.store else {
+            return self.until(|_| false).await;
+        };
+        self.until(|relay| !relay.memory.ledger.changes.is_empty())
+            .await?;
+        let (bridge, mut topics) = (self.bridge, self.memory.ledger.begin_round());
+        for topic in topics.extract_if(.., |topic| bridge.topics.retained_target(topic).is_none()) {
+            self.memory.ledger.changes.remove(&topic);
+        }
+        self.during(sleep(SETTLE)).await?;
+        topics.retain(|topic| self.memory.ledger.is_quiet(topic));
+        if !topics.is_empty() {
+            self.flush(Way::In).await?;
+        }
+        for batch in topics.chunks(BATCH) {
+            self.settle(store, batch).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle(&mut self, store: &BridgeStore, topics: &[String]) -> Result<()> {
+        let mut values = self.read_local(store, topics, Some).await?;
+        // If a value that was read is still queued, its topic is no longer quiet after this.
+        self.await_delivery(store).await?;
+        self.flush(Way::Out).await?;
+        let (mut saved, mut removed, mut unseen) = (Vec::new(), Vec::new(), Vec::new());
+        for topic in topics {
+            let (local, message) = values.remove(topic).unwrap_or_default();
+            match (self.memory.ledger.settle(topic, local), self.target(topic)) {
+                (Some(Action::Push), Some(target)) => self.push(Way::Out, topic, target, message),
+                (Some(Action::Remove(version)), _) => removed.push(version),
+                (Some(Action::Save), _) => saved.push(topic.clone()),
+                _ => {}
+            }
+        }
+        for topic in &saved {
+            if self.is_shared(topic)
+                && let Some(row) = self.memory.ledger.rows.get_mut(topic)
+                && !row.is_visible
+                && !std::mem::replace(&mut row.is_probed, true)
+            {
+                unseen.push(topic.clone());
+            }
+        }
+        self.save_new_topics().await;
+        let saving = rows::save(self.bridge, store, self.rows_of(saved));
+        let (versions, ()) = self
+            .during(async { tokio::join!(saving, rows::remove(store, removed)) })
+            .await?;
+        self.set_versions(versions);
+        let mut contested = topics.to_vec();
+        let ledger = &mut self.memory.ledger;
+        contested.retain(|topic| !ledger.changes.contains_key(topic) && ledger.contested.remove(topic));
+        contested.retain(|topic| self.is_shared(topic));
+        for topic in self.find_absent(&contested).await? {
+            self.memory.ledger.repair(&topic);
+        }
+        // Once the peer has shown a topic, its absence after an outage is a deletion.
+        self.find_absent(&unseen).await.map(drop)
+    }
+
+    /// Waits until the peer has acknowledged all that the local session holds now.
+    async fn await_delivery(&mut self, store: &BridgeStore) -> Result<()> {
+        let bridge = self.bridge;
+        let last = self.during(store.last_message()).await??;
+        self.during(async {
+            let mut pause = Duration::from_millis(2);
+            while !bridge
+                .front
+                .has_delivered(&bridge.config.account, &bridge.home_id, last)
+                .await
+            {
+                sleep(pause).await;
+                pause = SETTLE.min(pause * 2);
+            }
+        })
+        .await
+    }
+
+    /// Does not relay meanwhile, so the rows are durable before their messages are written.
+    pub(crate) async fn save_new_topics(&mut self) {
+        let topics = take(&mut self.memory.ledger.new_topics);
+        if let Some(store) = self.store {
+            let saving = rows::save(self.bridge, store, self.rows_of(topics));
+            let versions = saving.await;
+            self.set_versions(versions);
+        }
+    }
+
+    fn rows_of(&self, topics: Vec<String>) -> Vec<(String, Row)> {
+        let rows = &self.memory.ledger.rows;
+        topics
+            .into_iter()
+            .filter_map(|topic| rows.get(&topic).map(|row| (topic, *row)))
+            .collect()
+    }
+
+    fn set_versions(&mut self, versions: Vec<(String, u64)>) {
+        for (topic, version) in versions {
+            self.memory
+                .ledger
+                .rows
+                .entry(topic)
+                .and_modify(|row| row.version = version);
+        }
+    }
+}

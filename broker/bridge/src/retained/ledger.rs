@@ -1,0 +1,263 @@
+//! What the bridge knows about the peer's retained values, by local topic. No I/O.
+
+use std::collections::{HashMap, HashSet};
+use std::time::Instant;
+
+use rumqttc::v5::mqttbytes::QoS;
+
+use super::rows::Row;
+use super::snapshot::Snapshot;
+use crate::flow::suspects::RETEST;
+use crate::topics::Way;
+use crate::wire::{Publish, digest};
+
+/// Further topics are forwarded, but not reconciled.
+pub(super) const MAX_TOPICS: usize = 1_000_000;
+/// The digest of an empty payload, which is a deletion.
+pub(super) const ABSENT: u64 = 0;
+
+/// A local retained value; the default if there is none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Local {
+    pub(super) digest: u64,
+    pub(super) seq: u64,
+    pub(super) is_from_peer: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Sent on this connection.
+    Sent,
+    Confirmed,
+    /// The receiver may have another value.
+    Unknown,
+}
+
+/// The last value that passed since the topic's checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Change {
+    pub(super) way: Way,
+    pub(super) digest: u64,
+    pub(super) progress: Progress,
+    /// It came through a session's queue, so it is acknowledged, but a newer value may have overtaken it.
+    was_queued: bool,
+    round: u64,
+}
+
+/// What a checkpoint has to do about a topic.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Push,
+    Save,
+    Remove(u64),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    pub(crate) rows: HashMap<String, Row>,
+    pub(crate) is_loaded: bool,
+    /// The peer has lost its session since the last comparison, and perhaps its retained values too.
+    pub(crate) is_peer_reset: bool,
+    pub(super) changes: HashMap<String, Change>,
+    /// Rows to store before their topics' first values leave, or a crash could hide that the peer has them.
+    pub(super) new_topics: Vec<String>,
+    /// Values passed both ways at about the same time, so the brokers may have swapped them.
+    pub(super) contested: HashSet<String>,
+    /// Values that are not repaired for now, since each attempt may cost the connection.
+    refusals: HashMap<String, (u64, Instant)>,
+    pub(super) snapshot: Option<Snapshot>,
+    round: u64,
+}
+
+impl Ledger {
+    pub(crate) fn has_new_topics(&self) -> bool {
+        !self.new_topics.is_empty()
+    }
+
+    pub(super) fn record(
+        &mut self,
+        topic: &str,
+        way: Way,
+        digest: u64,
+        progress: Progress,
+        was_queued: bool,
+    ) {
+        let change = Change {
+            way,
+            digest,
+            progress,
+            was_queued,
+            round: self.round,
+        };
+        if let Some(known) = self.changes.get_mut(topic) {
+            *known = change;
+        } else if self.changes.len() < MAX_TOPICS {
+            self.changes.insert(topic.to_owned(), change);
+        }
+    }
+
+    /// A retained message is being forwarded.
+    pub(crate) fn passed(&mut self, way: Way, topic: &str, message: &Publish) {
+        let digest = digest(&message.payload);
+        if self
+            .changes
+            .get(topic)
+            .is_some_and(|change| change.way != way && change.progress == Progress::Sent)
+        {
+            self.contested.insert(topic.to_owned());
+        }
+        self.record(topic, way, digest, Progress::Sent, message.qos != QoS::AtMostOnce);
+        if way == Way::Out
+            && digest != ABSENT
+            && self.rows.len() < MAX_TOPICS
+            && !self.rows.contains_key(topic)
+        {
+            self.rows.insert(topic.to_owned(), Row::default());
+            self.new_topics.push(topic.to_owned());
+        }
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.passed(way, topic, digest);
+        }
+    }
+
+    /// A retained message was set aside.
+    pub(crate) fn refused(&mut self, way: Way, topic: &str, payload: &[u8]) {
+        match self.changes.get_mut(topic) {
+            // Its absence must not look like a local deletion.
+            Some(change) if way == Way::In && change.way == way => change.progress = Progress::Unknown,
+            Some(_) if way == Way::Out && self.refusals.len() < MAX_TOPICS => {
+                self.refusals
+                    .insert(topic.to_owned(), (digest(payload), Instant::now()));
+            }
+            _ => {}
+        }
+    }
+
+    /// Has the next checkpoint send the local value.
+    pub(crate) fn repair(&mut self, topic: &str) {
+        self.record(topic, Way::Out, ABSENT, Progress::Unknown, false);
+    }
+
+    pub(super) fn is_in_transit(&self, topic: &str) -> bool {
+        self.changes
+            .get(topic)
+            .is_some_and(|change| change.progress == Progress::Sent)
+    }
+
+    /// The connection has ended with these messages unacknowledged.
+    pub(crate) fn interrupt<'a>(&mut self, unfinished: impl Iterator<Item = &'a Publish>) {
+        let unfinished: HashSet<_> = unfinished
+            .filter(|message| message.retain)
+            .map(|message| digest(&message.payload))
+            .collect();
+        for change in self
+            .changes
+            .values_mut()
+            .filter(|change| change.progress == Progress::Sent)
+        {
+            let is_acknowledged = change.was_queued && !unfinished.contains(&change.digest);
+            change.progress = if is_acknowledged {
+                Progress::Confirmed
+            } else {
+                Progress::Unknown
+            };
+        }
+        self.snapshot = None;
+    }
+
+    /// Whether a local client has changed the value since the peer last had it.
+    pub(super) fn has_changed(&self, topic: &str, local: Local) -> bool {
+        match self.changes.get(topic) {
+            Some(change) if change.progress == Progress::Confirmed => {
+                !local.is_from_peer && change.digest != local.digest
+            }
+            Some(change) => change.way == Way::Out,
+            None => {
+                !local.is_from_peer
+                    && self
+                        .rows
+                        .get(topic)
+                        .is_some_and(|row| row.seq == 0 || row.seq != local.seq)
+            }
+        }
+    }
+
+    /// Starts a checkpoint for the topics changed so far.
+    pub(super) fn begin_round(&mut self) -> Vec<String> {
+        self.round += 1;
+        self.changes.keys().cloned().collect()
+    }
+
+    pub(super) fn is_quiet(&self, topic: &str) -> bool {
+        self.changes
+            .get(topic)
+            .is_some_and(|change| change.round < self.round)
+    }
+
+    /// Compares a quiet topic's last change, which has arrived by now, with the local value.
+    pub(super) fn settle(&mut self, topic: &str, local: Local) -> Option<Action> {
+        let change = self.is_quiet(topic).then(|| self.changes.remove(topic))??;
+        if self
+            .refusals
+            .get(topic)
+            .is_some_and(|(digest, at)| *digest == local.digest && at.elapsed() < RETEST)
+            && change.way == Way::Out
+        {
+            return None;
+        }
+        self.refusals.remove(topic);
+        let is_equal = change.digest == local.digest;
+        let (digest, seq) = match change.way {
+            Way::Out if change.progress == Progress::Unknown || (change.was_queued && !is_equal) => {
+                return Some(Action::Push);
+            }
+            // A live message can be ahead of the store. Without a sequence, the next connection compares again.
+            Way::Out if !is_equal => (change.digest, 0),
+            _ if local.digest == ABSENT => {
+                return self.rows.remove(topic).map(|row| Action::Remove(row.version));
+            }
+            _ => (local.digest, local.seq),
+        };
+        if self.rows.len() >= MAX_TOPICS && !self.rows.contains_key(topic) {
+            return None;
+        }
+        let row = self.rows.entry(topic.to_owned()).or_default();
+        (row.digest, row.seq) = (digest, seq);
+        row.is_visible |= change.way == Way::In;
+        Some(Action::Save)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_value_that_the_peer_may_lack_is_pushed() {
+        let local = Local {
+            digest: digest(b"new"),
+            seq: 2,
+            is_from_peer: false,
+        };
+        for (way, qos, payload, is_cut, expected) in [
+            (Way::Out, QoS::AtLeastOnce, "old", false, Action::Push),
+            (Way::Out, QoS::AtLeastOnce, "new", true, Action::Save),
+            (Way::Out, QoS::AtMostOnce, "new", true, Action::Push),
+            (Way::Out, QoS::AtMostOnce, "newer", false, Action::Save),
+            (Way::In, QoS::AtLeastOnce, "refused", false, Action::Save),
+        ] {
+            let mut ledger = Ledger::default();
+            ledger.passed(way, "a", &Publish::new("a", qos, payload, None));
+            assert_eq!(ledger.settle("a", local), None);
+            if is_cut {
+                ledger.interrupt(std::iter::empty());
+            }
+            ledger.begin_round();
+            assert_eq!(
+                ledger.settle("a", local),
+                Some(expected),
+                "{way:?} {qos:?} {payload}"
+            );
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Telling the retained messages that a SUBSCRIBE brings from live ones. Both have the retain flag, but a filter brings one for each
+//! topic, before any later live one. No I/O.
+
+use std::collections::HashMap;
+
+use super::ledger::{ABSENT, Ledger, Local, MAX_TOPICS, Progress};
+use crate::topics::{Way, matches};
+use crate::wire::digest;
+
+/// What an incoming retained message is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Observed {
+    Live,
+    /// The peer's current value, which replaces the local one.
+    Current,
+    /// The peer's current value, which this broker has or has superseded.
+    Redundant,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Before SUBACK, most brokers send only live messages.
+    #[default]
+    Subscribing,
+    Receiving,
+    /// Only a broker that looks up retained messages in the background has more to send.
+    Lingering,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    pub(super) topics: HashMap<String, Expected>,
+    filters: Vec<String>,
+    pub(super) phase: Phase,
+    /// The peer still has a value that both brokers had.
+    pub(super) has_match: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Expected {
+    pub(super) local: Local,
+    /// The same remote topic is bridged in both directions.
+    is_shared: bool,
+    /// If the value has changed locally: what the peer had before.
+    superseded: Option<u64>,
+    wins_conflict: bool,
+    copies: usize,
+    is_seen: bool,
+}
+
+impl Expected {
+    /// Only this broker has a value, and not because of a local change.
+    pub(super) fn is_missing(&self) -> bool {
+        !self.is_seen && self.local.digest != ABSENT && self.superseded.is_none()
+    }
+}
+
+impl Snapshot {
+    fn entry(&mut self, topic: &str) -> Option<&mut Expected> {
+        if self.phase != Phase::Lingering && self.topics.len() < MAX_TOPICS {
+            return Some(self.topics.entry(topic.to_owned()).or_default());
+        }
+        self.topics.get_mut(topic)
+    }
+
+    pub(super) fn passed(&mut self, way: Way, topic: &str, digest: u64) {
+        if self.phase == Phase::Lingering {
+            self.topics.remove(topic);
+        } else if (way == Way::In || self.topics.contains_key(topic))
+            && let Some(expected) = self.entry(topic)
+        {
+            (expected.superseded, expected.wins_conflict) =
+                ((way == Way::Out).then_some(digest), way == Way::Out);
+            if way == Way::In {
+                (expected.local.digest, expected.is_seen) = (digest, true);
+            }
+        }
+    }
+}
+
+impl Ledger {
+    /// Adds a topic to the snapshot that is about to be requested.
+    pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) {
+        let has_changed = is_shared && self.has_changed(topic, local);
+        let change = self.changes.get(topic);
+        if let Some(change) =
+            change.filter(|change| change.way == Way::In && change.progress == Progress::Sent)
+        {
+            local.digest = change.digest;
+        }
+        let confirmed = change
+            .filter(|change| change.progress == Progress::Confirmed)
+            .map(|change| change.digest);
+        let before = confirmed.or_else(|| self.rows.get(topic).map(|row| row.digest));
+        let expected = Expected {
+            local,
+            is_shared,
+            superseded: has_changed.then(|| before.unwrap_or(ABSENT)),
+            // A value may be absent because it expired, so a deletion removes only what the bridge knows.
+            wins_conflict: has_changed
+                && (local.digest != ABSENT || change.is_some_and(|change| change.way == Way::Out)),
+            ..Expected::default()
+        };
+        self.snapshot
+            .get_or_insert_default()
+            .topics
+            .insert(topic.to_owned(), expected);
+    }
+
+    pub(crate) fn subscribing(&mut self, filter: &str) {
+        let snapshot = self.snapshot.get_or_insert_default();
+        snapshot.filters.push(filter.to_owned());
+        snapshot.phase = Phase::Subscribing;
+    }
+
+    pub(crate) fn subscribed(&mut self) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.phase = Phase::Receiving;
+        }
+    }
+
+    pub(crate) fn observe(&mut self, remote_topic: &str, topic: &str, payload: &[u8]) -> Observed {
+        let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
+            return Observed::Live;
+        };
+        let is_match = |filter: &&String| matches(remote_topic, filter);
+        let due = snapshot.filters.iter().filter(is_match).count();
+        let is_early =
+            snapshot.phase == Phase::Subscribing && snapshot.filters.last().filter(is_match).is_some();
+        let is_certain = !is_early && snapshot.phase != Phase::Lingering;
+        let Some(expected) = snapshot.entry(topic).filter(|expected| expected.copies < due) else {
+            return Observed::Live;
+        };
+        let digest = digest(payload);
+        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
+        let is_redundant =
+            is_equal || expected.superseded == Some(digest) || (expected.wins_conflict && is_certain);
+        expected.copies += usize::from(is_redundant || !is_early);
+        expected.is_seen = true;
+        snapshot.has_match |= is_equal;
+        let is_recorded =
+            !self.changes.contains_key(topic) && self.rows.get(topic).is_some_and(|row| row.is_visible);
+        if is_equal && is_shared && !is_recorded && !self.is_in_transit(topic) {
+            self.record(topic, Way::In, digest, Progress::Confirmed, false);
+        }
+        if is_redundant {
+            Observed::Redundant
+        } else {
+            Observed::Current
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::retained::rows::Row;
+
+    #[test]
+    fn the_side_that_changed_wins() {
+        for (local, seq, remote, expected) in [
+            ("old", 1, "old", Observed::Redundant),
+            ("old", 1, "theirs", Observed::Current),
+            ("ours", 2, "old", Observed::Redundant),
+            ("ours", 2, "theirs", Observed::Redundant),
+            ("", 0, "old", Observed::Redundant),
+            ("", 0, "theirs", Observed::Current),
+        ] {
+            let mut ledger = Ledger::default();
+            ledger.rows.insert(
+                "a".into(),
+                Row {
+                    digest: digest(b"old"),
+                    seq: 1,
+                    ..Row::default()
+                },
+            );
+            ledger.expect(
+                "a",
+                Local {
+                    digest: digest(local.as_bytes()),
+                    seq,
+                    is_from_peer: false,
+                },
+                true,
+            );
+            ledger.subscribing("#");
+            ledger.subscribed();
+            assert_eq!(
+                ledger.observe("a", "a", remote.as_bytes()),
+                expected,
+                "{local} {remote}"
+            );
+            assert_eq!(ledger.observe("a", "a", remote.as_bytes()), Observed::Live);
+        }
+    }
+}

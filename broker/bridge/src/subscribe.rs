@@ -1,0 +1,199 @@
+//! The bridge's subscriptions at the peer. Each filter has a packet of its own, so that a refusal affects no other.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
+
+use crate::connect::{PATIENCE, PEER};
+use crate::error::{BridgeError, Result};
+use crate::flow::suspects::RETEST;
+use crate::relay::Relay;
+use crate::topics::{Way, is_filter};
+use crate::wire::code_name;
+
+/// Connections that may end during a request before the peer is taken to refuse it that way.
+const MAX_STRIKES: u8 = 3;
+/// The limit of AWS IoT Core.
+const FILTERS_PER_PACKET: usize = 8;
+/// Stands for all probes in [`Subscriptions::strikes`]. No filter is empty.
+const PROBE: &str = "";
+/// The longest that the peer's backlog delays subscribing.
+const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
+const DRAIN_PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    /// What the peer's session may have, with the QoS if it was confirmed.
+    pub(crate) active: BTreeMap<String, Option<u8>>,
+    pub(crate) strikes: HashMap<String, (u8, Instant)>,
+    /// The request in flight, and how many responses it still lacks.
+    request: Option<(String, u8)>,
+    codes: Vec<u8>,
+}
+
+impl Subscriptions {
+    pub(crate) fn answered(&mut self) {
+        if let Some((key, missing)) = self.request.take() {
+            match missing {
+                2.. => self.request = Some((key, missing - 1)),
+                _ => drop(self.strikes.remove(&key)),
+            }
+        }
+    }
+
+    pub(crate) fn interrupt(&mut self, is_blamed: bool) {
+        if let Some((key, _)) = self.request.take().filter(|_| is_blamed) {
+            let count = self.strikes.get(&key).map_or(0, |(count, _)| *count);
+            self.strikes
+                .insert(key, (count.saturating_add(1), Instant::now()));
+        }
+    }
+
+    fn is_struck_out(&self, key: &str) -> bool {
+        self.strikes
+            .get(key)
+            .is_some_and(|(count, at)| *count >= MAX_STRIKES && at.elapsed() < RETEST)
+    }
+}
+
+impl Relay<'_> {
+    pub(crate) fn subscribed(&mut self, codes: Vec<u8>) {
+        self.memory.subscriptions.codes = codes;
+        self.memory.subscriptions.answered();
+        self.memory.ledger.subscribed();
+    }
+
+    /// Waits for the responses to what was just written, and returns the codes of its SUBACK.
+    async fn responses(&mut self, key: &str, count: u8) -> Result<Vec<u8>> {
+        self.memory.subscriptions.request = Some((key.to_owned(), count));
+        let start = Instant::now();
+        self.until(|relay| relay.memory.subscriptions.request.is_none() || start.elapsed() > PATIENCE)
+            .await?;
+        if self.memory.subscriptions.request.is_some() {
+            // The request may only be stuck behind messages on a slow link.
+            self.round_trip(Way::Out).await?;
+        }
+        match self.memory.subscriptions.request {
+            Some(_) => Err(BridgeError::Late("SUBSCRIBE")),
+            None => Ok(std::mem::take(&mut self.memory.subscriptions.codes)),
+        }
+    }
+
+    pub(crate) async fn unsubscribe_unwanted(&mut self) -> Result<()> {
+        let wanted = self.bridge.topics.filters(Way::In);
+        for filter in self.memory.subscriptions.active.clone().into_keys() {
+            if wanted.iter().all(|(wanted, _)| *wanted != filter) {
+                if !self.memory.subscriptions.is_struck_out(&filter) {
+                    self.peer.outbox.pen.unsubscribe(vec![filter.clone()]);
+                    self.responses(&filter, 1).await?;
+                }
+                self.memory.subscriptions.active.remove(&filter);
+            }
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the inbound filters. Returns those whose retained messages the peer now sends.
+    pub(crate) async fn subscribe(&mut self) -> Result<Vec<String>> {
+        let (bridge, mut mirrored) = (self.bridge, Vec::new());
+        for (filter, qos) in bridge.topics.filters(Way::In) {
+            let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
+            let known = &mut self.memory.subscriptions;
+            let refusal = if !is_filter(&filter) {
+                Some("prefix and filter do not form a valid filter".to_owned())
+            } else if known.is_struck_out(&filter) {
+                Some("it closes the connection or does not respond".to_owned())
+            } else if is_mirrored || known.active.get(&filter) != Some(&Some(qos)) {
+                known.active.insert(filter.clone(), None);
+                let rule = if is_mirrored {
+                    RetainForwardRule::OnEverySubscribe
+                } else {
+                    RetainForwardRule::OnNewSubscribe
+                };
+                if is_mirrored {
+                    self.memory.ledger.subscribing(&filter);
+                }
+                self.peer.outbox.pen.subscribe(&[(filter.clone(), qos)], &rule);
+                let codes = self.responses(&filter, 1).await?;
+                codes.into_iter().find(|code| *code >= 0x80).map(code_name)
+            } else {
+                None
+            };
+            if refusal.is_none() {
+                self.memory.subscriptions.active.insert(filter.clone(), Some(qos));
+                mirrored.extend(is_mirrored.then(|| filter.clone()));
+            }
+            bridge.note_filter(PEER, &filter, refusal);
+        }
+        Ok(mirrored)
+    }
+
+    /// Asks for the retained messages of single topics, by subscribing to them for an instant. Returns those that were granted.
+    pub(crate) async fn probe(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
+        let (wanted, mut granted) = (self.bridge.topics.filters(Way::In), Vec::new());
+        for chunk in topics.chunks(FILTERS_PER_PACKET) {
+            if self.memory.subscriptions.is_struck_out(PROBE) {
+                break;
+            }
+            let (mut filters, mut temporary) = (Vec::new(), Vec::new());
+            for probe @ (topic, _) in chunk {
+                let permanent = wanted.iter().find(|(filter, _)| filter == topic);
+                filters.push(permanent.unwrap_or(probe).clone());
+                temporary.extend(permanent.is_none().then(|| topic.clone()));
+                self.memory.subscriptions.active.entry(topic.clone()).or_default();
+                self.memory.ledger.subscribing(topic);
+            }
+            self.peer
+                .outbox
+                .pen
+                .subscribe(&filters, &RetainForwardRule::OnEverySubscribe);
+            if !temporary.is_empty() {
+                self.peer.outbox.pen.unsubscribe(temporary.clone());
+            }
+            let codes = self.responses(PROBE, 1 + u8::from(!temporary.is_empty())).await?;
+            self.memory
+                .subscriptions
+                .active
+                .retain(|filter, _| !temporary.contains(filter));
+            granted.extend(
+                filters
+                    .into_iter()
+                    .zip(codes)
+                    .filter(|(_, code)| *code < 0x80)
+                    .map(|((topic, _), _)| topic),
+            );
+        }
+        Ok(granted)
+    }
+
+    /// Lets the peer's queued messages pass first, since they look the same as the retained messages that a SUBSCRIBE brings.
+    pub(crate) async fn await_backlog(&mut self) -> Result<()> {
+        let may_have_backlog =
+            !self.memory.ledger.is_peer_reset && !self.bridge.topics.filters(Way::In).is_empty();
+        // A suspect is only tried on a connection that is known to work.
+        if may_have_backlog || !self.outward.suspects.is_empty() {
+            self.drain(MAX_BACKLOG_WAIT).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the peer holds nothing back, which it only does while its window is full. The window's size is unknown, but a
+    /// ping shows how much of it is in use.
+    pub(crate) async fn drain(&mut self, limit: Duration) -> Result<()> {
+        let (start, mut peak) = (Instant::now(), 0);
+        while start.elapsed() < limit {
+            let (outstanding, arrivals) = (self.inward.outstanding(), self.arrivals);
+            self.round_trip(Way::Out).await?;
+            let in_use = outstanding + self.arrivals - arrivals;
+            if in_use * 2 <= peak || (in_use < peak && start.elapsed() > PATIENCE) {
+                break;
+            }
+            peak = peak.max(in_use);
+            self.open().await?;
+            self.flush(Way::In).await?;
+            self.during(tokio::time::sleep(DRAIN_PAUSE)).await?;
+        }
+        Ok(())
+    }
+}

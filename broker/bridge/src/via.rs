@@ -1,0 +1,106 @@
+//! Loop detection. A bridge stamps what it forwards with a user property: `BRIDGE/DIRECTION/TOPIC/PAYLOAD`, the last two as checksums.
+//! Applications copy user properties into replies, so a stamp counts only on the message that it was made for.
+
+use crc32c::crc32c;
+
+use crate::topics::Way;
+use crate::wire::Publish;
+
+const NAME: &str = "Bridge-Via";
+
+/// Whether a message has passed this bridge before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Passed {
+    Never,
+    /// Under the same local topic, so both brokers have it.
+    Unchanged,
+    /// In the same direction under another topic: a ring of bridges keeps renaming it.
+    Renamed,
+}
+
+/// A bridge's identity, the same on all nodes of its cluster.
+pub(crate) struct Via(pub(crate) String);
+
+impl Via {
+    /// Stamps a message, and removes the stamps that were copied from another one.
+    pub(crate) fn stamp(&self, way: Way, local_topic: &str, message: &mut Publish) -> Passed {
+        let own = self.value(way, local_topic, &message.payload);
+        let properties = &mut message.properties.get_or_insert_default().user_properties;
+        let mut passed = Passed::Never;
+        properties.retain(|(name, value)| {
+            let stamps = (name == NAME).then(|| fields(value).zip(fields(&own))).flatten();
+            let Some((old, new)) = stamps else { return true };
+            let [same_payload, same_topic, same_way, same_bridge] =
+                std::array::from_fn(|at| old[at] == new[at]);
+            if same_payload && same_bridge && same_topic {
+                passed = Passed::Unchanged;
+                return false;
+            }
+            if same_payload && same_bridge && same_way && passed == Passed::Never {
+                passed = Passed::Renamed;
+            }
+            same_payload
+        });
+        properties.push((NAME.to_owned(), own));
+        passed
+    }
+
+    /// Whether a local message came from this bridge's peer. Earlier releases stamped only the bridge's identity.
+    pub(crate) fn is_from_peer(&self, topic: &str, message: &Publish) -> bool {
+        let properties = message.properties.iter().flat_map(|all| &all.user_properties);
+        let last = properties.rev().find(|(name, _)| name == NAME);
+        last.is_some_and(|(_, value)| {
+            *value == self.0 || *value == self.value(Way::In, topic, &message.payload)
+        })
+    }
+
+    fn value(&self, way: Way, topic: &str, payload: &[u8]) -> String {
+        let way = if way == Way::In { "in" } else { "out" };
+        format!(
+            "{}/{way}/{:x}/{:x}",
+            self.0,
+            crc32c(topic.as_bytes()),
+            crc32c(payload)
+        )
+    }
+}
+
+/// A stamp's fields, last first.
+fn fields(stamp: &str) -> Option<[&str; 4]> {
+    let mut parts = stamp.rsplitn(4, '/');
+    Some([parts.next()?, parts.next()?, parts.next()?, parts.next()?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_stamped_message_is_a_loop() {
+        let via = Via("a/b.1".into());
+        let mut request = Publish {
+            payload: "x".into(),
+            ..Publish::default()
+        };
+        assert_eq!(via.stamp(Way::In, "request", &mut request), Passed::Never);
+        assert!(via.is_from_peer("request", &request) && !via.is_from_peer("reply", &request));
+        for (way, topic, payload, expected) in [
+            (Way::Out, "request", "x", Passed::Unchanged),
+            (Way::In, "request", "x", Passed::Unchanged),
+            (Way::In, "ring/request", "x", Passed::Renamed),
+            (Way::Out, "reply", "x", Passed::Never),
+            (Way::Out, "request", "y", Passed::Never),
+        ] {
+            let mut next = Publish {
+                payload: payload.into(),
+                ..request.clone()
+            };
+            assert_eq!(Via("other".into()).stamp(way, topic, &mut next), Passed::Never);
+            assert_eq!(
+                via.stamp(way, topic, &mut next),
+                expected,
+                "{way:?} {topic} {payload}"
+            );
+        }
+    }
+}

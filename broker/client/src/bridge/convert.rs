@@ -1,0 +1,334 @@
+//! `mainstem bridge convert`: the `connection` blocks of a mosquitto.conf as a `bridges` section.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use crate::exit::{Exit, Failure};
+
+/// Prints the section, and on standard error whatever it leaves out.
+pub(crate) fn run(files: &[PathBuf]) -> Result<Exit, Failure> {
+    let mut converter = Converter::default();
+    let invalid = |error: anyhow::Error| Failure::new(Exit::Config, format!("{error:#}"));
+    for file in files {
+        let name = file.display().to_string();
+        let text = crate::text::read(file)
+            .map_err(|error| Failure::new(Exit::NoInput, format!("cannot read {name}: {error}")))?;
+        converter.read(&name, &text).map_err(invalid)?;
+    }
+    let yaml = converter.yaml();
+    for warning in &converter.warnings {
+        eprintln!("warning: {warning}");
+    }
+    let written = std::io::stdout().write_all(yaml.map_err(invalid)?.as_bytes());
+    written
+        .map_err(|error| Failure::new(Exit::IoError, format!("cannot write to standard output: {error}")))?;
+    Ok(Exit::Ok)
+}
+
+/// What is lost of an option, if anything.
+type Caveat = Option<&'static str>;
+type Keys = BTreeMap<&'static str, Value>;
+
+#[derive(Default)]
+struct Converter {
+    connections: Vec<Connection>,
+    warnings: Vec<String>,
+}
+
+#[derive(Default)]
+struct Connection {
+    name: String,
+    keys: Keys,
+    tls: Option<Keys>,
+    topics: Vec<Keys>,
+    is_silent: bool,
+    notifies_only_locally: bool,
+}
+
+impl Converter {
+    fn read(&mut self, file: &str, text: &str) -> Result<()> {
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            let (option, value) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+            // Values may be secrets, so messages name only the option.
+            let place = format!(
+                "{file}:{number}: {}",
+                option.split('=').next().unwrap_or_default().escape_debug()
+            );
+            if let Some(caveat) = self.option(option, value.trim()).context(place.clone())? {
+                self.warnings.push(format!("{place}: {caveat}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn option(&mut self, option: &str, value: &str) -> Result<Caveat> {
+        match (option, self.connections.last_mut()) {
+            _ if option.is_empty() || option.starts_with('#') => Ok(None),
+            ("connection", _) => {
+                let name = value
+                    .split_whitespace()
+                    .next()
+                    .context("missing name")?
+                    .to_owned();
+                ensure!(
+                    self.connections.iter().all(|other| other.name != name),
+                    "the name is already defined"
+                );
+                let keys = Keys::from([("version", json!("3.1.1"))]);
+                self.connections.push(Connection {
+                    name,
+                    keys,
+                    ..Connection::default()
+                });
+                Ok(None)
+            }
+            ("include_dir", _) => Ok(Some("not followed; pass its files as further arguments")),
+            (_, Some(connection)) => connection.option(option, value),
+            (_, None) => Ok(None),
+        }
+    }
+
+    fn yaml(&mut self) -> Result<String> {
+        let mut lines = vec!["bridges:".to_owned()];
+        for connection in &mut self.connections {
+            let name = json!(connection.name);
+            ensure!(
+                connection.keys.contains_key("address"),
+                "connection {name} has no address"
+            );
+            if connection.topics.is_empty() {
+                self.warnings.push(format!(
+                    "connection {name}: left out, because it has no supported topic"
+                ));
+                continue;
+            }
+            self.warnings.extend(
+                connection
+                    .notifications()
+                    .map(|caveat| format!("connection {name}: {caveat}")),
+            );
+            lines.push(format!("  - name: {name}"));
+            lines.extend(
+                connection
+                    .keys
+                    .iter()
+                    .map(|(key, value)| format!("    {key}: {value}")),
+            );
+            lines.extend(
+                connection
+                    .tls
+                    .iter()
+                    .map(|tls| format!("    tls: {}", inline(tls))),
+            );
+            lines.push("    topics:".to_owned());
+            lines.extend(
+                connection
+                    .topics
+                    .iter()
+                    .map(|topic| format!("      - {}", inline(topic))),
+            );
+        }
+        ensure!(lines.len() > 1, "found no connection block to convert");
+        Ok(lines.join("\n") + "\n")
+    }
+}
+
+impl Connection {
+    fn option(&mut self, option: &str, value: &str) -> Result<Caveat> {
+        ensure!(!value.is_empty(), "missing value");
+        let (key, value) = match (option, value) {
+            ("address" | "addresses", _) => return self.address(value),
+            ("topic", _) => return self.topic(value),
+            ("bridge_protocol_version", "mqttv50") => ("version", json!("5")),
+            ("bridge_protocol_version", "mqttv311") => ("version", json!("3.1.1")),
+            ("remote_clientid" | "clientid", _) => ("client_id", json!(value)),
+            ("remote_username" | "username", _) => ("user", json!(value)),
+            ("remote_password" | "password", _) => ("password", json!(value)),
+            ("notification_topic", _) => ("state_topic", json!(value)),
+            ("cleansession", _) => ("clean_start", json!(switch(value)?)),
+            ("try_private", _) => ("bridge_flag", json!(switch(value)?)),
+            ("bridge_outgoing_retain", _) => ("remote_retain", json!(switch(value)?)),
+            ("keepalive_interval", _) => (
+                "keep_alive",
+                json!(format!("{}s", number(value)?.clamp(5, 18 * 3_600))),
+            ),
+            ("bridge_session_expiry_interval", _) => (
+                "session_expiry",
+                json!(format!("{}s", number(value)?.min(10_000 * 3_600))),
+            ),
+            ("bridge_max_packet_size", size) if size != "0" => {
+                ("max_packet", json!(format!("{}B", number(value)?.min(256 << 20))))
+            }
+            ("start_type", "once") => ("max_attempts", json!(1)),
+            _ => return self.other(option, value),
+        };
+        self.keys.insert(key, value);
+        Ok(None)
+    }
+
+    fn other(&mut self, option: &str, value: &str) -> Result<Caveat> {
+        let mut tls = |key| drop(self.tls.get_or_insert_default().insert(key, json!(value)));
+        match option {
+            "bridge_cafile" => tls("ca_file"),
+            "bridge_certfile" => tls("cert_file"),
+            "bridge_keyfile" => tls("key_file"),
+            "notifications" => self.is_silent = !switch(value)?,
+            "notifications_local_only" => self.notifies_only_locally = switch(value)?,
+            "bridge_tls_use_os_certs" if !switch(value)? => {}
+            // An encrypted connection must not turn into a plain one.
+            "bridge_tls_use_os_certs" | "bridge_capath" | "bridge_psk" | "bridge_identity" => {
+                self.tls.get_or_insert_default();
+                return Ok(caveat(option, value));
+            }
+            _ => return Ok(caveat(option, value)),
+        }
+        Ok(None)
+    }
+
+    fn address(&mut self, value: &str) -> Result<Caveat> {
+        let mut addresses = value.split_whitespace().take_while(|word| !word.starts_with('#'));
+        let first = addresses.next().context("missing value")?;
+        // Mosquitto's default port is the same with TLS, and its IPv6 addresses have no brackets.
+        let (host, port) = first.rsplit_once(':').unwrap_or((first, "1883"));
+        ensure!(
+            !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0),
+            "expected HOST or HOST:PORT"
+        );
+        let address = match host.contains(':') && !host.starts_with('[') {
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
+        };
+        self.keys.insert("address", json!(address));
+        Ok(addresses
+            .next()
+            .map(|_| "fallback addresses are unsupported; only the first is used"))
+    }
+
+    fn topic(&mut self, value: &str) -> Result<Caveat> {
+        let words = words(value)?;
+        let word = |at: usize, default| words.get(at).copied().unwrap_or(default);
+        let (direction, qos) = (word(1, "out").to_ascii_lowercase(), number(word(2, "0"))?);
+        ensure!(
+            matches!(&*direction, "in" | "out" | "both"),
+            "the direction must be in, out or both"
+        );
+        ensure!(qos <= 2, "the QoS must be 0, 1 or 2");
+        let (mut filter, mut local, mut remote) = (word(0, ""), word(3, ""), word(4, ""));
+        if filter.is_empty() {
+            // The prefixes are whole topics, and their common ending can serve as the filter.
+            let mut endings = local.char_indices().map(|(at, _)| &local[at..]);
+            let Some(ending) = endings.find(|ending| remote.ends_with(ending)) else {
+                return Ok(Some(
+                    "renaming a whole topic is unsupported unless both names end alike; left out",
+                ));
+            };
+            (filter, local, remote) = (
+                ending,
+                &local[..local.len() - ending.len()],
+                &remote[..remote.len() - ending.len()],
+            );
+        }
+        let texts = [
+            ("filter", filter),
+            ("direction", &*direction),
+            ("local_prefix", local),
+            ("remote_prefix", remote),
+        ];
+        let given = texts.into_iter().filter(|(_, text)| !text.is_empty());
+        self.topics.push(
+            given
+                .map(|(key, text)| (key, json!(text)))
+                .chain([("qos", json!(qos))])
+                .collect(),
+        );
+        Ok(None)
+    }
+
+    fn notifications(&mut self) -> Caveat {
+        if self.is_silent || self.notifies_only_locally {
+            self.keys.remove("state_topic");
+        } else if !self.keys.contains_key("state_topic") {
+            let Some(id) = self.keys.get("client_id").and_then(Value::as_str) else {
+                return Some(
+                    "notifications: their default topic depends on the host name; set state_topic to keep them",
+                );
+            };
+            self.keys
+                .insert("state_topic", json!(format!("$SYS/broker/connection/{id}/state")));
+        }
+        (!self.is_silent).then_some(
+            "notifications: the local topic is now $SYS/broker/connection/NAME/state, with the bridge's name",
+        )
+    }
+}
+
+fn caveat(option: &str, value: &str) -> Caveat {
+    Some(match (option, value) {
+        ("bridge_insecure" | "bridge_require_ocsp" | "round_robin" | "local_cleansession", "false")
+        | ("bridge_attempt_unsubscribe", "true")
+        | ("bridge_tls_use_os_certs", _)
+        | ("bridge_max_packet_size", "0")
+        | ("bridge_tls_version", "tlsv1.2")
+        | ("start_type", "automatic") => return None,
+        ("bridge_insecure", _) => {
+            "unsupported; set tls.server_name, or put the peer's own certificate in tls.ca_file"
+        }
+        ("bridge_capath", _) => "unsupported; the system's authorities apply unless tls.ca_file is set",
+        ("bridge_psk" | "bridge_identity", _) => "pre-shared keys are unsupported; use certificates",
+        ("bridge_tls_version", _) => "unsupported; TLS 1.2 and 1.3 are offered",
+        ("bridge_protocol_version", _) => "this version is unsupported; using 3.1.1",
+        ("restart_timeout", _) => "unsupported; retries back off from 1 s to 1 minute",
+        ("start_type" | "idle_timeout" | "threshold", _) => {
+            "lazy bridges are unsupported; the bridge stays connected"
+        }
+        ("local_username" | "local_password" | "local_clientid", _) => {
+            "unsupported; account and topics decide what a bridge can reach"
+        }
+        ("round_robin" | "local_cleansession", _) => "unsupported",
+        _ if option.starts_with("bridge_") => "unsupported",
+        _ => "not a bridge option; ignored",
+    })
+}
+
+/// Splits at whitespace outside double quotes, up to a comment.
+fn words(mut rest: &str) -> Result<Vec<&str>> {
+    let mut words = Vec::new();
+    while !rest.is_empty() && (words.is_empty() || !rest.starts_with('#')) {
+        let (word, after) = match rest.strip_prefix('"') {
+            Some(quoted) => quoted.split_once('"').context("missing closing quote")?,
+            None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
+        };
+        words.push(word);
+        rest = after.trim_start();
+    }
+    Ok(words)
+}
+
+fn switch(value: &str) -> Result<bool> {
+    match value.split_whitespace().next() {
+        Some("true" | "1") => Ok(true),
+        Some("false" | "0") => Ok(false),
+        _ => bail!("expected true or false"),
+    }
+}
+
+fn number(value: &str) -> Result<u32> {
+    value
+        .split_whitespace()
+        .next()
+        .and_then(|word| word.parse().ok())
+        .context("expected a number")
+}
+
+/// A YAML flow mapping. JSON scalars are valid YAML.
+fn inline(keys: &Keys) -> String {
+    let pairs: Vec<_> = keys
+        .iter()
+        .map(|(key, value)| format!("{key}: {value}"))
+        .collect();
+    format!("{{{}}}", pairs.join(", "))
+}

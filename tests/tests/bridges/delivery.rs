@@ -1,0 +1,209 @@
+//! Nothing acknowledged is lost, and an undeliverable message stops no other.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mainstem_tests::jetstream::{Api, numbers};
+use mainstem_tests::mqtt::{Broker, Login, Publish, id};
+use mainstem_tests::watch;
+use serde_json::json;
+
+use crate::peer::{Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_status};
+
+const GET: &str = "STREAM.MSG.GET.$MAINSTEM_undeliverable";
+
+fn numbered(count: u64, qos: u8) -> impl Iterator<Item = Publish> {
+    numbers(0..count)
+        .into_iter()
+        .chain(["end".to_owned()])
+        .map(move |payload| Publish::new("a", payload).qos(qos))
+}
+
+/// The headers and payload of a message that was set aside.
+async fn undeliverable(broker: &Broker, seq: u64) -> Result<String> {
+    let got = Api::open(&broker.server)
+        .await?
+        .done(GET, &json!({"seq": seq}))
+        .await?;
+    let part = |name: &str| {
+        data_encoding::BASE64.decode(got["message"][name].as_str().unwrap_or_default().as_bytes())
+    };
+    Ok(String::from_utf8([part("hdrs")?, part("data")?].concat())?)
+}
+
+#[tokio::test]
+async fn a_qos_2_backlog_fits_the_window_of_an_mqtt_3_peer() -> Result<()> {
+    let pair = Pair::start("version: 3.1.1,", "{filter: a, direction: out, qos: 2}").await?;
+    let [here, there] = pair.sides()?;
+    let mut reader = subscriber(there, "a").await?;
+    pair.proxy.cut().await;
+    send(here, numbered(120, 2)).await?;
+    pair.proxy.restore();
+    assert_eq!(reader.take_until("end").await?, numbers(0..120));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
+    for keys in ["version: 5,", "version: 3.1.1,"] {
+        let pair = Pair::start(keys, "{filter: a, direction: in, qos: 2}, {filter: b}").await?;
+        let [here, there] = pair.sides()?;
+        let mut api = Api::open(&pair.broker.server).await?;
+        api.done(
+            "STREAM.CREATE.s",
+            &json!({"name": "s", "subjects": ["a"], "max_msgs": 1, "discard": "new"}),
+        )
+        .await?;
+        let mut reader = subscriber(here, "a").await?;
+        send(there, numbered(30, 2)).await?;
+        until_status(&pair.broker, "/in/stalled", true).await?;
+        passes(here, "b", there).await?;
+        api.done("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
+            .await?;
+        api.until_state("s", |state| state["messages"] == 31).await?;
+        assert_eq!(reader.take_until("end").await?, numbers(0..30));
+        send(there, numbered(0, 2)).await?;
+        assert_eq!(reader.take_until("end").await?, numbers(0..0));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<()> {
+    let pair = Pair::start("", "{filter: \"#\"}").await?;
+    let [here, there] = pair.sides()?;
+    for (caller, service) in [(here, there), (there, here)] {
+        let (mut requests, mut replies) = (
+            subscriber(service, "request").await?,
+            subscriber(caller, "reply").await?,
+        );
+        send(
+            caller,
+            [Publish::new("request", "ping")
+                .qos(1)
+                .with(id::USER_PROPERTY, ("trace", "1"))],
+        )
+        .await?;
+        send(
+            service,
+            [Publish {
+                topic: "reply".into(),
+                ..requests.take().await?
+            }],
+        )
+        .await?;
+        assert_eq!(replies.take().await?.said(), "ping");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_expires_during_an_outage() -> Result<()> {
+    let pair = Pair::start("", "{filter: a, qos: 2}").await?;
+    let [here, there] = pair.sides()?;
+    let mut reader = subscriber(there, "a").await?;
+    pair.proxy.cut().await;
+    let expiring = [1, 2].map(|qos| Publish::new("a", "late").qos(qos).with(id::MESSAGE_EXPIRY, 2_u32));
+    send(here, expiring.into_iter().chain(numbered(1, 2))).await?;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    pair.proxy.restore();
+    assert_eq!(reader.take_until("end").await?, ["0"]);
+    Ok(())
+}
+
+async fn sets_aside_large_messages(limit: &str, keys: &str, reason: &str) -> Result<()> {
+    let mut pair = Pair::with_peer(
+        limit,
+        keys,
+        "{filter: \"#\", direction: out, qos: 2, remote_prefix: site/}",
+    )
+    .await?;
+    let [here, there] = pair.sides()?;
+    let (mut reader, payload) = (subscriber(there, "site/a").await?, "x".repeat(3_000));
+    let large = [1, 2].map(|qos| Publish::new("large", &payload).qos(qos));
+    send(here, large.into_iter().chain(numbered(5, 2))).await?;
+    until_status(&pair.broker, "/out/undeliverable", 2).await?;
+    assert_eq!(reader.take_until("end").await?, numbers(0..5));
+    watch::until_metric(
+        &pair.broker.server,
+        "mainstem_undeliverable_messages_total{source=\"bridge\",outcome=\"stored\"} 2",
+    )
+    .await?;
+    assert_eq!(
+        pair.broker
+            .server
+            .await_log("set aside in")?
+            .matches("set aside in")
+            .count(),
+        1
+    );
+    pair.broker.crash()?;
+    let stored = undeliverable(&pair.broker, 2).await?;
+    assert!(
+        stored.contains("Undeliverable-Topic: large\r\n")
+            && stored.contains(reason)
+            && stored.ends_with(&payload),
+        "{stored}"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_over_the_peers_limit_is_set_aside() -> Result<()> {
+    sets_aside_large_messages("message_size_limit 1000", "", "refused by the peer").await?;
+    sets_aside_large_messages("max_packet_size 1000", "", "too large").await?;
+    sets_aside_large_messages(
+        "message_size_limit 1000",
+        "version: 3.1.1, max_packet: 1000B,",
+        "too large",
+    )
+    .await
+}
+
+#[tokio::test]
+async fn a_message_that_closes_the_connection_is_set_aside() -> Result<()> {
+    sets_aside_large_messages(
+        "max_packet_size 1000",
+        "version: 3.1.1, max_attempts: 1,",
+        "closes the connection",
+    )
+    .await
+}
+
+#[tokio::test]
+async fn incoming_messages_are_set_aside_behind_permissions() -> Result<()> {
+    let mosquitto = Mosquitto::start()?;
+    let settings = "mqtt: {max_packet: 1KiB}\nstreams: {max_store: 2MiB}\nauth: {no_auth_user: all, users: [{name: all, password: p}, \
+                    {name: plain, password: p, permissions: {subscribe: {deny: [large]}}}, \
+                    {name: dollar, password: p, permissions: {subscribe: {deny: [\"$KV.>\"]}}}]}\n";
+    let yaml = bridge(
+        mosquitto.address(),
+        "",
+        "{filter: \"#\", direction: in, remote_prefix: site/}",
+    );
+    let broker = start_connected(&(yaml + settings)).await?;
+    let mut reader = Login::v5("s").user("all", "p").connect(broker.address()?).await?;
+    reader.subscribe("a", 1).await?;
+    for (seq, (topic, bytes)) in (1_u64..).zip([("site/", 1), ("site/$KV/b/k", 1), ("site/large", 2_000)]) {
+        send(
+            mosquitto.address(),
+            [
+                Publish::new(topic, "x".repeat(bytes)).qos(1),
+                Publish::new("site/a", "next").qos(1),
+            ],
+        )
+        .await?;
+        assert_eq!(reader.take().await?.said(), "next");
+        assert!(
+            undeliverable(&broker, seq)
+                .await?
+                .contains(&format!("Topic: {topic}\r\n"))
+        );
+    }
+    for user in ["plain", "dollar"] {
+        let mut api = Api::login(&broker.server, &format!("\"user\":\"{user}\",\"pass\":\"p\"")).await?;
+        let outcome = format!("{:?}", api.done(GET, &json!({"seq": 2})).await);
+        assert!(outcome.contains("Permissions Violation"), "{user}: {outcome}");
+    }
+    Ok(())
+}

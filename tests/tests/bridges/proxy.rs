@@ -1,0 +1,111 @@
+//! An MQTT proxy that can be cut and can rewrite packets. While down, it accepts and closes connections, as a load balancer does.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use mainstem_tests::mqtt::frame;
+use mainstem_tests::server::PATIENCE;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+
+/// Gets the type and body of each packet. Returning false closes the connection.
+type Hook = dyn Fn(u8, &mut [u8]) -> bool + Send + Sync;
+
+pub struct Proxy {
+    pub address: SocketAddr,
+    is_up: watch::Sender<bool>,
+    refused: watch::Sender<u64>,
+}
+
+impl Proxy {
+    pub fn start(target: SocketAddr) -> Result<Self> {
+        Self::with_hook(target, |_, _| true)
+    }
+
+    pub fn with_hook(
+        target: SocketAddr,
+        hook: impl Fn(u8, &mut [u8]) -> bool + Send + Sync + 'static,
+    ) -> Result<Self> {
+        Self::listen(Ipv4Addr::LOCALHOST, target, Arc::new(hook))
+    }
+
+    pub fn listen(host: Ipv4Addr, target: SocketAddr, hook: Arc<Hook>) -> Result<Self> {
+        let listener = std::net::TcpListener::bind((host, 0))?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        let (is_up, refused) = (watch::Sender::new(true), watch::Sender::new(0));
+        let proxy = Self {
+            address: listener.local_addr()?,
+            is_up: is_up.clone(),
+            refused: refused.clone(),
+        };
+        tokio::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                let changes = is_up.subscribe();
+                if *is_up.borrow() {
+                    tokio::spawn(serve(near, target, changes, Arc::clone(&hook)));
+                } else {
+                    refused.send_modify(|count| *count += 1);
+                }
+            }
+        });
+        Ok(proxy)
+    }
+
+    /// Returns when all connections are closed.
+    pub async fn cut(&self) {
+        self.is_up.send_replace(false);
+        self.is_up.closed().await;
+    }
+
+    pub fn restore(&self) {
+        self.is_up.send_replace(true);
+    }
+
+    pub async fn await_refusals(&self, count: u64) -> Result<()> {
+        tokio::time::timeout(
+            PATIENCE,
+            self.refused.subscribe().wait_for(|refused| *refused >= count),
+        )
+        .await??;
+        Ok(())
+    }
+}
+
+async fn serve(
+    mut near: TcpStream,
+    target: SocketAddr,
+    mut is_up: watch::Receiver<bool>,
+    hook: Arc<Hook>,
+) -> Result<()> {
+    let mut far = TcpStream::connect(target).await?;
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
+    let (near, far) = (near.split(), far.split());
+    tokio::select! {
+        ended = copy(near.0, far.1, &*hook) => ended,
+        ended = copy(far.0, near.1, &*hook) => ended,
+        changed = is_up.changed() => Ok(changed?),
+    }
+}
+
+async fn copy(from: ReadHalf<'_>, mut to: WriteHalf<'_>, hook: &Hook) -> Result<()> {
+    let mut from = BufReader::new(from);
+    loop {
+        let (first, mut length) = (from.read_u8().await?, 0);
+        for shift in [0, 7, 14, 21] {
+            let digit = from.read_u8().await?;
+            length |= usize::from(digit & 0x7F) << shift;
+            if digit < 0x80 {
+                break;
+            }
+        }
+        let mut body = vec![0; length];
+        from.read_exact(&mut body).await?;
+        ensure!(hook(first >> 4, &mut body), "closed by the hook");
+        to.write_all(&frame(first, &body)).await?;
+    }
+}

@@ -1,0 +1,93 @@
+//! Certificates as devices have them: each kind connects, and its forgery does not.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use mainstem_tests::mqtt::Broker;
+use mainstem_tests::watch;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpListener;
+
+use crate::peer::{Mosquitto, bridge};
+
+/// Without extensions, OpenSSL before 3.2 issues X.509 version 1.
+const CERTIFICATES: &str = r#"
+key="-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+own() { openssl req -x509 $key -keyout $1.key -out $1.crt -subj /CN=$2 ${3:+-addext "$3"}; }
+sign() {
+    echo "$4" > extensions
+    openssl req $key -keyout $1.key -subj /CN=$2 |
+        openssl x509 -req -CA $3.crt -CAkey $3.key -set_serial 1 -days ${5:-2} ${4:+-extfile extensions} > $1.crt
+    cat $3.crt >> $1.crt
+}
+own ca authority; own impostor authority; own self device; own twin device
+own limited limited "nameConstraints=permitted;DNS:example.com"
+sign v1 localhost ca; sign v3 localhost ca basicConstraints=CA:FALSE
+sign middle middle ca basicConstraints=CA:TRUE; sign chained localhost middle
+sign other other ca; sign by-leaf localhost other; sign forged localhost impostor
+sign named localhost ca subjectAltName=DNS:other; sign escaped localhost limited basicConstraints=CA:FALSE
+sign expired localhost ca "" 0
+"#;
+
+/// The error of the first attempt; empty if it connects.
+async fn attempt(directory: &Path, server: &str, trusted: &str) -> Result<String> {
+    let at = directory.display();
+    let mosquitto = Mosquitto::start_with(&format!(
+        "allow_anonymous true\ncafile {at}/ca.crt\ncertfile {at}/{server}.crt\nkeyfile {at}/{server}.key\nrequire_certificate true"
+    ))?;
+    let keys = format!(
+        "tls: {{ca_file: {at}/{trusted}.crt, cert_file: {at}/other.crt, key_file: {at}/other.key, server_name: localhost}},"
+    );
+    let broker = Broker::start_with(&bridge(mosquitto.address(), &keys, "{filter: a}"))?;
+    let seen = watch::until(&broker.server, "/bridgez", |seen| {
+        seen["bridges"][0]["state"] == "connected" || seen["bridges"][0]["error"].is_string()
+    })
+    .await?;
+    Ok(seen["bridges"][0]["error"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned())
+}
+
+#[tokio::test]
+async fn device_certificates_are_verified() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let made = Command::new("sh")
+        .args(["-ec", CERTIFICATES])
+        .current_dir(&directory)
+        .output()?;
+    ensure!(made.status.success(), "{made:?}");
+    let expiry = tokio::time::sleep(std::time::Duration::from_secs(1));
+    for (server, trusted) in [("self", "self"), ("v1", "ca"), ("v3", "ca"), ("chained", "ca")] {
+        assert_eq!(attempt(directory.path(), server, trusted).await?, "", "{server}");
+    }
+    expiry.await;
+    for (server, trusted, expected) in [
+        ("twin", "self", "invalid peer certificate"),
+        ("other", "ca", "not valid for name"),
+        ("named", "ca", "not valid for name"),
+        ("by-leaf", "ca", "UnknownIssuer"),
+        ("forged", "ca", "UnknownIssuer"),
+        ("escaped", "limited", "UnknownIssuer"),
+        ("expired", "ca", "Expired"),
+    ] {
+        let error = attempt(directory.path(), server, trusted).await?;
+        assert!(error.contains(expected), "{server}: {error}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_empty_section_means_tls() -> Result<()> {
+    const HANDSHAKE: u8 = 22;
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    let _broker = Broker::start_with(&format!(
+        "bridges:\n- name: b\n  address: {address}\n  tls:\n  topics: [{{filter: a}}]\n"
+    ))?;
+    assert_eq!(listener.accept().await?.0.read_u8().await?, HANDSHAKE);
+    let error = format!("{:?}", Broker::start_with("mqtt:\n  tls:\n").err());
+    assert!(error.contains("mqtt.tls"), "{error}");
+    Ok(())
+}
