@@ -282,6 +282,9 @@ pub enum Error {
     /// 10100
     #[error("filtered consumer not unique on workqueue stream")]
     WorkQueueConsumerNotUnique,
+    /// 10003. Only routing returns it, so it never travels between nodes.
+    #[error("message has no schema ID that is registered for the topic")]
+    SchemaViolation,
 }
 
 impl Error {

@@ -188,9 +188,18 @@ impl StreamConfig {
     }
 
     fn fill_subjects(&mut self) -> Result<(), Error> {
+        let captures = self
+            .metadata
+            .get(CAPTURES_KEY)
+            .is_none_or(|what| &**what != NOTHING);
+        // Messages on a stream's own subjects would bypass the topic's validation.
+        let is_validation =
+            |key: &str| key.starts_with("kafka.confluent.") && key.ends_with(".schema.validation");
+        if (captures || !self.subjects.is_empty()) && self.metadata.keys().any(|key| is_validation(key)) {
+            return invalid("a stream with subjects cannot validate schemas: use a topic with mainstem.from");
+        }
         if self.subjects.is_empty() {
-            let captures = self.metadata.get(CAPTURES_KEY);
-            if captures.is_none_or(|what| &**what != NOTHING) {
+            if captures {
                 self.subjects.push(self.name.clone());
             }
             return Ok(());

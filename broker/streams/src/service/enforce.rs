@@ -18,7 +18,7 @@ const MARGIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The streams whose messages define routes. Every acknowledgement in their account depends on them.
-pub(super) const ROUTE_STREAMS: [&str; 2] = ["$EXCHANGES", "$MQTT_sess"];
+pub(super) const ROUTE_STREAMS: [&str; 3] = ["$EXCHANGES", "$MQTT_sess", "$MAINSTEM_schemas"];
 
 impl Streams {
     /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without

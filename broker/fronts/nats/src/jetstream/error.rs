@@ -209,6 +209,7 @@ fn codes(error: &Error) -> (u16, u16) {
         Error::StreamSealed => (400, 10109),
         Error::MessageTooLarge => (400, 10054),
         Error::HeaderTooLarge => (400, 10097),
+        Error::SchemaViolation => (400, 10003),
         Error::StreamMismatch => (400, 10060),
         Error::WrongLastSequence { .. } => (400, 10071),
         Error::WrongLastMsgId { .. } => (400, 10070),

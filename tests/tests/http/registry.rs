@@ -1,0 +1,400 @@
+//! The schema registry.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::sync_channel;
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::clients;
+use mainstem_tests::http::Client;
+use mainstem_tests::kafka::{on_one_and_three, start, start_cluster};
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::{PATIENCE, Server, Signal};
+use serde_json::{Value, json};
+
+const NONE: Value = Value::Null;
+
+struct Api(Client);
+
+impl Api {
+    fn of(server: &Server) -> Result<Self> {
+        Client::of(server, "registry").map(Self)
+    }
+
+    /// The body of a success, or the code of an error.
+    fn call(&self, request: &str, body: &Value) -> Result<Value> {
+        let (method, path) = request.split_once(' ').context("no method")?;
+        let response = self.0.json(method, path, body)?;
+        let mut body = response.json()?;
+        if response.status < 300 {
+            return Ok(body);
+        }
+        ensure!(
+            body["error_code"]
+                .to_string()
+                .starts_with(&response.status.to_string()),
+            "{body}"
+        );
+        Ok(body["error_code"].take())
+    }
+
+    fn expect(&self, steps: &[(&str, Value, Value)]) -> Result<()> {
+        for (number, (request, body, expected)) in steps.iter().enumerate() {
+            let found = self.call(request, body)?;
+            ensure!(
+                found == *expected,
+                "step {number}, {request}: {found}, not {expected}"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn check(steps: &[(&str, Value, Value)]) -> Result<()> {
+    let server = start("")?;
+    Api::of(&server)?.expect(steps)
+}
+
+fn avro(schema: impl Into<Value>) -> Value {
+    json!({"schema": schema.into().to_string()})
+}
+
+fn record(fields: Value) -> Value {
+    avro(json!({"type": "record", "name": "R", "fields": fields}))
+}
+
+fn with(mut body: Value, key: &str, value: impl Into<Value>) -> Value {
+    body[key] = value.into();
+    body
+}
+
+fn id(id: u32) -> Value {
+    json!({"id": id})
+}
+
+#[test]
+fn confluent_serializers_work() -> Result<()> {
+    on_one_and_three(|nodes| {
+        let (first, last) = (&nodes[0], &nodes[nodes.len() - 1]);
+        let ports = [
+            (first, "kafka"),
+            (last, "mqtt"),
+            (first, "registry"),
+            (last, "registry"),
+        ];
+        let ports = ports.map(|(node, kind)| Ok(node.address(kind)?.port().to_string()));
+        let checks = [
+            "avro",
+            "json_schema",
+            "protobuf",
+            "validation",
+            "strategies",
+            "captured",
+        ];
+        clients::Client::Python.passes(
+            "serializers",
+            &ports.into_iter().collect::<Result<Vec<_>>>()?,
+            &checks,
+        )
+    })
+}
+
+#[test]
+fn deleted_ids_stay_taken_across_a_crash() -> Result<()> {
+    let mut server = start("")?;
+    Api::of(&server)?.expect(&[
+        ("GET /subjects/a%2Fb/versions", NONE, json!(40401)),
+        ("POST /subjects/a%2Fb/versions", avro("int"), id(1)),
+        (
+            "POST /subjects/a%2Fb/versions/",
+            avro(json!({"type": "int"})),
+            id(1),
+        ),
+        ("POST /subjects/a%2Fb/versions", avro("long"), id(2)),
+        (
+            "DELETE /subjects/a%2Fb/versions/2?permanent=true",
+            NONE,
+            json!(40407),
+        ),
+        ("DELETE /subjects/a%2Fb/versions/latest", NONE, json!(2)),
+        ("DELETE /subjects/a%2Fb/versions/2", NONE, json!(40406)),
+        ("GET /subjects/a%2Fb/versions/2", NONE, json!(40402)),
+        (
+            "GET /subjects/a%2Fb/versions?deleted=true&offset=1",
+            NONE,
+            json!([2]),
+        ),
+        ("GET /schemas/ids/2", NONE, avro("long")),
+        ("DELETE /subjects/a%2Fb?permanent=true", NONE, json!(40405)),
+        ("DELETE /subjects/a%2Fb", NONE, json!([1])),
+        ("DELETE /subjects/a%2Fb", NONE, json!(40404)),
+        ("GET /subjects?deletedOnly=true", NONE, json!(["a/b"])),
+        ("DELETE /subjects/a%2Fb?permanent=true", NONE, json!([1, 2])),
+        ("GET /schemas/ids/2", NONE, json!(40403)),
+    ])?;
+    server.restart(Signal::KILL)?;
+    Api::of(&server)?.expect(&[
+        ("GET /subjects?deleted=true", NONE, json!([])),
+        ("POST /subjects/b/versions", avro("string"), id(3)),
+        ("POST /subjects/c/versions", avro("long"), id(2)),
+        (
+            "GET /schemas/ids/2/versions",
+            NONE,
+            json!([{"subject": "c", "version": 1}]),
+        ),
+    ])
+}
+
+#[test]
+fn each_level_checks_its_direction_and_versions() -> Result<()> {
+    let server = start("")?;
+    let api = Api::of(&server)?;
+    api.call("PUT /config", &json!({"compatibility": "NONE"}))?;
+    for (subject, schema) in [
+        ("wider", "int"),
+        ("wider", "long"),
+        ("narrower", "double"),
+        ("narrower", "long"),
+    ] {
+        api.call(&format!("POST /subjects/{subject}/versions"), &avro(schema))?;
+    }
+    let probes = [
+        ("wider", "float"),
+        ("wider", "int"),
+        ("wider", "long"),
+        ("narrower", "long"),
+    ];
+    for (level, expected) in [
+        ("NONE", [true; 4]),
+        ("BACKWARD", [true, false, true, true]),
+        ("BACKWARD_TRANSITIVE", [true, false, true, false]),
+        ("FORWARD", [false, true, true, true]),
+        ("FORWARD_TRANSITIVE", [false, true, false, true]),
+        ("FULL", [false, false, true, true]),
+        ("FULL_TRANSITIVE", [false; 4]),
+    ] {
+        api.call("PUT /config", &json!({"compatibility": level}))?;
+        for ((subject, schema), expected) in probes.into_iter().zip(expected) {
+            let found = api.call(
+                &format!("POST /compatibility/subjects/{subject}/versions?verbose=true"),
+                &avro(schema),
+            )?;
+            ensure!(
+                found["is_compatible"] == expected && found["messages"][0].is_null() == expected,
+                "{level} {subject} {schema}: {found}"
+            );
+        }
+    }
+    api.expect(&[
+        ("POST /subjects/wider/versions", avro("string"), json!(40901)),
+        ("GET /config/wider", NONE, json!(40408)),
+    ])
+}
+
+#[test]
+fn references_protect_their_targets() -> Result<()> {
+    let user = with(
+        avro(json!(["null", "R"])),
+        "references",
+        json!([{"name": "R", "subject": "r", "version": -1}]),
+    );
+    check(&[
+        ("POST /subjects/u/versions", user.clone(), json!(42201)),
+        ("POST /subjects/r/versions", record(json!([])), id(1)),
+        ("POST /subjects/u/versions", user.clone(), id(2)),
+        ("GET /subjects/r/versions/1/referencedby", NONE, json!([2])),
+        ("DELETE /subjects/r", NONE, json!(42206)),
+        ("DELETE /subjects/u", NONE, json!([1])),
+        ("DELETE /subjects/r", NONE, json!([1])),
+        ("DELETE /subjects/r?permanent=true", NONE, json!(42206)),
+        ("DELETE /subjects/u?permanent=true", NONE, json!([1])),
+        ("DELETE /subjects/r?permanent=true", NONE, json!([1])),
+        // The same text now means something else, so it must not get its old ID.
+        (
+            "POST /subjects/r/versions",
+            record(json!([{"name": "a", "type": "int"}])),
+            id(3),
+        ),
+        ("POST /subjects/u/versions", user, id(4)),
+    ])
+}
+
+#[test]
+fn modes_and_contexts_apply() -> Result<()> {
+    let mode = |request, mode: &str| (request, json!({"mode": mode}), json!({"mode": mode}));
+    let imported = |schema: &str, id: u32| with(with(avro(schema), "id", id), "version", 5);
+    check(&[
+        ("POST /subjects/a/versions", imported("int", 70), json!(42205)),
+        mode("PUT /mode", "IMPORT"),
+        ("POST /subjects/a/versions", avro("int"), json!(42205)),
+        ("POST /subjects/a/versions", imported("int", 70), id(70)),
+        ("POST /subjects/a/versions", imported("int", 70), id(70)),
+        ("POST /subjects/a/versions", imported("long", 71), json!(42207)),
+        ("POST /subjects/b/versions", imported("long", 70), json!(42205)),
+        mode("PUT /mode", "READONLY"),
+        ("PUT /mode", json!({"mode": "IMPORT"}), json!(42205)),
+        ("DELETE /subjects/a", NONE, json!(42205)),
+        ("GET /mode/a", NONE, json!(40409)),
+        mode("PUT /mode/a", "READWRITE"),
+        ("POST /subjects/a/versions", avro("long"), id(71)),
+        ("GET /subjects/a/versions", NONE, json!([5, 6])),
+        mode("PUT /mode/:.test:", "READWRITE"),
+        ("POST /subjects/:.test:a/versions", avro("string"), id(1)),
+        ("GET /schemas/ids/1", NONE, json!(40403)),
+        ("GET /schemas/ids/1?subject=a", NONE, avro("string")),
+        ("GET /contexts", NONE, json!([".", ".test"])),
+        ("DELETE /contexts/.test", NONE, json!(42211)),
+        mode("PUT /mode", "READONLY_OVERRIDE"),
+        ("POST /subjects/a/versions", avro("double"), json!(42205)),
+    ])
+}
+
+#[test]
+fn normalization_and_groups_apply() -> Result<()> {
+    let proto = |fields: &str| json!({"schemaType": "PROTOBUF", "schema": format!("syntax = 'proto3'; message A {{ {fields} }}")});
+    let major = with(avro("int"), "metadata", json!({"properties": {"major": "2"}}));
+    let registered = with(with(with(major.clone(), "id", 3), "version", 3), "subject", "a");
+    check(&[
+        (
+            "POST /subjects/a/versions?normalize=true",
+            proto("A a = 1; bool b = 2;"),
+            id(1),
+        ),
+        (
+            "POST /subjects/a/versions?normalize=true",
+            proto("bool b = 2; .A a = 1;"),
+            id(1),
+        ),
+        ("POST /subjects/a/versions", proto("bool b = 2; .A a = 1;"), id(2)),
+        ("POST /subjects/a/versions", major.clone(), json!(40901)),
+        (
+            "PUT /config/a",
+            json!({"compatibilityGroup": "major"}),
+            json!({"compatibilityGroup": "major"}),
+        ),
+        ("POST /subjects/a/versions", major, registered.clone()),
+        ("POST /subjects/a", avro("int"), registered.clone()),
+        ("GET /subjects/a/metadata?key=major&value=2", NONE, registered),
+    ])
+}
+
+#[test]
+fn bad_input_gets_the_apis_errors() -> Result<()> {
+    const REGISTER: &str = "POST /subjects/a/versions";
+    let server = start("")?;
+    let api = Api::of(&server)?;
+    let sized = |quotes| avro(json!({"type": "int", "note": "\"".repeat(quotes)}));
+    api.expect(&[
+        (REGISTER, json!(1), json!(422)),
+        (REGISTER, json!({}), json!(42201)),
+        (REGISTER, json!({"schema": "[".repeat(100_000)}), json!(42201)),
+        (REGISTER, with(avro("int"), "schemaType", "XML"), json!(42201)),
+        (REGISTER, with(avro("int"), "ruleSet", 1), json!(42210)),
+        (REGISTER, sized(530_000), json!(42209)),
+        ("POST /subjects/a%0A/versions", avro("int"), json!(42208)),
+        ("GET /subjects/a/versions/0", NONE, json!(42202)),
+        ("GET /subjects?limit=x", NONE, json!(400)),
+        ("PUT /config", json!({"compatibility": "SOME"}), json!(42203)),
+        ("PUT /mode", json!({"mode": "SOME"}), json!(42204)),
+        ("GET /associations/resources/-/a", NONE, json!(404)),
+        (REGISTER, sized(520_000), id(1)),
+    ])?;
+    ensure!(api.0.send("PUT", "/config", b"{")?.json()?["error_code"] == 400);
+    Api(api.0.with("content-type", "text/html")).expect(&[(REGISTER, avro("int"), json!(415))])?;
+    Api(api.0.with("accept", "text/html")).expect(&[(REGISTER, avro("int"), json!(406))])
+}
+
+#[test]
+fn accounts_are_separate_and_references_need_permission() -> Result<()> {
+    let server = start(
+        "auth: {accounts: [{name: A}, {name: B}], users: [{name: a, password: a, account: A}, {name: b, password: b, account: B}, \
+         {name: c, password: c, account: A, permissions: {publish: {allow: [mine]}, subscribe: {allow: [mine]}}}]}\n\
+         streams: {accounts: [{name: A}, {name: B}]}",
+    )?;
+    let anonymous = Api::of(&server)?;
+    let [a, b, c] = ["a", "b", "c"].map(|user| Api(anonymous.0.login(user, user)));
+    anonymous.expect(&[("GET /subjects", NONE, json!(401))])?;
+    a.expect(&[("POST /subjects/r/versions", record(json!([])), id(1))])?;
+    b.expect(&[
+        ("GET /schemas/ids/1", NONE, json!(40403)),
+        ("POST /subjects/r/versions", avro("int"), id(1)),
+    ])?;
+    let user = with(
+        avro("R"),
+        "references",
+        json!([{"name": "R", "subject": "r", "version": 1}]),
+    );
+    c.expect(&[
+        ("POST /subjects/mine-key/versions", user, json!(40301)),
+        (
+            "POST /subjects/mine-key/versions",
+            with(avro("int"), "id", 9),
+            json!(40301),
+        ),
+        ("POST /subjects/mine-key/versions", record(json!([])), id(1)),
+        ("GET /schemas/ids/1/subjects", NONE, json!(["mine-key"])),
+        ("DELETE /subjects/mine-key", NONE, json!(40301)),
+    ])
+}
+
+/// Registers ten schemas, or stops when `acknowledged` returns false. Only the node that is killed may fail.
+fn write(api: &Api, prefix: &str, is_victim: bool, acknowledged: impl Fn(u64, Value) -> bool) -> Result<()> {
+    for number in 0..10 {
+        let subject = format!("{prefix}_{number}");
+        let body = json!({"schema": format!(r#"{{"type":"fixed","name":"{subject}","size":1}}"#)});
+        let register = || {
+            let found = api.call(&format!("POST /subjects/{subject}/versions"), &body)?;
+            found["id"].as_u64().with_context(|| found.to_string())
+        };
+        let id = if is_victim {
+            register().ok()
+        } else {
+            Some(retry(PATIENCE, register)?)
+        };
+        if !id.is_some_and(|id| acknowledged(id, body)) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn ids_are_unique_across_failovers() -> Result<()> {
+    let (mut nodes, mut assigned) = (start_cluster()?, BTreeMap::new());
+    for victim in 0..nodes.len() {
+        std::thread::scope(|scope| -> Result<()> {
+            let (sender, acknowledged) = sync_channel(0);
+            let mut writers = Vec::new();
+            for (node, server) in nodes.iter().enumerate() {
+                let (api, sender) = (Api::of(server)?, sender.clone());
+                let prefix = format!("s{victim}_{node}");
+                writers.push(scope.spawn(move || {
+                    write(&api, &prefix, node == victim, |id, body| {
+                        sender.send((id, body)).is_ok()
+                    })
+                }));
+            }
+            drop(sender);
+            for (count, (id, body)) in acknowledged.into_iter().enumerate() {
+                ensure!(assigned.insert(id, body).is_none(), "ID {id} was assigned twice");
+                if count == 8 {
+                    nodes[victim].signal(Signal::KILL)?;
+                }
+            }
+            writers
+                .into_iter()
+                .try_for_each(|writer| writer.join().ok().context("a writer panicked")?)
+        })?;
+        nodes[victim].await_exit()?;
+        nodes[victim].start_again()?;
+        nodes[victim].await_ready()?;
+        let api = Api::of(&nodes[victim])?;
+        retry(PATIENCE, || api.0.get("/subjects")?.ok())?;
+    }
+    for node in &nodes {
+        let api = Api::of(node)?;
+        for (id, body) in &assigned {
+            api.expect(&[(&format!("GET /schemas/ids/{id}"), NONE, body.clone())])?;
+        }
+    }
+    Ok(())
+}
