@@ -78,7 +78,7 @@ def describe(method, properties, body):
 
 
 class Client:
-    """Each queue has two slots for a consumer, with a channel and a priority each, so that dispatch is deterministic."""
+    """Each queue has two slots for a consumer, with a channel and a priority each, for deterministic dispatch."""
 
     def __init__(self, connection, name):
         self.connection, self.name, self.arguments = connection, name, {}
@@ -179,9 +179,14 @@ class Client:
             arguments=arguments,
         )
 
+    def may_requeue(self, queue):
+        """RabbitMQ applies drop-head before it offers requeued messages to consumers."""
+        has_consumer = any(self.channel((queue, slot)).consumer_tags for slot in range(2))
+        return self.arguments[queue].get("x-overflow") != "drop-head" or not has_consumer
+
     def settle(self, queue, how, index, multiple):
         held = [((queue, slot), tag) for slot in range(2) for tag in self.unsettled.get((queue, slot), [])]
-        if not held:
+        if not held or (how == "requeue" and not self.may_requeue(queue)):
             return
         key, tag = held[index % len(held)]
         channel = self.channel(key)
@@ -194,6 +199,8 @@ class Client:
             channel.basic_cancel(tag)
 
     def close(self, queue, slot):
+        if queue in self.queues and not self.may_requeue(queue):
+            return
         with suppress(ChannelClosedByBroker):
             self.channel((queue, slot)).close()
         self.unsettled[queue, slot] = []

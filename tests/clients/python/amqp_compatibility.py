@@ -105,7 +105,8 @@ def requeue_order(channel):
         collect(channel.connection, got, 3)
         channel.basic_cancel(tag)
         channel.basic_nack(got[-1][0].delivery_tag, multiple=True)
-        expect_equal([channel.basic_get("order", True)[2] for _ in range(3)], [b"0", b"1", b"2"], "order")
+        again = [channel.basic_get("order", True) for _ in range(3)]
+        expect_equal([(int(body), ok.message_count) for ok, _, body in again], [(0, 2), (1, 1), (2, 0)], "messages")
 
 
 def delivery_limit(channel):

@@ -249,7 +249,7 @@ async fn a_policy_holds_on_all_nodes() -> Result<()> {
 #[test]
 fn a_queue_that_can_not_have_three_replicas_does_not_get_one_instead() -> Result<()> {
     let nodes = start_cluster_with(&binaries::broker()?, "streams: { max_store: 10MB }")?;
-    let declare = "queue declare q --arg x-overflow=reject-publish --arg x-max-length-bytes=";
+    let declare = "queue declare q --arg x-queue-type=stream --arg x-max-length-bytes=";
     let complained = complaint(&nodes[0], &format!("{declare}15000000"))?;
     ensure!(complained.contains("insufficient storage"), "{complained}");
     printed(&nodes[0], &format!("{declare}5000000"), &[])?;

@@ -131,9 +131,15 @@ fn fill(
     redeliveries(view, consumer, picks, limit, &mut bytes)?;
     let passed = fresh(view, consumer, picks, limit, &mut bytes)?;
     let mut pending = count_pending(view, consumer, &passed)?;
+    // In a queue, requeued messages count too.
+    let is_queue = consumer.owners.is_some();
+    if is_queue {
+        let picked = picks.list.iter().filter(|pick| !pick.is_new).count();
+        pending += consumer.pending.queued().saturating_sub(picked) as u64;
+    }
     for pick in picks.list.iter_mut().rev() {
         pick.pending = pending;
-        pending += u64::from(pick.is_new);
+        pending += u64::from(pick.is_new || is_queue);
     }
     Ok(())
 }

@@ -28,10 +28,12 @@ async fn what_one_node_answered_all_nodes_route_by() {
         declare(&all[round % 3], &name, "direct").await;
         bind(&all[(round + 1) % 3], &name, &queue, "a").await;
         for topology in &all {
+            topology.refreshed().await;
             assert_eq!(route(topology, &name, "a").unwrap(), [&*queue]);
         }
         unbind(&all[(round + 2) % 3], &name, &queue, "a").await;
         for topology in &all {
+            topology.refreshed().await;
             assert_eq!(route(topology, &name, "a").unwrap(), [""; 0]);
         }
     }
@@ -132,6 +134,7 @@ async fn a_node_without_a_replica_routes_as_well() {
         let queue = format!("q{at}");
         bind(&all[at], "amq.topic", &queue, "a.*").await;
         for topology in &all {
+            topology.refreshed().await;
             assert!(route(topology, "amq.topic", "a.b").unwrap().contains(&queue));
         }
     }
