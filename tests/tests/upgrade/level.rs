@@ -45,7 +45,7 @@ async fn topics_stand_a_rolling_upgrade_to_level_2() -> Result<()> {
     std::fs::rename(&folder, &aside)?;
     nodes[2].start_again()?;
     until("it is turned away", async || {
-        Ok(is_said(&nodes, "uses format version 2: upgrade it").then_some(()))
+        Ok(is_said(&nodes, "uses format version 5: upgrade it").then_some(()))
     })
     .await?;
     // Its folder has come to no harm.
