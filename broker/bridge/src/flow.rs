@@ -171,9 +171,19 @@ impl Flow {
         }
     }
 
+    /// The open messages, if they hold up others. This broker does not need that, and waiting for the peer's PUBRELs would deadlock:
+    /// after a reconnect, Mosquitto sends its whole backlog ahead of them, which is more than the bridge reads.
+    fn blocking(&self) -> Option<&HashMap<u16, Option<Bytes>>> {
+        (self.receiver == PEER).then_some(&self.open)
+    }
+
     /// Many brokers apply a QoS 2 message only when it is released, which a lower QoS would overtake.
     fn is_unreleased(&self, topic: &Bytes) -> bool {
-        self.open.values().flatten().any(|open| open == topic)
+        self.blocking()
+            .into_iter()
+            .flat_map(HashMap::values)
+            .flatten()
+            .any(|open| open == topic)
             || self
                 .unanswered
                 .iter()
@@ -188,7 +198,7 @@ impl Flow {
     pub(crate) fn pump(&mut self, from: &mut Pen, to: &mut Pen) {
         while !self.is_paused
             && self.retry_at.is_none()
-            && self.unanswered.len() + self.open.len() < self.limits.window
+            && self.unanswered.len() + self.blocking().map_or(0, HashMap::len) < self.limits.window
             && to.out.len() < MAX_UNSENT_BYTES / 2
             && let Some(Item { message, .. }) = self.waiting.front()
         {

@@ -174,6 +174,9 @@ fn unreadable(first: u8, mut body: &[u8]) -> Option<Packet> {
 }
 
 pub(crate) fn code_name(code: u8) -> String {
+    if code == 0x88 {
+        return "server unavailable".into();
+    }
     v5::DisconnectReasonCode::try_from(code)
         .map_or_else(|_| format!("code {code}"), |code| words(&code, None))
 }

@@ -200,3 +200,13 @@ fn time_in_the_bridge_counts_towards_expiry() {
     both.flow.publish(item, &mut both.from, &mut both.to);
     assert_eq!(both.said(), (vec!["Ack 1".into()], vec![]));
 }
+
+#[test]
+fn incoming_messages_do_not_wait_for_the_peers_releases() {
+    let mut both = Both::new(Limits::default(), false);
+    (both.flow.receiver, both.flow.limits.window) = (crate::connect::HOME, 1);
+    both.publish(1, QoS::ExactlyOnce);
+    both.publish(2, QoS::ExactlyOnce);
+    both.answer(Step::Rec, 1);
+    assert_eq!(both.said().1, ["publish 1 2", "publish 2 2"]);
+}

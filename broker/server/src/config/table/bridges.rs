@@ -220,10 +220,11 @@ static WILL: &[Key<WillConfig>] = &[
         at!(WillConfig, topic),
         "Topic on the remote broker. Required.",
     ),
-    Key::value(
+    Key::optional(
         "payload",
         Kind::Text(PAYLOAD),
-        at!(WillConfig, payload),
+        empty_is_unset!(WillConfig, payload),
+        "an empty payload",
         "Payload of the will.",
     ),
     Key::value(
