@@ -8,6 +8,7 @@ mod acks;
 mod append;
 mod appended;
 mod bite;
+mod bridges;
 mod bucket;
 mod cas;
 mod crossings;
@@ -16,6 +17,12 @@ mod look;
 mod nemesis;
 mod net;
 mod nodes;
+#[allow(dead_code)] // shared with the bridge tests
+#[path = "../bridges/peer.rs"]
+mod peer;
+#[allow(dead_code)]
+#[path = "../bridges/proxy.rs"]
+mod proxy;
 mod queues;
 mod receipts;
 mod report;
@@ -103,4 +110,22 @@ async fn five_nodes_lose_nothing() -> Result<()> {
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
 async fn a_cluster_loses_nothing_on_small_disks() -> Result<()> {
     loses_nothing(variable("TORTURE_NODES", 3)?, 0.1, true).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn bridges_lose_nothing() -> Result<()> {
+    let plan = Plan {
+        seed: variable("TORTURE_SEED", 1)?,
+        time: Duration::from_secs_f64(variable("TORTURE_MINUTES", 0.25)? * 60.0),
+        options: Options {
+            count: variable("TORTURE_NODES", 3)?,
+            with_power: true,
+        },
+        disks_lie: false,
+        faults: faults()
+            .into_iter()
+            .filter(|fault| *fault != Fault::SmallDisks)
+            .collect(),
+    };
+    bridges::run(&plan).await
 }

@@ -60,7 +60,7 @@ impl Network {
         remove_stale();
         let bridge = self.prefix.clone();
         ip(&format!("link add {bridge} type bridge"))?;
-        ip(&format!("addr add 198.18.{}.254/24 dev {bridge}", self.subnet))?;
+        ip(&format!("addr add {}/24 dev {bridge}", self.host()))?;
         ip(&format!("link set {bridge} up"))?;
         for node in 0..count {
             let (space, link) = (self.namespace(node), format!("{bridge}{node}"));
@@ -80,6 +80,11 @@ impl Network {
 
     pub fn namespace(&self, node: usize) -> String {
         format!("{}-{node}", self.prefix)
+    }
+
+    /// Where the nodes reach the test process.
+    pub fn host(&self) -> Ipv4Addr {
+        Ipv4Addr::new(198, 18, self.subnet, 254)
     }
 
     pub fn address(&self, node: usize) -> Ipv4Addr {

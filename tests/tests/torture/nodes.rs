@@ -72,7 +72,13 @@ struct Node {
 
 impl Nodes {
     pub fn start(options: Options) -> Result<Nodes> {
+        Self::start_with(options, |_| Ok(String::new()))
+    }
+
+    /// `settings` returns more configuration, given the address at which the nodes reach the test process.
+    pub fn start_with(options: Options, settings: impl FnOnce(Ipv4Addr) -> Result<String>) -> Result<Nodes> {
         let network = Network::make(options.count);
+        let settings = settings(network.as_ref().map_or(Ipv4Addr::LOCALHOST, Network::host))? + USERS;
         let address = |node: usize, (name, port)| match &network {
             Some(network) => Ok((name, (network.address(node), port).into())),
             None => Ok((name, (Ipv4Addr::LOCALHOST, free_ports(1)?[0]).into())),
@@ -93,7 +99,7 @@ impl Nodes {
             }
             let store = launch.folder().join("store");
             let config = launch.folder().join("mainstem.yaml");
-            std::fs::write(&config, USERS)?;
+            std::fs::write(&config, &settings)?;
             std::fs::write(launch.folder().join(SKEW_FILE), 0_i64.to_ne_bytes())?;
             let mut launch = launch.arg("--data-dir").arg(store).arg("--config").arg(config);
             for (front, address) in ports.iter().filter(|(name, _)| **name != "cluster") {

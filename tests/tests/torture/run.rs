@@ -30,7 +30,7 @@ const END: Duration = Duration::from_secs(120);
 const START: Duration = Duration::from_secs(60);
 
 /// One cluster under load at a time: another would slow it down.
-static ALONE: Mutex<()> = Mutex::const_new(());
+pub static ALONE: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Debug)]
 pub struct Plan {
