@@ -109,7 +109,10 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
     cluster.pause(leader)?;
     for id in 1..=COUNT {
         publisher.send(burst("a", 1, false, id..=id)).await?;
-        publisher.round_trip().await?;
+        // An election may end the connection first.
+        if publisher.round_trip().await.is_err() {
+            break;
+        }
     }
     cluster.kill(leader)?;
     let mut next = 1;

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::Conn;
+use mainstem_core::{Conn, subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::Error;
 use mainstem_streams::table::Page;
@@ -29,6 +29,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// The total size of the unacknowledged retained messages that a session record holds.
 const MAX_COPIED_BYTES: usize = 32 << 10;
+/// Pipelined subscriptions that share one read.
+const MAX_MERGED: usize = 128;
 /// How long a read waits for an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -46,6 +48,21 @@ struct Replay {
     last: u64,
     /// It began on an earlier connection, which may have sent its QoS 0 messages.
     is_resumed: bool,
+}
+
+impl Replay {
+    /// Whether one read can also serve `others`. A message that matched both would be owed twice.
+    fn can_merge(&self, others: &[Wanted]) -> bool {
+        let overlaps = |filter: &Vec<u8>| {
+            self.wanted
+                .iter()
+                .flat_map(|(filters, _)| filters)
+                .any(|own| subject::collide(own, filter))
+        };
+        self.next == 0
+            && self.wanted.len() + others.len() <= MAX_MERGED
+            && !others.iter().flat_map(|(filters, _)| filters).any(overlaps)
+    }
 }
 
 /// A client's retained messages, from SUBSCRIBE to their acknowledgement.
@@ -158,6 +175,11 @@ pub(crate) fn request(connection: &Connection, wanted: Vec<Wanted>) {
             .map_or(0, |ends| ends.last_seq);
         if !client.replays.is_active() && client.replays.postponed.is_empty() {
             client.live.replace(Some(HashSet::new()));
+        }
+        if let Some(previous) = client.replays.active.back_mut()
+            && previous.can_merge(&wanted)
+        {
+            return previous.wanted.extend(wanted);
         }
         client.replays.active.push_back(Replay {
             wanted,
