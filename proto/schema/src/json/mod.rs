@@ -131,7 +131,11 @@ fn is_multiple(number: f64, factor: f64) -> bool {
 /// A text that is equal for equal values, such as 1 and 1.0.
 fn canonical(value: &Value) -> String {
     match value {
-        Value::Number(number) if number.is_f64() => (number.as_f64().unwrap_or_default() + 0.0).to_string(),
+        Value::Number(number) if number.is_f64() => match number.as_f64() {
+            // Only these can equal a 64-bit integer. The others keep their exponent: 1e308 has 309 digits.
+            Some(whole) if whole.fract() == 0.0 && whole.abs() < 1e20 => (whole + 0.0).to_string(),
+            _ => number.to_string(),
+        },
         Value::Array(items) => {
             items
                 .iter()

@@ -85,6 +85,16 @@ fn reference_chains_are_bounded() {
 }
 
 #[test]
+fn exponents_are_not_expanded() {
+    for number in [1e308_f64, 1e-300] {
+        let numbers = Value::from(vec![number; 1000]);
+        let schema = parse(&json!({"const": numbers}));
+        assert!(schema.memory_bytes() < 50_000);
+        schema.encode(7, &numbers).unwrap();
+    }
+}
+
+#[test]
 fn unsupported_patterns_parse_but_accept_no_data() {
     for pattern in ["(?=a)a", "(?i)a", "((a{99}){99}){99}"] {
         let error = parse(&json!({"pattern": pattern}))
