@@ -94,7 +94,7 @@ pub(crate) fn offset_of(seq: u64) -> i64 {
 }
 
 /// A batch as it is without those of its records that were removed, uncompressed. The offsets of the others stay. `gone` is sorted.
-/// `None`: it is longer than `max_bytes`. `limit` is as in [`read`].
+/// `None`: it is longer than `max_bytes`. `limit` is as in [`read`]. Of a malformed batch, the records before the fault remain.
 pub(crate) fn without(
     data: &[u8],
     first_seq: u64,
@@ -102,7 +102,17 @@ pub(crate) fn without(
     max_bytes: usize,
     limit: usize,
 ) -> Result<Option<Vec<u8>>, InvalidRecords> {
-    Ok(rebuilt(data, first_seq, gone, max_bytes, limit)?.map(BatchBuilder::finish))
+    let mut builder = BatchBuilder::new(offset_of(first_seq));
+    if let Err(error) = copy_records(&mut builder, data, first_seq, gone, max_bytes, limit) {
+        if builder.is_empty() || (limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge)) {
+            return Err(error);
+        }
+        tracing::warn!(
+            offset = offset_of(first_seq),
+            "skipping the rest of a batch: {error}"
+        );
+    }
+    Ok((builder.len() <= max_bytes).then(|| builder.finish()))
 }
 
 /// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
@@ -134,13 +144,25 @@ pub(super) fn rebuilt(
     max_bytes: usize,
     limit: usize,
 ) -> Result<Option<BatchBuilder>, InvalidRecords> {
+    let mut builder = BatchBuilder::new(offset_of(first_seq));
+    copy_records(&mut builder, data, first_seq, gone, max_bytes, limit)?;
+    Ok((builder.len() <= max_bytes).then_some(builder))
+}
+
+/// Stops at an unreadable record, or once `builder` exceeds `max_bytes`.
+fn copy_records(
+    builder: &mut BatchBuilder,
+    data: &[u8],
+    first_seq: u64,
+    gone: &[u64],
+    max_bytes: usize,
+    limit: usize,
+) -> Result<(), InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
-    let base_offset = offset_of(first_seq);
-    let mut builder = BatchBuilder::new(base_offset);
     if batch.has_append_time() {
         builder.has_append_time();
     }
-    read(data, limit, &mut |number, seen| {
+    let copied = read(data, limit, &mut |number, seen| {
         let seq = first_seq + u64::from(number);
         if let (Seen::Record(record), false) = (seen, gone.binary_search(&seq).is_ok()) {
             let headers: Vec<_> = record
@@ -159,9 +181,9 @@ pub(super) fn rebuilt(
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
-    })?;
-    builder.covers(base_offset + i64::from(batch.last_offset_delta()));
-    Ok((builder.len() <= max_bytes).then_some(builder))
+    });
+    builder.covers(offset_of(first_seq) + i64::from(batch.last_offset_delta()));
+    copied
 }
 
 #[cfg(test)]
@@ -169,6 +191,7 @@ mod tests {
     use wire_kafka::Records;
 
     use super::*;
+    use crate::records::decode::is_well_formed;
 
     fn batch(values: &[&str]) -> Vec<u8> {
         let mut builder = BatchBuilder::new(0);
@@ -250,6 +273,20 @@ mod tests {
             let twice = thinned(&once, &[0, 2]).unwrap();
             assert_eq!(shown(&twice, 1, 9), (all[1..2].to_vec(), 0));
         }
+    }
+
+    #[test]
+    fn a_malformed_batch_keeps_its_readable_records_and_its_offsets() {
+        let mut data = batch(&["x", "y", "z"]);
+        assert!(is_well_formed(&data, INLINE_BYTES).unwrap());
+        // The length of the third record becomes -1.
+        data[batch(&["x", "y"]).len()] = 1;
+        assert!(is_well_formed(&data, INLINE_BYTES).is_err());
+        let left = without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap().unwrap();
+        assert!(is_well_formed(&left, INLINE_BYTES).unwrap());
+        let (left, _) = Batch::read(&left).unwrap();
+        assert_eq!((left.count(), left.last_offset_delta()), (2, 2));
+        assert!(without(&data, 1, &[1, 2], usize::MAX, INLINE_BYTES).is_err());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use mainstem_streams::{Error, Streams};
-use wire_kafka::{Batch, InvalidRecords, Records, Seen};
+use wire_kafka::{Batch, Compression, InvalidBatch, InvalidRecords, Records, Seen};
 
 /// What an async task may decompress at once.
 pub(crate) const INLINE_BYTES: usize = 4 << 20;
@@ -36,6 +36,25 @@ pub(crate) async fn bounded<T: Send + 'static>(
     }
     let data = data.to_vec();
     streams.decompress(move || decode(&data, STORED_BYTES)).await
+}
+
+/// Whether clients can read a stored batch as it is. Any error but [`InvalidRecords::TooLarge`] also means that they cannot.
+pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidRecords> {
+    let (batch, _) = Batch::read(data)?;
+    let limit = match batch.compression()? {
+        Compression::None => usize::MAX,
+        _ => limit.min(PRODUCED_BYTES),
+    };
+    let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit);
+    let has_gaps = batch.count() <= batch.last_offset_delta();
+    for number in 0..i64::from(batch.count()) {
+        if matches!(records.next()?, Some(Seen::Record(record)) if !has_gaps && record.offset_delta != number)
+        {
+            return Ok(false);
+        }
+    }
+    records.finish()?;
+    Ok(batch.check() != Err(InvalidBatch::Framing))
 }
 
 /// Shows the records of a batch with their numbers, decompressing at most `limit` bytes.

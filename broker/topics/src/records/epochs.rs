@@ -47,6 +47,13 @@ impl Epochs {
         epoch.filter(|_| epoch <= self.current).unwrap_or(-1)
     }
 
+    /// Whether the offset may have been written before format 5, without validation. Streams in memory have no epochs to tell by.
+    pub(super) fn predates_validation(&self, offset: i64) -> bool {
+        self.starts
+            .first()
+            .map_or(self.current.is_some(), |(_, start)| offset < *start)
+    }
+
     /// The latest known epoch up to `epoch`, and the offset after its last record.
     pub fn end_of(&self, epoch: i32) -> (i32, i64) {
         match self.current {
@@ -108,6 +115,7 @@ mod tests {
             [1, 2, 3, 5, 6, 7].map(|epoch| epochs.end_of(epoch)),
             [(1, 5), (2, 10), (2, 10), (4, 20), (6, 20), (-1, -1)]
         );
+        assert!(epochs.predates_validation(4) && !epochs.predates_validation(5));
         // After a recovery.
         epochs.current = Some(3);
         assert_eq!((epochs.of(10), epochs.end_of(2)), (-1, (2, 20)));

@@ -5,7 +5,7 @@ use mainstem_core::auth::Reach;
 use mainstem_record::Origin;
 use mainstem_streams::{Ends, Error, Fetched, Kept, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
-use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode};
+use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode, InvalidRecords};
 
 use super::{Epochs, convert, decode};
 use crate::error::code;
@@ -183,8 +183,8 @@ impl Records {
                 return Ok(());
             }
             for record in found {
-                if let Some(partial) = self.add(&record) {
-                    Box::pin(self.add_partial(streams, &record, partial)).await?;
+                if let Some(data) = self.add(&record) {
+                    Box::pin(self.add_parsed(streams, &record, data)).await?;
                 }
                 if self.is_full {
                     self.left_out = Some(record.first_seq);
@@ -202,7 +202,7 @@ impl Records {
         Ok(())
     }
 
-    /// Returns a batch that has to be rebuilt without its deleted records instead.
+    /// Returns a batch that has to be parsed instead: it has deleted records, or was never validated.
     fn add<'a>(&mut self, record: &'a Fetched) -> Option<&'a Bytes> {
         match &record.kept {
             Kept::Message {
@@ -229,9 +229,10 @@ impl Records {
                 }
                 if self.has_room(data.len(), false) {
                     let offset = convert::offset_of(record.first_seq);
-                    let placed = batch.placed(offset, self.epochs.of(offset));
-                    self.push(Bytes::copy_from_slice(&placed));
-                    self.push(data.slice(placed.len()..));
+                    if self.epochs.predates_validation(offset) {
+                        return Some(data);
+                    }
+                    self.push_stored(&batch, data, offset);
                 }
             }
             // Nobody here can read it.
@@ -240,7 +241,24 @@ impl Records {
         None
     }
 
-    async fn add_partial(&mut self, streams: &Streams, record: &Fetched, data: &Bytes) -> Result<(), Error> {
+    fn push_stored(&mut self, batch: &Batch<'_>, data: &Bytes, offset: i64) {
+        let placed = batch.placed(offset, self.epochs.of(offset));
+        self.push(Bytes::copy_from_slice(&placed));
+        self.push(data.slice(placed.len()..));
+    }
+
+    async fn add_parsed(&mut self, streams: &Streams, record: &Fetched, data: &Bytes) -> Result<(), Error> {
+        let offset = convert::offset_of(record.first_seq);
+        if let Ok((batch, _)) = Batch::read(data)
+            && convert::is_without(&batch, &record.gone)
+        {
+            let checked = decode::bounded(streams, data, decode::is_well_formed).await?;
+            // One that is too large to check may be valid.
+            if matches!(checked, Ok(true) | Err(InvalidRecords::TooLarge)) {
+                self.push_stored(&batch, data, offset);
+                return Ok(());
+            }
+        }
         let max_bytes = if self.is_first && self.pieces.is_empty() {
             usize::MAX
         } else {
@@ -254,7 +272,7 @@ impl Records {
         {
             Ok(Some(left)) => self.push_built(left),
             Ok(None) => self.is_full = true,
-            Err(error) => tracing::warn!("skipping an unreadable batch with deleted records: {error}"),
+            Err(error) => tracing::warn!(offset, "skipping an unreadable batch: {error}"),
         }
         Ok(())
     }
