@@ -13,7 +13,7 @@ const MB: usize = 1_000_000;
 async fn stored(mib: u64, settings: &[&str]) -> Result<(u64, u64)> {
     // Under another name the same binary would be `nats-server`.
     let program = std::fs::canonicalize(binaries::broker()?)?;
-    let launch = Launch::program(&program, "Server is ready")?;
+    let launch = Launch::program(&program, "Server is ready")?.free_http_ports();
     let mount = Mount::new(launch.folder(), mib)?;
     let folder = launch.folder().join("store");
     let launch = launch

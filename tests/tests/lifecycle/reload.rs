@@ -301,7 +301,7 @@ fn listeners_follow_the_first_and_the_last_user() -> Result<()> {
     for (auth, host, is_reachable) in [(users, "0.0.0.0", true), ("", "127.0.0.1", false)] {
         std::fs::write(server.folder().join("mainstem.yaml"), format!("{PORTS}{auth}"))?;
         server.signal(Signal::HUP)?;
-        for protocol in ["MQTT", "AMQP", "STOMP", "Kafka"] {
+        for protocol in ["MQTT", "AMQP", "STOMP", "Kafka", "HTTP", "REST", "Registry"] {
             let port = server.address(&protocol.to_lowercase())?.port();
             server.await_log(&format!("{protocol} now listens on {host}:{port}"))?;
             std::net::TcpStream::connect(("127.0.0.1", port))?;
@@ -319,6 +319,7 @@ fn an_open_nats_port_is_reported_at_startup_and_after_a_reload() -> Result<()> {
     let program = mainstem_tests::binaries::broker()?.canonicalize()?;
     let launch = |host: &str, config: &str| {
         let launch = Launch::program(&program, "Server is ready")?
+            .free_http_ports()
             .args(["serve", "--config", "mainstem.yaml", "--nats-host", host])
             .args(["nats", "mqtt", "amqp", "stomp", "kafka", "admin"].map(|name| format!("--{name}-port=0")));
         std::fs::write(launch.folder().join("mainstem.yaml"), config)?;

@@ -370,7 +370,7 @@ fn launch(space: Option<&str>, options: Options) -> Result<(Launch, Option<Power
     }
     launch = launch.arg(preload).arg(format!("CLOCK_SKEW={SKEW_FILE}"));
     let program = std::fs::canonicalize(binaries::broker()?)?;
-    Ok((launch.arg(program).arg("serve"), power))
+    Ok((launch.free_http_ports().arg(program).arg("serve"), power))
 }
 
 /// A group's number: how many vote stands before it.
