@@ -363,7 +363,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.publish_with(exchange, key, b"\x10\0\x02", body).await
     }
 
-    pub(crate) async fn publish_with(
+    /// Publishes with encoded properties.
+    ///
+    /// # Errors
+    /// The connection has ended.
+    pub async fn publish_with(
         &mut self,
         exchange: &str,
         key: &str,

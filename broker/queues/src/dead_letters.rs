@@ -302,8 +302,15 @@ impl Queues {
             keys: &keys,
             properties: &Properties::parse(&stored.properties).unwrap_or_default(),
         };
-        let mut queues = Vec::new();
-        match topology.route(exchange, &message, |name| queues.push(name.into())) {
+        let mut queues: Vec<Box<str>> = Vec::new();
+        let routed = topology.route(exchange, &message, |name| queues.push(name.into()));
+        if keys.len() > 1 && matches!(routed, Ok(true)) {
+            let owned: Vec<Box<[u8]>> = keys.iter().map(|&key| key.into()).collect();
+            queues.extend(self.copied_subscriptions(account, &owned).await.ok()?);
+            queues.sort_unstable();
+            queues.dedup();
+        }
+        match routed {
             Err(Refusal::Stale) => None,
             Ok(true) => Some((queues, keys.first().copied().and_then(topics::routed_subject))),
             _ => Some((queues, None)),

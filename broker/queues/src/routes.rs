@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use self::bindings::Bindings;
 pub(crate) use self::presence::Presence;
-use crate::names;
 use crate::queues::Queues;
+use crate::{names, topics};
 
 pub(crate) struct QueueRoutes {
     pub(crate) router: Arc<Router>,
@@ -45,6 +45,34 @@ impl Queues {
     /// See [`Router::routes`].
     pub fn routes(&self, account: &str) -> Arc<Routes> {
         self.routes.router.routes(account)
+    }
+
+    /// The queues of the durable subscriptions that match a `CC` or `BCC` key, but not the routing key, which is the first of `keys`.
+    ///
+    /// # Errors
+    /// There is no quorum.
+    pub async fn copied_subscriptions(
+        &self,
+        account: &str,
+        keys: &[Box<[u8]>],
+    ) -> Result<Vec<Box<str>>, Error> {
+        if keys.len() < 2 {
+            return Ok(Vec::new());
+        }
+        let routes = self.routes(account);
+        routes.ready().await?;
+        let mut found: HashMap<StreamId, Option<Box<str>>> = HashMap::new();
+        for (index, key) in keys.iter().enumerate() {
+            let Some(subject) = topics::routed_subject(key) else {
+                continue;
+            };
+            for queue in routes.streams_of(&subject).into_iter().filter(names::is_queue) {
+                found
+                    .entry(queue.id())
+                    .or_insert_with(|| (index > 0).then(|| names::name_of(&queue).into_boxed_str()));
+            }
+        }
+        Ok(found.into_values().flatten().collect())
     }
 
     pub(crate) fn update_routes(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {

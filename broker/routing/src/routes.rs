@@ -105,6 +105,18 @@ impl Routes {
         !self.table.load().destinations(subject).is_empty()
     }
 
+    /// The streams that would store a message from an exchange with this subject.
+    pub fn streams_of(&self, subject: &[u8]) -> Vec<StreamRef> {
+        let probe = Message {
+            subject,
+            from_exchange: true,
+            is_probe: true,
+            ..Message::default()
+        };
+        let (targets, _) = self.table.load().resolve(&probe);
+        targets.into_iter().map(|target| target.stream).collect()
+    }
+
     /// Whether the message has a live subscriber, or a durable destination other than sessions.
     pub fn has_receiver(&self, message: &Message<'_>) -> bool {
         let message = Message {

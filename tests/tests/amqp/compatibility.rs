@@ -73,6 +73,23 @@ async fn unacknowledged_messages_come_first_after_a_kill() -> Result<()> {
 }
 
 #[tokio::test]
+async fn cc_reaches_a_durable_subscription_once() -> Result<()> {
+    let server = start("")?;
+    let mut subscriber = mainstem_tests::stomp::Client::connect(server.address("stomp")?)?;
+    subscriber.subscribe("0", "/topic/b", "auto", &[("durable", "true")])?;
+    let mut client = Client::connect(address(&server)?).await?;
+    client.confirm().await?;
+    // The headers {"CC": ["b"]}.
+    let properties = b"\x20\0\0\0\0\x0e\x02CCA\0\0\0\x06S\0\0\0\x01b";
+    for key in ["a", "b", "c"] {
+        client.publish_with("amq.topic", key, properties, key).await?;
+        client.next().await?;
+        assert_eq!(subscriber.message()?.body, key);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_rejecting_policy_drops_no_queued_message() -> Result<()> {
     let server = start("")?;
     let mut client = Client::connect(address(&server)?).await?;

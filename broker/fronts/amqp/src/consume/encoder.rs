@@ -73,7 +73,6 @@ mod tests {
             Id::Confirmations,
             Id::Owner,
             Id::Sole(7),
-            Id::Sole(7),
         ] {
             assert_eq!(Id::read(&id.write()), Some(id));
         }

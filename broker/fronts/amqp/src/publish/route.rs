@@ -198,7 +198,27 @@ fn by_exchange(
                 .then(|| topics::routed_subject(&content.key))
                 .flatten();
             let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
-            to_queues(connection, conn, number, content, (store, names))
+            if !reaches_topic || content.more_keys.is_empty() {
+                return to_queues(connection, conn, number, content, (store, names));
+            }
+            let account = queue::account(connection);
+            let keys: Vec<Box<[u8]>> = content.keys().map(Box::from).collect();
+            let work = async move {
+                let found = store.queues.copied_subscriptions(&account, &keys).await;
+                names.extend(found.map_err(|error| {
+                    Refusal::new(
+                        ReplyCode::RESOURCE_ERROR,
+                        format!("cannot route the message: {error}"),
+                    )
+                })?);
+                Ok((store, names))
+            };
+            task(
+                connection,
+                (number, publish::METHOD),
+                work,
+                move |connection, conn, found| to_queues(connection, conn, number, content, found),
+            )
         }
         // It was cut off, and routes again when it knows what has changed.
         Err(mainstem_topology::Refusal::Stale) => {
