@@ -20,6 +20,8 @@ const FILTERS_PER_PACKET: usize = 8;
 const PROBE: &str = "";
 /// The longest that the peer's backlog delays subscribing.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
+/// The smallest window that common brokers default to.
+const SMALL_WINDOW: usize = 10;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -186,7 +188,8 @@ impl Relay<'_> {
             let (outstanding, arrivals) = (self.inward.outstanding(), self.arrivals);
             self.round_trip(Way::Out).await?;
             let in_use = outstanding + self.arrivals - arrivals;
-            if in_use * 2 <= peak || (in_use < peak && start.elapsed() > PATIENCE) {
+            // Mosquitto exceeds its window after a reconnect, so a high peak proves little at first.
+            if in_use * 2 <= peak.min(SMALL_WINDOW) || (in_use < peak && start.elapsed() > MAX_BACKLOG_WAIT) {
                 break;
             }
             peak = peak.max(in_use);
