@@ -16,6 +16,7 @@
 //! - [`amqp`] is a client of AMQP 0-9-1 that shows what the broker says.
 //! - [`stomp`] starts brokers for STOMP, and is a client that shows every frame.
 //! - [`kafka`] starts brokers for Kafka, and runs its clients.
+//! - [`http`] is a client for the HTTP frontends.
 //! - [`protocols`] writes and reads through any of the five protocols with one interface.
 //! - [`watch`] asks a running broker, and the system, how it is.
 //! - [`golden`] records and replays transcripts of the NATS client protocol (`golden/*.txt`).
@@ -28,6 +29,7 @@ pub mod cluster;
 mod cursor;
 pub mod faultfs;
 pub mod golden;
+pub mod http;
 pub mod jetstream;
 pub mod kafka;
 pub mod link;

@@ -106,7 +106,8 @@ fn a_pending_pull_on_a_queue_obeys_a_new_allow_list() -> Result<()> {
         admin.request("$JS.API.CONSUMER.MSG.NEXT.$QUEUE_q.queue", &Message::new("1"))?,
         "after"
     );
-    assert_eq!(app.receive()?.body, "", "expected the refusal");
+    admin.publish(&inbox, &Message::new("sentinel"))?;
+    assert_eq!(app.receive()?.body, "sentinel");
     Ok(())
 }
 

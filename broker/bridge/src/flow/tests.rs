@@ -2,7 +2,7 @@ use bytes::BytesMut;
 
 use super::*;
 use crate::config::Version;
-use crate::wire::{Packet, read};
+use crate::wire::{Packet, Publish, read};
 
 struct Both {
     flow: Flow,

@@ -284,6 +284,7 @@ impl Consumer {
     /// Takes another configuration. What waits for its acknowledgement may take as long as that says.
     pub(super) fn configure(&mut self, config: Arc<ConsumerConfig>) {
         let before = std::mem::replace(&mut self.config, config);
+        self.waiting.authorized = None;
         if (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns) {
             let config = &self.config;
             self.pending.move_deadlines(|count, deadline_ns| {

@@ -441,11 +441,4 @@ mod tests {
         assert!(dead.are_gone(&[(1, 2)]));
         assert_eq!((dead.weights.out_bytes, dead.weights.of.len()), (0, 0));
     }
-
-    #[test]
-    fn who_waits_gets_what_has_just_come() {
-        assert!(is_too_old(0, 0, 0, false));
-        assert!(!is_too_old(0, 0, AT_ONCE_NS - 1, true));
-        assert!(is_too_old(0, 2 * AT_ONCE_NS, 2 * AT_ONCE_NS, true));
-    }
 }

@@ -93,8 +93,9 @@ impl Streams {
         self.await_nodes(&config).await;
         self.check_placement(&config)?;
         let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());
+        let reserved = before.map_or(0, total);
         config.max_bytes = total(&config);
-        self.check_room(account, &config, before.map_or(0, total))
+        self.check_room(account, &config, reserved)
     }
 
     /// Replicas of a stream of which nobody said how many.
