@@ -11,7 +11,8 @@ use mainstem_tests::server::{Server, Signal};
 use crate::STEPS;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const ACTIVATED: &str = "format version 4 is now in use";
+/// An MQTT connection activates format 5, which includes format 4.
+const ACTIVATED: &str = "format version 5 is now in use";
 
 /// For MQTT and Kafka only.
 fn endpoint(node: &Server) -> Result<Endpoint> {
@@ -72,6 +73,7 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
                 "mainstem.from was accepted in a mixed cluster"
             );
         }
+        assert!(logged(&nodes, "format version 4 is now in use").is_err());
         assert!(logged(&nodes, ACTIVATED).is_err());
         nodes[upgraded].set_program(if is_upgrade { &new } else { &previous });
         nodes[upgraded].restart(Signal::TERM)?;
@@ -94,5 +96,5 @@ fn format_4_starts_after_the_last_upgrade() -> Result<()> {
     std::fs::remove_dir_all(nodes[2].folder().join("mainstem-data"))?;
     nodes[2].set_program(&previous);
     nodes[2].start_again()?;
-    retry(TIMEOUT, || logged(&nodes, "uses format version 4: upgrade it"))
+    retry(TIMEOUT, || logged(&nodes, "uses format version 5: upgrade it"))
 }

@@ -105,6 +105,8 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
         false => last.detached_ms = now_ms(),
     }
     last.will = delayed;
-    last.extension.copies = client.replays.copies();
+    if store.streams.try_level_5().is_some() {
+        last.extension.copies = client.replays.copies();
+    }
     Departure::new(store, shelf, client, conn.id()).start(connection, client, last, will);
 }

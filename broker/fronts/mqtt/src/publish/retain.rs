@@ -24,7 +24,7 @@ use crate::session::store::{self, RETAINED, Shelf};
 use crate::session::takeover;
 
 /// Readers ignore this header's value. In the stream of retained messages it names the process that wrote a client's value;
-/// wills and the values of earlier releases have 1.
+/// wills and values from before format 5 have 1.
 const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
 
 /// Publishes that wait for retained values to be committed.
@@ -83,7 +83,10 @@ pub(super) fn write(connection: &Connection, conn: &Rc<Conn>, shelf: &Shelf, inc
         }
     });
     let subject = [RETAINED.prefix.as_bytes(), &incoming.subject].concat();
-    let headers = with_writer(&incoming.headers, store.start);
+    let headers = match store.streams.try_level_5() {
+        Some(_) => with_writer(&incoming.headers, store.start),
+        None => incoming.headers.clone(),
+    };
     let fence = Fence::of(&store, (store.start, conn.id()));
     let conditions = Conditions {
         msg_id: &incoming.msg_id,

@@ -1,7 +1,7 @@
 //! Fencing a connection whose node did not hand its session over, because it is paused or cut off.
 //!
 //! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence is
-//! an empty row in the same stream, which subscribers skip like any deleted value.
+//! an empty row in the same stream, which subscribers skip like any deleted value. It needs format 5.
 
 use std::time::Duration;
 
@@ -36,7 +36,9 @@ impl Fence {
     }
 
     pub(crate) async fn raise(self, store: &Store, shelf: &Shelf) -> Result<(), Error> {
-        let Some(subject) = self.0 else { return Ok(()) };
+        let Some(subject) = self.0.filter(|_| store.streams.try_level_5().is_some()) else {
+            return Ok(());
+        };
         match store
             .publish(
                 &shelf.retained,

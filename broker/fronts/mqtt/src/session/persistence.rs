@@ -173,6 +173,8 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
     let position = interest.map_or(0, |interest| interest.position);
     let subscriptions = client.subscriptions.iter();
     let open = client.outbox.open.iter().copied();
+    let store = connection.local.front.store();
+    let level = store.and_then(|store| store.streams.try_level_5());
     Record {
         user: owner_name(&client.principal).unwrap_or_default().into(),
         expiry_s: client.expiry_s,
@@ -190,12 +192,12 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
             .map(|(id, number)| (*id, *number))
             .collect(),
         will: client.will.clone(),
-        extension: Extension {
+        extension: level.map_or_else(Extension::default, |_| Extension {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
             replays: client.replays.unsent(),
             copies: Vec::new(),
-        },
+        }),
         ..Record::default()
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct Record {
     pub(crate) extension: Extension,
 }
 
-/// The optional end of a record, which releases before format 5 ignore.
+/// The optional end of a record. It is empty until format 5 is active.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extension {
     /// For authorizing a will, if the record's subject has only a digest.

@@ -20,6 +20,8 @@ pub(crate) const SUBJECT: &[u8] = b"$MQTT.taken";
 /// How long the other node may take; one that is dead does not answer.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 const LOOK: Duration = Duration::from_millis(10);
+/// How long a CONNECT waits for format 5 to be activated.
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets clients of this process go.
 pub(crate) struct LetGo {
@@ -63,6 +65,8 @@ impl Store {
         user: &str,
     ) -> Result<(Arc<Shelf>, Option<Known>), Error> {
         let shelf = self.shelf(account).await?;
+        // Record extensions, fences and the writers of retained values need format 5. A session also works without them.
+        let _ = tokio::time::timeout(ACTIVATION_TIMEOUT, self.streams.level_5()).await;
         match self.call_back(&shelf, client_id, user).await {
             Err(Error::StreamNotFound) => {
                 self.forget_shelf(&account.name);
