@@ -200,7 +200,15 @@ fn files_are_reloaded_and_a_restart_repeats_nothing() -> Result<()> {
         .brokers
         .server(0)
         .await_log("a.yaml:1:1: mesages: unknown key")?;
-    setup.write("messages: [{ nats: a, body: '{{ ([[1] * 9999999] * 9999999) | string }}' }]")?;
+    let doubling = "{% set a = [a, a] %}".repeat(40);
+    setup.write(
+        &[
+            "messages: [{ nats: a, body: '{% set a = 1 %}",
+            doubling.as_str(),
+            "{{ a | string }}' }]",
+        ]
+        .concat(),
+    )?;
     setup
         .brokers
         .server(0)

@@ -64,6 +64,10 @@ fn find_runaway(directories: &[PathBuf]) -> Option<String> {
         .args(directories)
         .output()
         .ok()?;
+    // What killed the child, such as a lack of memory, would kill the broker too.
+    if output.status.code().is_none() {
+        return Some(format!("the check of the files ended with {}", output.status));
+    }
     String::from_utf8_lossy(&output.stderr)
         .lines()
         .find(|line| line.ends_with(RUNAWAY))
