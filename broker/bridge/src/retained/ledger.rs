@@ -15,6 +15,8 @@ use crate::wire::{Publish, digest};
 pub(super) const MAX_TOPICS: usize = 1_000_000;
 /// The digest of an empty payload, which is a deletion.
 pub(super) const ABSENT: u64 = 0;
+/// The digest of no payload: the receiver has one of several values.
+const AMBIGUOUS: u64 = u64::MAX;
 
 /// A local retained value; the default if there is none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +43,8 @@ pub(super) struct Change {
     pub(super) progress: Progress,
     /// It came through a session's queue, so it is acknowledged, but a newer value may have overtaken it.
     was_queued: bool,
+    /// A resent QoS 2 message, which its receiver does not apply a second time.
+    pub(super) may_be_ignored: bool,
     round: u64,
 }
 
@@ -64,7 +68,7 @@ pub(crate) struct Ledger {
     /// Values passed both ways at about the same time, so the brokers may have swapped them.
     pub(super) contested: HashSet<String>,
     /// Values that are not repaired for now, since each attempt may cost the connection.
-    refusals: HashMap<String, (u64, Instant)>,
+    pub(super) refusals: HashMap<String, (u64, Instant)>,
     pub(super) snapshot: Option<Snapshot>,
     round: u64,
 }
@@ -87,6 +91,7 @@ impl Ledger {
             digest,
             progress,
             was_queued,
+            may_be_ignored: false,
             round: self.round,
         };
         if let Some(known) = self.changes.get_mut(topic) {
@@ -106,7 +111,21 @@ impl Ledger {
         {
             self.contested.insert(topic.to_owned());
         }
+        let is_resent = message.dup && message.qos == QoS::ExactlyOnce;
+        // An older QoS 1 value that was resent ahead of it is applied again.
+        let is_ambiguous = is_resent
+            && way == Way::Out
+            && self.changes.get(topic).is_some_and(|change| {
+                change.way == way && change.progress == Progress::Sent && !change.may_be_ignored
+            });
         self.record(topic, way, digest, Progress::Sent, message.qos != QoS::AtMostOnce);
+        if is_resent && let Some(change) = self.changes.get_mut(topic) {
+            if is_ambiguous {
+                change.digest = AMBIGUOUS;
+            } else {
+                change.may_be_ignored = true;
+            }
+        }
         if way == Way::Out
             && digest != ABSENT
             && self.rows.len() < MAX_TOPICS
@@ -231,6 +250,47 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::retained::Observed;
+
+    fn local(payload: &str) -> Local {
+        Local {
+            digest: digest(payload.as_bytes()),
+            ..Local::default()
+        }
+    }
+
+    #[test]
+    fn a_resent_qos_2_value_is_not_assumed_to_be_applied() {
+        let mut ledger = Ledger::default();
+        for (qos, payload) in [(QoS::AtLeastOnce, "old"), (QoS::ExactlyOnce, "new")] {
+            let mut message = Publish::new("a", qos, payload, None);
+            message.dup = true;
+            ledger.passed(Way::In, "in", &message);
+            ledger.passed(Way::Out, "out", &message);
+        }
+        ledger.expect("in", local("old"), false);
+        ledger.subscribing("#");
+        ledger.subscribed();
+        assert_eq!(ledger.observe("in", "in", b"new"), Observed::Current);
+        ledger.begin_round();
+        assert_eq!(ledger.settle("out", local("new")), Some(Action::Push));
+    }
+
+    #[test]
+    fn a_value_that_crossed_a_deletion_is_repaired() {
+        let mut ledger = Ledger::default();
+        for (way, payload) in [(Way::In, ""), (Way::Out, "ours")] {
+            ledger.passed(way, "a", &Publish::new("a", QoS::AtMostOnce, payload, None));
+        }
+        ledger.begin_round();
+        assert_eq!(ledger.settle("a", local("")), Some(Action::Save));
+        ledger.expect("a", local(""), true);
+        ledger.subscribing("a");
+        ledger.subscribed();
+        assert_eq!(ledger.observe("a", "a", b"ours"), Observed::Redundant);
+        ledger.begin_round();
+        assert_eq!(ledger.settle("a", local("")), Some(Action::Push));
+    }
 
     #[test]
     fn only_a_value_that_the_peer_may_lack_is_pushed() {

@@ -85,6 +85,7 @@ impl Ledger {
         let change = self.changes.get(topic);
         if let Some(change) =
             change.filter(|change| change.way == Way::In && change.progress == Progress::Sent)
+            && !change.may_be_ignored
         {
             local.digest = change.digest;
         }
@@ -142,6 +143,14 @@ impl Ledger {
             !self.changes.contains_key(topic) && self.rows.get(topic).is_some_and(|row| row.is_visible);
         if is_equal && is_shared && !is_recorded && !self.is_in_transit(topic) {
             self.record(topic, Way::In, digest, Progress::Confirmed, false);
+        }
+        if is_redundant && !is_equal && is_shared && !self.refusals.contains_key(topic) {
+            // The local value wins, so it must be sent. If it was, the peer's may be the later one.
+            if self.is_in_transit(topic) {
+                self.contested.insert(topic.to_owned());
+            } else {
+                self.repair(topic);
+            }
         }
         if is_redundant {
             Observed::Redundant
