@@ -163,3 +163,18 @@ fn an_abandoned_instance_expires_without_committing_its_last_poll() -> Result<()
     assert_eq!(poll(&client, &subscriber(&client, "g", "t", json!({}))?)?, [1]);
     Ok(())
 }
+
+#[test]
+fn a_rebalance_does_not_commit_the_last_poll() -> Result<()> {
+    let server = kafka::start("")?;
+    let client = Client::of(&server, "rest")?;
+    create_topic(&client, "t", 2)?;
+    for partition in ["t/partitions/0", "t/partitions/1"] {
+        produce(&client, partition, &[json!(7)])?;
+    }
+    let crashed = subscriber(&client, "g", "t", json!({}))?;
+    assert_eq!(poll(&client, &crashed)?, [7, 7]);
+    let successor = subscriber(&client, "g", "t", json!({"auto.offset.reset": "latest"}))?;
+    assert_eq!(poll(&client, &successor)?, [7]);
+    Ok(())
+}

@@ -195,7 +195,10 @@ impl Instance {
     }
 
     pub(crate) async fn close(&self, scope: Scope<'_>) -> Result<()> {
-        self.auto_commit(scope, &mut *self.settled().await?).await;
+        let mut state = self.settled().await?;
+        state.confirm();
+        self.auto_commit(scope, &mut state).await;
+        drop(state);
         self.delete().await
     }
 

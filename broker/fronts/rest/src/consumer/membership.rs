@@ -14,7 +14,7 @@ use wire_kafka::messages::{
 
 use super::assignor::{self, PartitionCounts};
 use super::instance::{Instance, State};
-use super::stored::Protocol;
+use super::stored::{PatternCache, Protocol};
 use crate::error::{Code, Result};
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -26,6 +26,7 @@ struct Member<'a> {
     instance: &'a Instance,
     /// As the group knows them.
     topics: Vec<String>,
+    pattern: PatternCache,
     /// What this member, as the leader of a classic group, based the assignment on.
     counts: PartitionCounts,
     /// KIP-848 only.
@@ -37,6 +38,7 @@ pub(super) async fn maintain(instance: &Instance) {
     let mut member = Member {
         instance,
         topics: Vec::new(),
+        pattern: None,
         counts: PartitionCounts::new(),
         owned: Vec::new(),
     };
@@ -81,7 +83,7 @@ impl Member<'_> {
     async fn classic(&mut self, scope: Scope<'_>, mut state: MutexGuard<'_, State>) -> Result<Duration> {
         let (instance, definition) = (self.instance, &self.instance.definition);
         let (topics, (member, generation)) = (
-            state.stored.source.topics(scope),
+            state.stored.source.topics_with(scope, &mut self.pattern),
             state.membership.clone().unwrap_or_default(),
         );
         let heartbeat = HeartbeatRequest {
@@ -191,7 +193,7 @@ impl Member<'_> {
         let (instance, definition, topics) = (
             self.instance,
             &self.instance.definition,
-            state.stored.source.topics(scope),
+            state.stored.source.topics_with(scope, &mut self.pattern),
         );
         let epoch = state.membership.as_ref().map_or(0, |(_, epoch)| *epoch);
         if epoch == 0 {

@@ -65,6 +65,7 @@ impl Instance {
                 let rendered = render(context, self.definition.format, found, max_bytes).await?;
                 for (partition, offset) in rendered.positions {
                     if let Some(position) = state.stored.positions.get_mut(&partition) {
+                        position.unconfirmed = Some(position.offset);
                         last.moved
                             .push((partition, std::mem::replace(&mut position.offset, offset), offset));
                     }
@@ -131,6 +132,7 @@ impl Instance {
         } else {
             (last.key, last.turn) = (key, last.turn.wrapping_add(1));
         }
+        state.confirm();
         self.auto_commit(context.scope(), &mut state).await;
         Ok(())
     }

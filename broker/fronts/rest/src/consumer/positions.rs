@@ -46,14 +46,26 @@ impl State {
         (scope.topic(&partition.0)?.id == position.topic_id).then_some(position)
     }
 
+    /// The client has processed its last poll.
+    pub(super) fn confirm(&mut self) {
+        for position in self.stored.positions.values_mut() {
+            position.unconfirmed = None;
+        }
+    }
+
+    /// Includes the last poll.
     pub(crate) fn uncommitted(&self, scope: Scope<'_>) -> Vec<Commit> {
+        self.commits(scope, |position| position.offset)
+    }
+
+    fn commits(&self, scope: Scope<'_>, offset: fn(&Position) -> i64) -> Vec<Commit> {
         let commit = |partition: &Partition| {
             let position = self
                 .position(scope, partition)
-                .filter(|position| position.offset >= 0 && position.offset != position.committed)?;
+                .filter(|position| offset(position) >= 0 && offset(position) != position.committed)?;
             Some(Commit {
                 partition: partition.clone(),
-                offset: position.offset,
+                offset: offset(position),
                 metadata: None,
             })
         };
@@ -131,6 +143,7 @@ impl Instance {
             {
                 went_back |= commit.offset < position.committed;
                 position.committed = commit.offset;
+                position.unconfirmed = position.unconfirmed.and(Some(commit.offset));
             }
         }
         // Otherwise later commits could reach the stored `committed` again, which would revive an old seek.
@@ -140,10 +153,10 @@ impl Instance {
         outcome
     }
 
-    /// Commits what earlier polls returned. After a failure, the next call tries again.
+    /// Commits the polls that the client has confirmed. After a failure, the next call tries again.
     pub(super) async fn auto_commit(&self, scope: Scope<'_>, state: &mut State) {
         if self.definition.auto_commit {
-            let commits = state.uncommitted(scope);
+            let commits = state.commits(scope, Position::confirmed);
             if let Err(error) = self.commit(scope, state, commits).await {
                 tracing::debug!(group = ?self.definition.group, "REST auto-commit failed: {}", error.message);
             }
@@ -201,7 +214,10 @@ impl Instance {
         );
         let offset = match (before, self.definition.reset) {
             (Some(before), _) if (before.topic_id, before.committed) == (topic_id, committed) => {
-                before.offset
+                return Some(Position {
+                    is_verified: true,
+                    ..before
+                });
             }
             _ if committed >= 0 => committed,
             (_, Reset::None) => -1,
@@ -213,6 +229,7 @@ impl Instance {
             offset,
             committed,
             is_verified: true,
+            unconfirmed: None,
         })
     }
 
@@ -279,7 +296,14 @@ impl Instance {
             let position = *state
                 .position(scope, &key)
                 .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
-            stored.positions.insert(key, Position { offset, ..position });
+            stored.positions.insert(
+                key,
+                Position {
+                    offset,
+                    unconfirmed: None,
+                    ..position
+                },
+            );
         }
         self.save(&stored).await?;
         state.stored = stored;

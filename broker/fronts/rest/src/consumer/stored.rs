@@ -13,6 +13,8 @@ const MAX_PATTERN_BYTES: usize = 1024;
 const MAX_COMPILED_BYTES: usize = 64 << 10;
 
 pub(crate) type Partition = (String, i32);
+/// The last pattern, and what it compiled to.
+pub(super) type PatternCache = Option<(String, Result<Regex>)>;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Definition {
@@ -68,6 +70,15 @@ pub(super) struct Position {
     /// Whether that comparison was made for the current assignment.
     #[serde(skip)]
     pub(super) is_verified: bool,
+    /// Where the records start that the client has polled, but may not have processed.
+    #[serde(skip)]
+    pub(super) unconfirmed: Option<i64>,
+}
+
+impl Position {
+    pub(super) fn confirmed(&self) -> i64 {
+        self.unconfirmed.unwrap_or(self.offset)
+    }
 }
 
 #[derive(Clone, Default)]
@@ -91,8 +102,11 @@ pub(super) fn encode(definition: &Definition, stored: &Stored) -> serde_json::Re
     let Stored {
         source,
         protocol,
-        positions,
+        mut positions,
     } = stored.clone();
+    for position in positions.values_mut() {
+        position.offset = position.confirmed();
+    }
     serde_json::to_vec(&Row::V1 {
         definition: definition.clone(),
         source,
@@ -134,6 +148,10 @@ impl Source {
 
     /// The subscribed topics, without those that the principal may not read.
     pub(crate) fn topics(&self, scope: Scope<'_>) -> Vec<String> {
+        self.topics_with(scope, &mut None)
+    }
+
+    pub(super) fn topics_with(&self, scope: Scope<'_>, cache: &mut PatternCache) -> Vec<String> {
         let may_read = |topic: &Topic| scope.may(topic, Topic::may_read);
         match self {
             Self::Topics(names) => names
@@ -142,7 +160,8 @@ impl Source {
                 .cloned()
                 .collect(),
             Self::Pattern(pattern) => {
-                let pattern = compile(pattern);
+                cache.take_if(|cached| cached.0 != *pattern);
+                let pattern = &cache.get_or_insert_with(|| (pattern.clone(), compile(pattern))).1;
                 let names = scope
                     .topics()
                     .into_iter()
