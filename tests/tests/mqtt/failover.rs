@@ -97,6 +97,44 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<()> {
+    let (cluster, [leader, paused, _]) = start().await?;
+    let nodes = addresses(&cluster)?;
+    let login = Login::v5("d").keep_alive(0);
+    let mut first = login.connect(nodes[leader]).await?;
+    // Once the other node's interest has arrived, so has that in takeover notices.
+    first.subscribe("probe", 0).await?;
+    let mut prober = Login::v5("").connect(nodes[paused]).await?;
+    while first.round_trip().await?.is_empty() {
+        prober.publish(&Publish::new("probe", "").qos(1)).await?;
+    }
+    let mut second = login.connect(nodes[paused]).await?;
+    assert_eq!(first.end().await?, Some(0x8E));
+
+    cluster.pause(paused)?;
+    second.publish(&Publish::new("state", "stale").retained()).await?;
+    watch::until(cluster.node(leader), "/routez", |routez| {
+        routez["num_routes"] == 1
+    })
+    .await?;
+    let mut third = login.connect(nodes[leader]).await?;
+    third
+        .publish(&Publish::new("state", "online").qos(1).retained())
+        .await?;
+    cluster.resume(paused)?;
+    cluster.await_node(paused).await?;
+
+    // It follows whatever the node has written for the old connection.
+    let mut reader = Login::v5("").connect(nodes[paused]).await?;
+    reader
+        .publish(&Publish::new("barrier", "x").qos(1).retained())
+        .await?;
+    reader.subscribe("state", 1).await?;
+    assert_eq!(reader.take().await?.said(), "online");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> {
     const COUNT: u16 = 50;
     let (mut cluster, [leader, follower, _]) = start().await?;

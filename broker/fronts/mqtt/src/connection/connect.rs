@@ -294,19 +294,24 @@ fn enter(
         return Err(anothers());
     }
     let seq = known.as_ref().map_or(0, |known| known.seq);
+    let has_state = known
+        .as_ref()
+        .is_some_and(|known| known.record.expiry_s > 0 || known.record.will.is_some());
     let known = known.filter(|known| !hello.clean_start && can_resume(&known.record));
     if let (Some(known), Some(embedded)) = (&known, &connection.facts.embedded)
         && embedded.keeps_expiry
     {
         hello.expiry_s = known.record.expiry_s;
     }
-    // What was kept before is replaced, and removed when the client goes.
-    let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || seq > 0);
     let is_clustered = connection
         .local
         .front
         .store()
         .is_some_and(|store| store.streams.is_clustered());
+    let registers = is_clustered && shelf.is_some() && !hello.is_assigned && !is_inside(connection);
+    // What was kept before is replaced, and removed when the client goes.
+    let must_replace = if registers { has_state } else { seq > 0 };
+    let is_kept = shelf.is_some() && (hello.expiry_s > 0 || hello.will.is_some() || must_replace);
     let enforces_maximum = hello.version == Version::V5 && hello.clean_start && hello.expiry_s == 0;
     let mut client = Client {
         id: hello.id.clone(),
@@ -361,7 +366,11 @@ fn enter(
         }
     }
     connection.with_client(|client| retained::resume(client, &unsent));
-    persistence::save(connection, conn, Some(After::Welcome(Box::new(welcome))));
+    let after = After::Welcome(Box::new(welcome));
+    match registers {
+        true => persistence::register(connection, conn, after),
+        false => persistence::save(connection, conn, Some(after)),
+    }
     Ok(())
 }
 

@@ -134,10 +134,11 @@ pub(crate) fn written(connection: &Connection, conn: &Rc<Conn>, ticket: Ticket, 
     let Some(waited) = waited.flatten() else { return };
     if result.is_ok() && waited >= takeover::PATIENCE {
         // This node may have been paused since the commit. Writing the session shows that the connection still owns it.
+        connection.with_client(|client| client.saved.is_kept |= client.saved.seq > 0);
         return persistence::save(connection, conn, Some(After::Release));
     }
     release(connection, conn);
-    // Another node can only take over and fence a connection that has a record.
+    // Another node can only take over and fence a connection that has a record, and a full store may have refused the first one.
     let needs_record = connection.with_client(|client| {
         result.is_ok() && !client.is_id_assigned && !std::mem::replace(&mut client.saved.is_kept, true)
     });

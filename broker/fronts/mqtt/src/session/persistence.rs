@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use wire_mqtt::{QoS, ReasonCode};
@@ -136,6 +137,28 @@ pub(crate) fn save(connection: &Connection, conn: &Rc<Conn>, after: Option<After
     }
 }
 
+/// Writes the record by which other nodes take over and fence the connection, and then does `after`. A session that is not kept
+/// writes only this one, and continues without it if the store refuses it.
+pub(crate) fn register(connection: &Connection, conn: &Rc<Conn>, after: After) {
+    connection.with_client(|client| {
+        client.saved.next.push(after);
+        client.saved.is_wanted = true;
+    });
+    send(connection, conn);
+}
+
+/// Handles a record that was certainly not written.
+fn refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
+    if connection.with_client(|client| client.saved.is_kept) == Some(false) {
+        tracing::debug!(
+            "{} - continuing without a session record: {error}",
+            connection.label(conn)
+        );
+        return complete(connection, conn);
+    }
+    connection.close(CloseReason::told(code_of(error), error.to_string()));
+}
+
 fn send(connection: &Connection, conn: &Rc<Conn>) {
     let start = connection.local.front.store().map_or(0, |store| store.start);
     let sent = connection.with_client(|client| {
@@ -162,7 +185,7 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
         put(connection, client, &record, || ticket)
     });
     if let Some(Err(error)) = sent {
-        connection.close(CloseReason::told(code_of(&error), error.to_string()));
+        refused(connection, conn, &error);
     }
 }
 
@@ -234,6 +257,7 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64
         Err(Error::WrongLastSequence { .. }) => {
             return connection.close(CloseReason::told(ReasonCode::SESSION_TAKEN_OVER, ELSEWHERE));
         }
+        Err(error) if !is_transient(error) => return refused(connection, conn, error),
         Err(error) => {
             return connection.close(CloseReason::told(code_of(error), error.to_string()));
         }
