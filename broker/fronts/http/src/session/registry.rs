@@ -1,17 +1,19 @@
 //! A node's subscriptions or transactions, by user.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use axum::http::StatusCode;
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::Principal;
 use mainstem_inproc::lock;
+use tokio::sync::oneshot;
 
 use crate::error::{Error, Result};
 
 const MAX_PER_USER: usize = 50_000;
 const MAX_PER_NODE: usize = 100_000;
+const MAX_RETIRED: usize = 100_000;
 
 type Owner = (AccountId, Option<String>);
 
@@ -25,6 +27,21 @@ struct State<T> {
     entries: HashMap<Owner, HashMap<u64, T>>,
     names: HashMap<(Owner, String), u64>,
     count: usize,
+    retired: HashMap<(Owner, u64), T>,
+    /// Oldest first. Dropping one tells the holder of a retired entry to drop it.
+    evictions: VecDeque<oneshot::Sender<()>>,
+}
+
+impl<T> State<T> {
+    fn remove(&mut self, owner: &Owner, id: u64) -> Option<T> {
+        let own = self.entries.get_mut(owner)?;
+        let value = own.remove(&id)?;
+        if own.is_empty() {
+            self.entries.remove(owner);
+        }
+        self.count -= 1;
+        Some(value)
+    }
 }
 
 /// Removes its entry when it is dropped.
@@ -41,6 +58,8 @@ impl<T: Clone> Registry<T> {
             entries: HashMap::new(),
             names: HashMap::new(),
             count: 0,
+            retired: HashMap::new(),
+            evictions: VecDeque::new(),
         })))
     }
 
@@ -78,7 +97,9 @@ impl<T: Clone> Registry<T> {
     }
 
     pub(crate) fn get(&self, principal: &Principal, id: u64) -> Option<T> {
-        lock(&self.0).entries.get(&owner(principal))?.get(&id).cloned()
+        let (owner, state) = (owner(principal), lock(&self.0));
+        let open = state.entries.get(&owner).and_then(|own| own.get(&id));
+        open.or_else(|| state.retired.get(&(owner, id))).cloned()
     }
 
     pub(crate) fn named(&self, principal: &Principal, name: &str) -> Option<T> {
@@ -87,20 +108,68 @@ impl<T: Clone> Registry<T> {
     }
 }
 
+impl<T> Registration<T> {
+    /// The entry can still be found, but no longer counts towards the limits. Drop the registration when the result resolves.
+    pub(crate) fn retire(&self) -> oneshot::Receiver<()> {
+        let ((eviction, evicted), mut state) = (oneshot::channel(), lock(&self.registry.0));
+        if let Some(value) = state.remove(&self.owner, self.id) {
+            state.retired.insert((self.owner.clone(), self.id), value);
+        }
+        if state.evictions.len() >= MAX_RETIRED {
+            state.evictions.pop_front();
+        }
+        state.evictions.push_back(eviction);
+        evicted
+    }
+}
+
 impl<T> Drop for Registration<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.registry.0);
-        state.count -= 1;
-        if let Some(own) = state.entries.get_mut(&self.owner)
-            && own.remove(&self.id).is_some()
-            && own.is_empty()
-        {
-            state.entries.remove(&self.owner);
+        if state.remove(&self.owner, self.id).is_none() {
+            state.retired.remove(&(self.owner.clone(), self.id));
         }
         if let Some(key) = self.name.take().map(|name| (self.owner.clone(), name))
             && state.names.get(&key) == Some(&self.id)
         {
             state.names.remove(&key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+
+    #[test]
+    fn retired_entries_do_not_count_and_are_bounded() {
+        let registry = Registry::<()>::new();
+        let register = |id: u64| {
+            let (owner, mut state) = ((AccountId(0), None::<String>), lock(&registry.0));
+            state.count += 1;
+            state.entries.entry(owner.clone()).or_default().insert(id, ());
+            Registration {
+                registry: Arc::clone(&registry),
+                owner,
+                id,
+                name: None,
+            }
+        };
+        let sizes = || {
+            let state = lock(&registry.0);
+            (state.count, state.entries.len(), state.retired.len())
+        };
+        let first = register(0);
+        let mut evicted = first.retire();
+        assert_eq!(sizes(), (0, 0, 1));
+        for id in (1..).take(MAX_RETIRED) {
+            assert_eq!(evicted.try_recv(), Err(TryRecvError::Empty));
+            drop(register(id).retire());
+        }
+        assert_eq!(evicted.try_recv(), Err(TryRecvError::Closed));
+        drop(first);
+        assert_eq!(sizes(), (0, 0, 0));
     }
 }

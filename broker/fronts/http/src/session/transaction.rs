@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mainstem_inproc::{Headers, stomp};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 
 use super::remote::Operation;
 use super::token::Token;
@@ -21,8 +21,8 @@ const HEADER: (&str, &str) = ("transaction", "http");
 pub(crate) type Shared = Arc<Mutex<Transaction>>;
 
 pub(crate) struct Transaction {
-    /// Once it has ended: what later requests are told.
-    client: Result<stomp::Client>,
+    /// Once it has ended: what later requests are told. Dropping the sender retires its registration.
+    client: Result<(stomp::Client, oneshot::Sender<()>)>,
     message_ids: HashSet<String>,
     progress: Progress,
 }
@@ -50,8 +50,9 @@ impl Step {
 pub(crate) async fn begin(call: &Call, timeout: Duration) -> Result<Token> {
     let mut client = stomp::Client::connect(call.clients(), call.principal()).await?;
     client.call("BEGIN", &[HEADER], &[]).await?;
+    let (open, ended) = oneshot::channel();
     let transaction = Transaction {
-        client: Ok(client),
+        client: Ok((client, open)),
         message_ids: HashSet::new(),
         progress: Progress::default(),
     };
@@ -64,10 +65,11 @@ pub(crate) async fn begin(call: &Call, timeout: Duration) -> Result<Token> {
         call.gateway
             .transactions
             .insert(call.principal(), token.id, None, Arc::new(transaction.into()))?;
-    tokio::spawn(async move {
-        tokio::time::sleep(timeout).await;
-        drop(registration);
-    });
+    tokio::spawn(tokio::time::timeout(timeout, async move {
+        let _ = ended.await;
+        // The outcome stays available for a repeated commit.
+        let _ = registration.retire().await;
+    }));
     Ok(token)
 }
 
@@ -81,7 +83,7 @@ fn find(call: &Call, id: u64) -> Result<Shared> {
 pub(crate) async fn send(call: &Call, id: u64, destination: &str, mut headers: Headers) -> Result<Published> {
     let (mut guard, message_id) = (find(call, id)?.lock_owned().await, idempotency::message_id(call)?);
     let transaction = &mut *guard;
-    let client = transaction.client.as_mut().map_err(|error| error.clone())?;
+    let (client, _) = transaction.client.as_mut().map_err(|error| error.clone())?;
     let duplicate = message_id
         .as_ref()
         .is_some_and(|id| transaction.message_ids.contains(id));
@@ -150,7 +152,7 @@ impl Transaction {
             }
             (Step::Add(more), _) => self.progress.settlements.extend(more),
             (Step::Abort, _) => self.client = Err(Error::conflict("the transaction was aborted")),
-            (Step::Commit, Ok(client)) => {
+            (Step::Commit, Ok((client, _))) => {
                 let outcome = client.call("COMMIT", &[HEADER], &[]).await;
                 self.progress.is_committed = outcome.is_ok();
                 self.client = Err(Error::conflict(match &outcome {
