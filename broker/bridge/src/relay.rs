@@ -85,6 +85,7 @@ impl<'a> Relay<'a> {
             self.handle(Way::Out, packet, at)?;
         }
         self.process().await?;
+        self.infer_subscriptions().await?;
         self.unsubscribe_unwanted().await?;
         self.await_backlog().await?;
         self.subscribe_and_compare().await?;
@@ -363,7 +364,14 @@ impl<'a> Relay<'a> {
             true => self.memory.ledger.observe(source, local, &message.payload),
             false => Observed::Live,
         };
-        if observed == Observed::Redundant || (observed == Observed::Live && passed == Passed::Unchanged) {
+        let is_skipped = match observed {
+            Observed::Current => false,
+            Observed::Redundant => true,
+            Observed::Live => passed == Passed::Unchanged,
+            Observed::Conflicting => passed == Passed::Unchanged || message.qos == QoS::AtMostOnce,
+        };
+        message.retain &= observed != Observed::Conflicting;
+        if is_skipped {
             let (flow, from, _) = self.flow(way);
             return flow.acknowledge(&item, from);
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
 
+use crate::config::Version;
 use crate::connect::{PATIENCE, PEER};
 use crate::error::{BridgeError, Result};
 use crate::flow::suspects::RETEST;
@@ -18,7 +19,7 @@ const MAX_STRIKES: u8 = 3;
 const FILTERS_PER_PACKET: usize = 8;
 /// Stands for all probes in [`Subscriptions::strikes`]. No filter is empty.
 const PROBE: &str = "";
-/// The longest that the peer's backlog delays subscribing.
+/// The longest that the peer's backlog delays the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest window that common brokers default to.
 const SMALL_WINDOW: usize = 10;
@@ -97,23 +98,36 @@ impl Relay<'_> {
     }
 
     /// Subscribes to the inbound filters. Returns those whose retained messages the peer now sends.
-    pub(crate) async fn subscribe(&mut self) -> Result<Vec<String>> {
+    ///
+    /// With `only_new`, it subscribes to those that the session may lack, and leaves the comparison of retained values for later.
+    pub(crate) async fn subscribe(&mut self, only_new: bool) -> Result<Vec<String>> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
         for (filter, qos) in bridge.topics.filters(Way::In) {
             let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
             let known = &mut self.memory.subscriptions;
+            // MQTT 3.1.1 cannot subscribe without getting the retained messages, which would pass for live ones.
+            if only_new
+                && is_mirrored
+                && bridge.config.version != Version::V5
+                && known.active.contains_key(&filter)
+            {
+                continue;
+            }
+            let is_compared = is_mirrored && !only_new;
             let refusal = if !is_filter(&filter) {
                 Some("prefix and filter do not form a valid filter".to_owned())
             } else if known.is_struck_out(&filter) {
                 Some("it closes the connection or does not respond".to_owned())
-            } else if is_mirrored || known.active.get(&filter) != Some(&Some(qos)) {
+            } else if is_compared || known.active.get(&filter) != Some(&Some(qos)) {
                 known.active.insert(filter.clone(), None);
-                let rule = if is_mirrored {
+                let rule = if is_compared {
                     RetainForwardRule::OnEverySubscribe
+                } else if is_mirrored {
+                    RetainForwardRule::Never
                 } else {
                     RetainForwardRule::OnNewSubscribe
                 };
-                if is_mirrored {
+                if is_compared {
                     self.memory.ledger.subscribing(&filter);
                 }
                 self.peer.outbox.pen.subscribe(&[(filter.clone(), qos)], &rule);
@@ -124,7 +138,7 @@ impl Relay<'_> {
             };
             if refusal.is_none() {
                 self.memory.subscriptions.active.insert(filter.clone(), Some(qos));
-                mirrored.extend(is_mirrored.then(|| filter.clone()));
+                mirrored.extend(is_compared.then(|| filter.clone()));
             }
             bridge.note_filter(PEER, &filter, refusal);
         }
@@ -173,6 +187,10 @@ impl Relay<'_> {
     pub(crate) async fn await_backlog(&mut self) -> Result<()> {
         let may_have_backlog =
             !self.memory.ledger.is_peer_reset && !self.bridge.topics.filters(Way::In).is_empty();
+        if may_have_backlog {
+            // Steady traffic looks like a backlog, and the peer keeps nothing for a filter that it does not have yet.
+            self.subscribe(true).await?;
+        }
         // A suspect is only tried on a connection that is known to work.
         if may_have_backlog || !self.outward.suspects.is_empty() {
             self.drain(MAX_BACKLOG_WAIT).await?;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -12,7 +13,10 @@ use mainstem_tests::watch;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::peer::{Mosquitto, bridge, bridges, start_connected, subscriber, until_connected};
+use crate::peer::{
+    Mosquitto, bridge, bridges, passes, start_connected, subscriber, until_connected, until_status,
+};
+use crate::proxy::Proxy;
 
 const USERS: &str =
     "auth:\n  users:\n    - {name: m, password: m}\n    - {name: sys, password: sys, account: $SYS}\n";
@@ -109,5 +113,35 @@ async fn operators_see_bridges() -> Result<()> {
         (&seen[0]["name"], &seen[0]["waiting"]),
         (&"hub".into(), &0.into())
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_filter_does_not_wait_for_the_backlog() -> Result<()> {
+    const CONNECT: u8 = 1;
+    const SUBSCRIBE: u8 = 8;
+    const PINGREQ: u8 = 12;
+    for keys in ["version: 5,", "version: 3.1.1,"] {
+        let (mosquitto, (sender, packets)) = (Mosquitto::start()?, mpsc::channel());
+        let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
+            let _ = sender.send((kind, String::from_utf8_lossy(body).contains("added")));
+            true
+        })?;
+        let broker = start_connected(&bridge(proxy.address, keys, "{filter: a}")).await?;
+        reload(
+            &broker,
+            &bridge(proxy.address, keys, "{filter: a}, {filter: added}"),
+        )?;
+        until_status(&broker, "/connections", 2).await?;
+        // The wait for the backlog begins with a ping.
+        let is_subscribed_first = packets
+            .try_iter()
+            .skip(1)
+            .skip_while(|(kind, _)| *kind != CONNECT)
+            .take_while(|(kind, _)| *kind != PINGREQ)
+            .any(|packet| packet == (SUBSCRIBE, true));
+        assert!(is_subscribed_first, "{keys}");
+        passes(mosquitto.address(), "added", broker.address()?).await?;
+    }
     Ok(())
 }

@@ -45,7 +45,18 @@ pub(super) struct Change {
     was_queued: bool,
     /// A resent QoS 2 message, which its receiver does not apply a second time.
     pub(super) may_be_ignored: bool,
+    /// What [`Change::at_peer`] was before this change.
+    earlier: Option<u64>,
     round: u64,
+}
+
+impl Change {
+    /// The last value since the checkpoint that the peer is known to have had.
+    pub(super) fn at_peer(&self) -> Option<u64> {
+        (self.way == Way::In || self.progress == Progress::Confirmed)
+            .then_some(self.digest)
+            .or(self.earlier)
+    }
 }
 
 /// What a checkpoint has to do about a topic.
@@ -92,10 +103,14 @@ impl Ledger {
             progress,
             was_queued,
             may_be_ignored: false,
+            earlier: None,
             round: self.round,
         };
         if let Some(known) = self.changes.get_mut(topic) {
-            *known = change;
+            *known = Change {
+                earlier: known.at_peer(),
+                ..change
+            };
         } else if self.changes.len() < MAX_TOPICS {
             self.changes.insert(topic.to_owned(), change);
         }

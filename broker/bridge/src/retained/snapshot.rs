@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use super::ledger::{ABSENT, Ledger, Local, MAX_TOPICS, Progress};
+use super::ledger::{ABSENT, Change, Ledger, Local, MAX_TOPICS, Progress};
 use crate::topics::{Way, matches};
 use crate::wire::digest;
 
@@ -15,6 +15,8 @@ pub(crate) enum Observed {
     Current,
     /// The peer's current value, which this broker has or has superseded.
     Redundant,
+    /// It loses to a local change, but may be a live message, so subscribers get it without the retain flag.
+    Conflicting,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub(super) struct Expected {
     is_shared: bool,
     /// If the value has changed locally: what the peer had before.
     superseded: Option<u64>,
+    /// The last value that the peer is known to have had. Local subscribers have had it too.
+    at_peer: Option<u64>,
     wins_conflict: bool,
     copies: usize,
     is_seen: bool,
@@ -97,6 +101,7 @@ impl Ledger {
             local,
             is_shared,
             superseded: has_changed.then(|| before.unwrap_or(ABSENT)),
+            at_peer: change.and_then(Change::at_peer).or(before),
             // A value may be absent because it expired, so a deletion removes only what the bridge knows.
             wins_conflict: has_changed
                 && (local.digest != ABSENT || change.is_some_and(|change| change.way == Way::Out)),
@@ -136,7 +141,9 @@ impl Ledger {
         let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
         let is_redundant =
             is_equal || expected.superseded == Some(digest) || (expected.wins_conflict && is_certain);
-        expected.copies += usize::from(is_redundant || !is_early);
+        let is_known =
+            is_equal || (is_certain && [expected.superseded, expected.at_peer].contains(&Some(digest)));
+        expected.copies += usize::from(is_equal || !is_early);
         expected.is_seen = true;
         snapshot.has_match |= is_equal;
         let is_recorded =
@@ -152,10 +159,10 @@ impl Ledger {
                 self.repair(topic);
             }
         }
-        if is_redundant {
-            Observed::Redundant
-        } else {
-            Observed::Current
+        match (is_redundant, is_known) {
+            (true, true) => Observed::Redundant,
+            (true, false) => Observed::Conflicting,
+            (false, _) => Observed::Current,
         }
     }
 }
@@ -166,12 +173,59 @@ mod tests {
     use crate::retained::rows::Row;
 
     #[test]
+    fn a_message_that_may_be_live_is_not_redundant() {
+        for (is_subscribed, payload, expected) in [
+            (true, "new", Observed::Conflicting),
+            (false, "old", Observed::Conflicting),
+            (true, "old", Observed::Redundant),
+        ] {
+            let mut ledger = Ledger::default();
+            ledger.record("a", Way::In, digest(b"old"), Progress::Confirmed, true);
+            ledger.expect(
+                "a",
+                Local {
+                    digest: digest(b"ours"),
+                    ..Local::default()
+                },
+                true,
+            );
+            ledger.subscribing("#");
+            if is_subscribed {
+                ledger.subscribed();
+            }
+            assert_eq!(
+                ledger.observe("a", "a", payload.as_bytes()),
+                expected,
+                "{payload}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_value_from_the_backlog_is_not_delivered_again() {
+        let mut ledger = Ledger::default();
+        ledger.record("a", Way::In, digest(b"theirs"), Progress::Sent, true);
+        ledger.record("a", Way::Out, digest(b"ours"), Progress::Sent, true);
+        ledger.expect(
+            "a",
+            Local {
+                digest: digest(b"ours"),
+                ..Local::default()
+            },
+            true,
+        );
+        ledger.subscribing("#");
+        ledger.subscribed();
+        assert_eq!(ledger.observe("a", "a", b"theirs"), Observed::Redundant);
+    }
+
+    #[test]
     fn the_side_that_changed_wins() {
         for (local, seq, remote, expected) in [
             ("old", 1, "old", Observed::Redundant),
             ("old", 1, "theirs", Observed::Current),
             ("ours", 2, "old", Observed::Redundant),
-            ("ours", 2, "theirs", Observed::Redundant),
+            ("ours", 2, "theirs", Observed::Conflicting),
             ("", 0, "old", Observed::Redundant),
             ("", 0, "theirs", Observed::Current),
         ] {
