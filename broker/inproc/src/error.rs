@@ -91,7 +91,7 @@ impl From<mainstem_streams::Error> for Error {
             | E::AccountResourcesExceeded
             | E::InsufficientResources
             | E::TooManyRequests => Kind::Limit,
-            E::StreamSealed | E::AccountDisabled | E::SchemaViolation { .. } => Kind::Rejected,
+            E::StreamSealed | E::AccountDisabled | E::SchemaViolation => Kind::Rejected,
             E::OutcomeUnknown => Kind::Timeout,
             _ => Kind::Unavailable,
         };

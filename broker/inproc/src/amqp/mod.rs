@@ -307,8 +307,9 @@ impl State {
                 return Err(Kind::NotFound.with("NO_ROUTE - no queue or subscriber receives the message"));
             }
             Method::BasicNack(_) => {
-                return Err(Kind::Unavailable
-                    .with("the message was not confirmed: a destination is full, unavailable or refuses it"));
+                return Err(Kind::Unavailable.with(
+                    "the message was not confirmed: a destination is full, unavailable or refuses it",
+                ));
             }
             Method::BasicCancel(_) => return Err(Kind::NotFound.with("the queue was deleted")),
             Method::BasicAck(ack) if ack.multiple => {
