@@ -181,21 +181,32 @@ fn of_metadata(metadata: &Metadata) -> impl Iterator<Item = Policy> {
         .filter_map(|text| serde_json::from_str::<Policy>(text).ok())
 }
 
+/// The valid policies with their compiled rules.
+fn compile(policies: &[Policy]) -> Vec<(&Policy, Rule)> {
+    policies
+        .iter()
+        .filter_map(|policy| Some((policy, policy.read().ok()?)))
+        .collect()
+}
+
 /// Gives the stream of a queue what its policy says. False: it has that already.
 fn govern(policies: &[Policy], queue: &str, config: &mut StreamConfig) -> bool {
+    apply_rules(&compile(policies), queue, config)
+}
+
+fn apply_rules(rules: &[(&Policy, Rule)], queue: &str, config: &mut StreamConfig) -> bool {
     let Some(own) = Arguments::of_metadata(&config.metadata) else {
         return false;
     };
     let queue_type = own.text("x-queue-type");
-    let is_applicable = |policy: &&Policy| {
+    let is_applicable = |policy: &Policy| {
         !delays::is_name(queue)
             && &*policy.apply_to != "exchanges"
             && policy.definition.keys().all(|key| own.supports(key))
     };
-    let fitting = policies.iter().filter(is_applicable).filter_map(|policy| {
-        let rule = policy.read().ok()?;
+    let fitting = rules.iter().filter(|(policy, rule)| {
         let is_of_type = rule.queue_type.is_none() || rule.queue_type == queue_type.as_deref();
-        (is_of_type && rule.pattern.is_match(queue)).then_some((policy, rule))
+        is_of_type && is_applicable(policy) && rule.pattern.is_match(queue)
     });
     let chosen = fitting.max_by_key(|(policy, _)| policy.priority);
     let mut metadata = config.metadata.clone();
@@ -331,11 +342,32 @@ impl Queues {
         let (streams, account) = (self.streams()?, policies.account());
         // Every node routes by the policies for exchanges, and this one learns of all earlier queues.
         streams.enforce(policies.id(), Instant::now()).await;
+        let is_fresh = {
+            // Waits for a local update that may still be applying the previous policies.
+            let _turn = self.update_turn.lock().await;
+            // Without a quorum, no queue is skipped: the orders below are retried.
+            streams.refresh().await.is_ok()
+        };
+        let stored = self.stored_policies(account);
+        let rules = compile(&stored);
         for name in streams
             .stream_names(account, Some("$QUEUE.>"), 0, usize::MAX)
             .items
         {
-            let governed = async { self.order(&streams.find(account, &name)?, Order::Govern).await };
+            tokio::task::coop::consume_budget().await;
+            let governed = async {
+                let queue = streams.find(account, &name)?;
+                // Another leader may have an update in flight, so it is always asked.
+                let is_current = is_fresh
+                    && streams.leads_since(&queue).is_some()
+                    && streams.config(account, &name).is_some_and(|config| {
+                        !apply_rules(&rules, &names::name_of(&queue), &mut (*config).clone())
+                    });
+                if is_current {
+                    return Ok(());
+                }
+                self.order(&queue, Order::Govern).await
+            };
             match governed.await {
                 Ok(()) | Err(Error::StreamNotFound) => {}
                 Err(error) => return Err(error),
