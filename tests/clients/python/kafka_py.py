@@ -35,7 +35,8 @@ def take(reader: KafkaConsumer, count: int) -> list:
     """The next records, in the order of their partitions."""
     records, until = [], time.monotonic() + 2 * PATIENCE_S
     while len(records) < count and time.monotonic() < until:
-        for of_partition in reader.poll(timeout_ms=500).values():
+        # A poll that times out during a join makes the client join again; see `poll_together`.
+        for of_partition in reader.poll(timeout_ms=1000 * PATIENCE_S).values():
             records.extend(of_partition)
     expect(len(records) == count, f"{len(records)} records came, not {count}")
     return records

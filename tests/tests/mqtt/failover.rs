@@ -64,7 +64,7 @@ async fn a_paused_node_is_fenced_and_its_shared_members_recover() -> Result<()> 
     let mut panel = Login::v5("panel").keep_alive(0).connect(nodes[leader]).await?;
     panel.subscribe("state/+", 0).await?;
 
-    cluster.pause(paused)?;
+    cluster.node(paused).pause()?;
     speaking.publish(&state("b", "stale")).await?;
     drop((silent, speaking));
     watch::until(cluster.node(leader), "/routez", |routez| {
@@ -111,7 +111,7 @@ async fn a_clean_session_is_taken_over_and_fenced_from_another_node() -> Result<
     let mut second = login.connect(nodes[paused]).await?;
     assert_eq!(first.end().await?, Some(0x8E));
 
-    cluster.pause(paused)?;
+    cluster.node(paused).pause()?;
     second.publish(&Publish::new("state", "stale").retained()).await?;
     watch::until(cluster.node(leader), "/routez", |routez| {
         routez["num_routes"] == 1

@@ -203,7 +203,9 @@ mod tests {
         };
         let payload = committed.encode();
         assert_eq!(Committed::decode(&payload), Ok(committed));
-        assert!(Committed::decode(&payload[..payload.len() - 1]).is_err());
+        let without_flag = Committed::decode(&payload[..payload.len() - 1]);
+        assert!(without_flag.is_ok_and(|older| !older.is_known_epoch));
+        assert!(Committed::decode(&payload[..payload.len() - 2]).is_err());
         assert!(Committed::decode(&[9]).is_err());
         let subject = format!("{}.{}.3", token("my group.>"), token("a.b"));
         assert_eq!(subject, "my%20group%2E>.a%2Eb.3");
