@@ -144,7 +144,8 @@ impl Sessions {
     async fn retain(&self, of: &Publisher, wire: &mut Wire, random: &mut Random) -> Result<()> {
         let (topic, number) = (format!("r/{}", of.id), of.number);
         let message = Publish::new(&topic, number.to_string()).qos(1).retained();
-        within(PATIENCE, wire.publish(&message)).await?;
+        let code = within(PATIENCE, wire.publish(&message)).await?;
+        ensure!(code < 0x80, "refused with {code:#x}");
         let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
         let seen = async {
             let mut reader = Login::v5(&format!("r{}", of.id)).connect(address).await?;
