@@ -74,9 +74,13 @@ async fn torture(
         nemesis.nodes.let_disks_lie()?;
     }
     let addresses = |front| nemesis.nodes.addresses(front);
-    let sessions = Sessions::begin(addresses("mqtt").into(), world)
-        .await
-        .context("no sessions of MQTT")?;
+    let sessions = Sessions::begin(
+        addresses("mqtt").into(),
+        world,
+        plan.faults.contains(&Fault::SmallDisks),
+    )
+    .await
+    .context("no sessions of MQTT")?;
     let queues = Queues::begin(addresses("amqp").into(), world)
         .await
         .context("no queues of AMQP")?;

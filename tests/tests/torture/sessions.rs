@@ -48,6 +48,8 @@ struct Got {
 pub struct Sessions {
     nodes: Arc<[SocketAddr]>,
     world: Arc<World>,
+    /// The broker may refuse messages. One that is then published again follows those that were pipelined behind it.
+    may_refuse: bool,
     /// By publisher: the last number that was acknowledged; all before it were, too.
     sent: Arc<Mutex<BTreeMap<u64, u64>>>,
     got: Arc<Mutex<BTreeMap<u64, Got>>>,
@@ -59,10 +61,11 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Sessions {
     /// Makes the sessions: what is published from now on is theirs.
-    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>) -> Result<Sessions> {
+    pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>, may_refuse: bool) -> Result<Sessions> {
         let sessions = Sessions {
             nodes,
             world: Arc::clone(world),
+            may_refuse,
             sent: Arc::default(),
             got: Arc::default(),
         };
@@ -95,6 +98,9 @@ impl Sessions {
 
     async fn run(self, is_publisher: bool, id: u64, mut random: Random) -> u64 {
         let mut publisher = Publisher::new("", id);
+        if self.may_refuse {
+            publisher.window = 1;
+        }
         let mut answers = 0;
         while !self.world.is_over() {
             let address = self.nodes[random.within(0..self.nodes.len() as u64) as usize];
@@ -324,6 +330,7 @@ pub struct Publisher {
     topic: String,
     id: u64,
     qos: u8,
+    window: u64,
     /// The last that was acknowledged.
     pub number: u64,
     /// The window was sent before, by another connection.
@@ -339,13 +346,14 @@ impl Publisher {
             topic: format!("{prefix}t/{id}"),
             id,
             qos: 1 + (id % 2) as u8,
+            window: WINDOW,
             ..Self::default()
         }
     }
 
     pub async fn step(&mut self, wire: &mut Wire) -> Result<()> {
         let packet_id = |number: u64| (number % 60_000) as u16 + 1;
-        let (first, last) = (self.number + 1, self.number + WINDOW);
+        let (first, last) = (self.number + 1, self.number + self.window);
         let (unanswered, dup) = (
             first + self.received..=last,
             std::mem::replace(&mut self.is_sent, true),
