@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::{MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
@@ -27,6 +27,10 @@ pub(crate) fn keeper_subject(queue: &StreamRef) -> String {
     format!("$AMQP.keeps.{}", queue.id().0)
 }
 
+pub(crate) fn clock_us() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
+}
+
 impl Backend {
     /// Deletes an auto-delete queue if the consumer that has just left was its last.
     pub(crate) fn consumer_left(&self, queue: &StreamRef) {
@@ -42,21 +46,28 @@ impl Backend {
         let (needed, spare) = if self.streams.is_clustered() {
             (UNUSED_CHECKS, STALE_CHECKS)
         } else {
-            (1, 0)
+            (1, 2)
         };
         self.runtime.spawn(async move {
             let (account, mut unused) = (this.node.accounts.get_or_create(queue.account()), 0);
-            for _ in 0..needed + spare {
+            // When the consumer left, by the leader's clock. Network delay makes it too early, never too late, so a
+            // declaration that came afterwards always keeps the queue.
+            let mut left_us = 0;
+            for check in 0..needed + spare {
                 let Ok(counts) = this.queues.counts(&queue).await else {
                     return;
                 };
+                left_us = left_us.max(counts.clock_us.saturating_sub(left.elapsed().as_micros() as u64));
                 unused += 1;
-                if counts.readers > 0 || account.has_named_interest(keeper_subject(&queue).as_bytes()) {
-                    // It will probably stay, so declares need not wait.
-                    drop(departure.take());
+                if account.has_named_interest(keeper_subject(&queue).as_bytes()) {
+                    // It will probably stay, so declares need not wait. The first check may still see a closing connection.
+                    departure.take_if(|_| check > 0);
+                    unused = 0;
+                } else if counts.readers > 0 {
+                    // The leader may still count the consumer that has left.
                     unused = 0;
                 } else if unused == needed {
-                    if let Err(error) = this.queues.expire_unless_declared(&queue, left.elapsed()).await {
+                    if let Err(error) = this.queues.expire_unless_declared(&queue, left_us).await {
                         tracing::warn!("failed to auto-delete {queue:?}: {error}");
                     }
                     return;
@@ -85,8 +96,8 @@ impl Backend {
 }
 
 impl Queues {
-    /// When each auto-delete queue that this node leads was last declared.
-    pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, Instant>> {
+    /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
+    pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
         self.declared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -128,13 +139,17 @@ impl Queues {
         account: &str,
         stream: &str,
         id: Option<u64>,
-        unused_ms: Option<u64>,
+        since_us: Option<u64>,
     ) -> Result<bool, Error> {
         let streams = self.streams()?;
         let current = streams.find(account, stream)?.id();
-        let declared = self.declared().get(&current).map(Instant::elapsed);
+        // A concurrent declaration is either seen here, or waits for the deletion.
+        let _deleting = self.departures.begin(account, stream);
+        let declared_us = self.declared().get(&current).copied();
         if id.is_some_and(|id| id != current.0)
-            || declared.is_some_and(|ago| ago < Duration::from_millis(unused_ms.unwrap_or(0)))
+            || declared_us
+                .zip(since_us)
+                .is_some_and(|(declared, since)| declared >= since)
         {
             return Ok(false);
         }

@@ -9,6 +9,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{ConsumerInfo, InfoOptions, PurgeOptions, StreamRef};
 
 use crate::arguments::Arguments;
+use crate::cleanup::clock_us;
 use crate::inboxes::is_of_consumer;
 use crate::life::Life;
 use crate::orders::Order;
@@ -25,6 +26,8 @@ pub struct Counts {
     pub held: u64,
     /// Messages that were delivered more than once, and are still there.
     pub redelivered: u64,
+    /// The leader's clock when it answered, in Unix microseconds; 0 if unknown.
+    pub clock_us: u64,
 }
 
 impl Counts {
@@ -39,6 +42,7 @@ impl Counts {
             readers: readers.len() as u64,
             held: info.num_ack_pending.saturating_sub(info.num_returned) as u64,
             redelivered: info.num_redelivered as u64,
+            clock_us: clock_us(),
         }
     }
 
@@ -55,6 +59,7 @@ impl Counts {
         out.put_varint(self.readers);
         out.put_varint(self.held);
         out.put_varint(self.redelivered);
+        out.put_varint(self.clock_us);
         out.into()
     }
 
@@ -66,6 +71,7 @@ impl Counts {
             // Nodes of an older version do not say these.
             held: reader.varint().unwrap_or_default(),
             redelivered: reader.varint().unwrap_or_default(),
+            clock_us: reader.varint().unwrap_or_default(),
         })
     }
 }
@@ -164,11 +170,13 @@ mod tests {
             readers: 2,
             held: 7,
             redelivered: 1,
+            clock_us: 9,
         };
         assert_eq!(Counts::read(&counts.write()), Ok(counts));
         let of_older = Counts {
             held: 0,
             redelivered: 0,
+            clock_us: 0,
             ..counts
         };
         assert_eq!(Counts::read(&counts.write()[..3]), Ok(of_older));

@@ -1,7 +1,6 @@
 //! Declaring, binding and deleting on behalf of a principal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mainstem_core::auth::Principal;
 use mainstem_streams::StreamRef;
@@ -95,18 +94,14 @@ impl Queues {
 
     /// Deletes an exclusive or auto-delete queue whose lifetime has ended.
     pub async fn expire(&self, queue: &StreamRef) -> Result<(), Error> {
-        self.expire_unless_declared(queue, Duration::ZERO).await
+        self.expire_unless_declared(queue, u64::MAX).await
     }
 
-    /// Keeps an auto-delete queue that a client of any node has declared `within` this time, and may have published to.
-    pub(crate) async fn expire_unless_declared(
-        &self,
-        queue: &StreamRef,
-        within: Duration,
-    ) -> Result<(), Error> {
-        let (id, within_ms) = (queue.id().0.to_string(), within.as_millis().to_string());
+    /// Keeps an auto-delete queue that a client of any node has declared since this time of the leader, and may have published to.
+    pub(crate) async fn expire_unless_declared(&self, queue: &StreamRef, since_us: u64) -> Result<(), Error> {
+        let (id, since_us) = (queue.id().0.to_string(), since_us.to_string());
         match self
-            .ask_with(queue, Order::Delete, &[id.as_bytes(), within_ms.as_bytes()])
+            .ask_with(queue, Order::Delete, &[id.as_bytes(), since_us.as_bytes()])
             .await
         {
             Ok(kept) if !kept.is_empty() => return Ok(()),

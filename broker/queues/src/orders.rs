@@ -11,7 +11,7 @@ const VERSION: u8 = 1;
 pub enum Order {
     /// A name marks the declaration of an auto-delete queue.
     MakeConsumer,
-    /// Optionally followed by the stream's ID, and the milliseconds within which a declaration keeps the queue.
+    /// Optionally followed by the stream's ID, and the time (Unix microseconds) from which a declaration keeps the queue.
     /// The answer is empty if it was deleted.
     Delete,
     Count,

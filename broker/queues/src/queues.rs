@@ -17,6 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
+use crate::cleanup::clock_us;
 use crate::dead_letters::{Toll, UnderWay};
 use crate::departures::Departures;
 use crate::life::Life;
@@ -126,7 +127,7 @@ pub struct Queues {
     pub(crate) under_way: UnderWay,
     pub(crate) toll: Toll,
     pub departures: Arc<Departures>,
-    pub(crate) declared: Mutex<HashMap<StreamId, Instant>>,
+    pub(crate) declared: Mutex<HashMap<StreamId, u64>>,
     /// Serializes read-modify-write updates of stream configurations.
     pub(crate) update_turn: tokio::sync::Mutex<()>,
 }
@@ -391,13 +392,14 @@ impl Queues {
             Order::MakeConsumer => {
                 if asked.name.is_some() {
                     let id = self.streams()?.find(account, stream)?.id();
-                    self.declared().insert(id, Instant::now());
+                    self.declared().insert(id, clock_us());
+                    self.departures.wait(account, Some(stream)).await;
                 }
                 self.make_consumer_here(account, stream).await?;
             }
             Order::Delete => {
-                let [id, unused_ms] = [asked.name, asked.text].map(|text| text?.parse().ok());
-                if !self.delete_here(account, stream, id, unused_ms).await? {
+                let [id, since_us] = [asked.name, asked.text].map(|text| text?.parse().ok());
+                if !self.delete_here(account, stream, id, since_us).await? {
                     return Ok(Bytes::from_static(b"kept"));
                 }
             }

@@ -113,12 +113,15 @@ fn temporary_queues_follow_their_client_to_another_node() -> Result<()> {
     let nodes = start_cluster()?;
     let (mut first, mut second) = (connect(&nodes[0])?, connect(&nodes[1])?);
     let auto_delete = ("auto-delete", "true");
-    first.subscribe("0", "/queue/auto", "auto", &[auto_delete])?;
-    first.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
-    second.ask("SEND", &[("destination", "/queue/auto"), auto_delete], "kept")?;
-    // On this node, it waits for the decision to delete the queue.
-    first.subscribe("0", "/queue/auto", "auto", &[auto_delete])?;
-    assert_eq!(first.message()?.body, "kept");
+    // Several queues, so that different nodes lead them.
+    for queue in ["/queue/a", "/queue/b", "/queue/c"] {
+        first.subscribe(queue, queue, "auto", &[auto_delete])?;
+        first.ask("UNSUBSCRIBE", &[("id", queue)], "")?;
+        second.ask("SEND", &[("destination", queue), auto_delete], "kept")?;
+        // On this node, it waits for the decision to delete the queue.
+        first.subscribe(queue, queue, "auto", &[auto_delete])?;
+        assert_eq!(first.message()?.body, "kept");
+    }
 
     let exclusive = [("exclusive", "true")];
     first.subscribe("1", "/queue/own", "auto", &exclusive)?;
