@@ -4,8 +4,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, LazyLock, Mutex};
 
 use aws_lc_rs::digest;
+use mainstem_core::auth::Principal;
 use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES};
 
+use crate::access::Right;
 use crate::model::split_context;
 use crate::state::State;
 use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId, lock};
@@ -66,10 +68,15 @@ struct Dependencies {
 }
 
 impl State {
-    /// `subject` supplies the context of the references.
-    pub fn parse(&self, subject: &str, definition: &Definition) -> Result<Arc<Schema>, Error> {
+    /// `subject` supplies the context of the references. The principal must be permitted to read each, direct or indirect.
+    pub fn parse(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        definition: &Definition,
+    ) -> Result<Arc<Schema>, Error> {
         let mut dependencies = Dependencies::default();
-        self.collect(subject, definition, &mut dependencies)?;
+        self.collect(principal, subject, definition, &mut dependencies)?;
         let texts = dependencies
             .ordered
             .iter()
@@ -101,8 +108,15 @@ impl State {
         })
     }
 
-    fn collect(&self, subject: &str, definition: &Definition, found: &mut Dependencies) -> Result<(), Error> {
+    fn collect(
+        &self,
+        principal: &Principal,
+        subject: &str,
+        definition: &Definition,
+        found: &mut Dependencies,
+    ) -> Result<(), Error> {
         for reference in &definition.references {
+            Right::Read.check(principal, &reference.subject)?;
             let target = self.resolve(subject, reference)?;
             if target.definition.format != definition.format {
                 return Err(Code::InvalidSchema.because(format!(
@@ -118,7 +132,7 @@ impl State {
                 if found.seen.len() > MAX_REFERENCES || found.bytes > MAX_DEPENDENCY_BYTES {
                     return Err(too_many_references());
                 }
-                self.collect(&target.subject, &target.definition, found)?;
+                self.collect(principal, &target.subject, &target.definition, found)?;
                 found.ordered.push(Dependency {
                     name: reference.name.clone(),
                     text: target.definition.schema.clone(),

@@ -44,6 +44,7 @@ impl From<Definition> for Submission {
 /// A submission in the form in which it would be stored.
 pub struct Candidate<'a> {
     state: &'a State,
+    principal: &'a Principal,
     subject: &'a str,
     definition: Definition,
     pub schema: Arc<Schema>,
@@ -55,7 +56,7 @@ pub struct Candidate<'a> {
 impl<'a> Candidate<'a> {
     pub fn new(
         state: &'a State,
-        principal: &Principal,
+        principal: &'a Principal,
         subject: &'a str,
         submission: &Submission,
     ) -> Result<Self, Error> {
@@ -92,13 +93,13 @@ impl<'a> Candidate<'a> {
             Right::Read.check(principal, &reference.subject)?;
             reference.version = state.resolve(subject, reference)?.version as i32;
         }
-        let mut schema = state.parse(subject, &definition)?;
+        let mut schema = state.parse(principal, subject, &definition)?;
         let submitted_guid = guid(state, subject, &definition, &schema)?;
         if submission.normalize || state.config(subject).normalize == Some(true) {
             definition.schema = schema.normalized()?;
             definition.references.sort();
             definition.references.dedup();
-            schema = state.parse(subject, &definition)?;
+            schema = state.parse(principal, subject, &definition)?;
         }
         definition.schema = schema.text().to_owned();
         if let Some(latest) = latest {
@@ -107,6 +108,7 @@ impl<'a> Candidate<'a> {
         }
         Ok(Self {
             state,
+            principal,
             subject,
             guid: guid(state, subject, &definition, &schema)?,
             submitted_guid,
@@ -154,7 +156,7 @@ impl<'a> Candidate<'a> {
                 return Err(Code::Timeout
                     .because("The compatibility check timed out: the subject has too many large versions"));
             }
-            let old = self.state.parse(self.subject, &definition)?;
+            let old = self.state.parse(self.principal, self.subject, &definition)?;
             if level.is_backward()
                 && let Some(reason) = self.schema.incompatibility(&old, policy)?
             {

@@ -125,7 +125,8 @@ impl View {
     }
 
     pub fn parse(&self, version: &Version) -> Result<Arc<Schema>, Error> {
-        self.state.parse(&version.subject, &version.definition)
+        self.state
+            .parse(&self.principal, &version.subject, &version.definition)
     }
 
     pub fn lookup(

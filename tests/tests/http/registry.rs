@@ -336,6 +336,39 @@ fn accounts_are_separate_and_references_need_permission() -> Result<()> {
     ])
 }
 
+#[test]
+fn indirect_references_need_permission() -> Result<()> {
+    let server = start(
+        "auth: {users: [{name: a, password: a}, \
+         {name: c, password: c, permissions: {publish: {allow: [mine]}, subscribe: {allow: [mine]}}}]}",
+    )?;
+    let anonymous = Api::of(&server)?;
+    let [a, c] = ["a", "c"].map(|user| Api(anonymous.0.login(user, user)));
+    let referring = |subject| {
+        with(
+            avro("R"),
+            "references",
+            json!([{"name": "R", "subject": subject, "version": 1}]),
+        )
+    };
+    a.expect(&[
+        ("POST /subjects/secret/versions", record(json!([])), id(1)),
+        ("POST /subjects/mine-key/versions", referring("secret"), id(2)),
+    ])?;
+    c.expect(&[
+        (
+            "POST /subjects/mine-value/versions",
+            referring("mine-key"),
+            json!(40301),
+        ),
+        (
+            "POST /compatibility/subjects/mine-key/versions/1",
+            avro("int"),
+            json!(40301),
+        ),
+    ])
+}
+
 /// Registers ten schemas, or stops when `acknowledged` returns false. Only the node that is killed may fail.
 fn write(api: &Api, prefix: &str, is_victim: bool, acknowledged: impl Fn(u64, Value) -> bool) -> Result<()> {
     for number in 0..10 {
