@@ -18,6 +18,12 @@ def expect_equal(got, wanted, what):
     expect(got == wanted, f"{what}: {got!r:.200}, not {wanted!r:.200}")
 
 
+async def flush(client):
+    """nats.py writes its PING ahead of buffered commands, so only a second one confirms them."""
+    for _ in range(2):
+        await client.flush(timeout=PATIENCE_S)
+
+
 async def expect_error(err_code, call):
     """The call is refused with this `err_code`."""
     try:

@@ -12,7 +12,7 @@ import jetstream
 import key_value
 import objects
 import restart
-from checks import PATIENCE_S, expect
+from checks import PATIENCE_S, expect, flush
 
 
 async def gather(subscription, count):
@@ -22,14 +22,14 @@ async def gather(subscription, count):
 
 async def expect_silence(client, subscription):
     """Nothing more is on its way once a flush is answered."""
-    await client.flush(timeout=PATIENCE_S)
+    await flush(client)
     expect(subscription.pending_msgs == 0, f"{subscription.pending_msgs} messages too many")
 
 
 async def connect(client):
     expect(str(client.connected_server_version).count(".") >= 2, "no version")
     expect(client.max_payload >= 1024, f"max_payload is {client.max_payload}")
-    await client.flush(timeout=PATIENCE_S)
+    await flush(client)
 
 
 async def pub_sub(client):
@@ -66,7 +66,7 @@ async def queue_group(client):
     for number in range(300):
         await client.publish("py.queue", b"%d" % number)
     await asyncio.wait_for(done.wait(), PATIENCE_S)
-    await client.flush(timeout=PATIENCE_S)
+    await flush(client)
     expect(sorted(got) == list(range(300)), "a message came twice or not at all")
 
 
@@ -129,10 +129,10 @@ async def drain(client, url):
 
     leaving = await nats.connect(url, allow_reconnect=False)
     await leaving.subscribe("py.drain", cb=slowly)
-    await leaving.flush(timeout=PATIENCE_S)
+    await flush(leaving)
     for number in range(100):
         await client.publish("py.drain", b"%d" % number)
-    await client.flush(timeout=PATIENCE_S)
+    await flush(client)
     await leaving.drain()
     expect(leaving.is_closed, "still open after drain")
     expect(len(got) == 100, f"got {len(got)} of 100")

@@ -6,7 +6,7 @@ import nats.errors
 import nats.js.errors
 from nats.js.api import AckPolicy, ConsumerConfig, DeliverPolicy
 
-from checks import PATIENCE_S, expect, expect_equal, expect_error
+from checks import PATIENCE_S, expect, expect_equal, expect_error, flush
 
 
 async def fill(js, name, count, subject="n"):
@@ -101,7 +101,7 @@ async def push(client):
         await js.publish("py_push.n", b"%d" % number)
     await asyncio.wait_for(done.wait(), PATIENCE_S)
     expect_equal(got, numbers(*range(8)), "messages")
-    await client.flush(timeout=PATIENCE_S)
+    await flush(client)
     info = await js.consumer_info("py_push", "pushed")
     expect_equal((info.delivered.consumer_seq, info.push_bound), (8, True), "info")
 
