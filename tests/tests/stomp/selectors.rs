@@ -142,11 +142,12 @@ fn subscriptions_with_a_queue_of_their_own_and_logs_leave_the_others_out() -> Re
 #[test]
 fn the_selector_of_a_queue_has_a_bound() -> Result<()> {
     let nodes = start_cluster()?;
-    let selector = |len: usize| format!("kind <> '{}'", "x".repeat(len - 10));
-    for node in &nodes {
+    // One kind for each reader: a message on its way to one that has just left comes back marked as redelivered.
+    for (node, kind) in nodes.iter().zip(["a", "b", "c"]) {
+        let selector = |len: usize| format!("kind IN ('{kind}', '{}')", "x".repeat(len - 17));
         let mut client = reader(node, &[("selector", &selector(1024))])?;
-        send(&mut client, QUEUE, ("a", 1), &[])?;
-        assert_eq!(take(&mut client, 1)?, ["a1"]);
+        send(&mut client, QUEUE, (kind, 1), &[])?;
+        assert_eq!(take(&mut client, 1)?, [format!("{kind}1")]);
         client.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
         client.send(
             "SUBSCRIBE",
