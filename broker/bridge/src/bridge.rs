@@ -67,6 +67,7 @@ impl Memory {
             ..Self::default()
         };
         memory.subscriptions.active = self.subscriptions.active;
+        memory.subscriptions.granted = self.subscriptions.granted;
         memory.ledger.is_peer_reset = self.ledger.is_peer_reset;
         memory
     }
@@ -182,7 +183,11 @@ impl Bridge {
                     .await
                     .ok_or(StoreError::NotAvailable)?;
                 if !memory.ledger.is_loaded {
-                    memory.ledger.rows = rows::load(self, store).await?;
+                    let (rows, filters) = rows::load(self, store).await?;
+                    memory
+                        .subscriptions
+                        .restore(filters, !memory.ledger.is_peer_reset);
+                    memory.ledger.rows = rows;
                     memory.ledger.is_loaded = true;
                 }
             }

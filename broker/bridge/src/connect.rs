@@ -71,6 +71,7 @@ pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Link
             in_time("PUBREL", response(&mut home, &mut early)).await?;
         }
         memory.subscriptions.active.clear();
+        memory.subscriptions.granted.clear();
         (memory.is_session_lost, memory.ledger.is_peer_reset) = (false, true);
     }
     Ok(Links {
@@ -146,7 +147,7 @@ async fn subscribe_home(
         );
     }
     if !new.is_empty() {
-        home.outbox.pen.subscribe(&new, &RetainForwardRule::Never);
+        home.outbox.pen.subscribe(&new, &RetainForwardRule::Never, None);
         let Packet::Subscribed(codes) = response(home, early).await? else {
             return Err(home.inbox.malformed("unexpected response"));
         };

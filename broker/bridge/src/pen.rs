@@ -120,7 +120,12 @@ impl Pen {
     }
 
     /// Subscribes so that no own message comes back, and that retained ones can be told.
-    pub(crate) fn subscribe(&mut self, filters: &[(String, u8)], retained: &v5::RetainForwardRule) {
+    pub(crate) fn subscribe(
+        &mut self,
+        filters: &[(String, u8)],
+        retained: &v5::RetainForwardRule,
+        id: Option<usize>,
+    ) {
         match self.version {
             Version::V5 => {
                 let filters = filters.iter().map(|(path, most)| v5::Filter {
@@ -131,7 +136,11 @@ impl Pen {
                     preserve_retain: true,
                     retain_forward_rule: retained.clone(),
                 });
-                let mut packet = v5::Subscribe::new_many(filters, None);
+                let properties = id.is_some().then(|| v5::SubscribeProperties {
+                    id,
+                    user_properties: Vec::new(),
+                });
+                let mut packet = v5::Subscribe::new_many(filters, properties);
                 packet.pkid = SUBSCRIBE_ID;
                 self.write_v5(&v5::Packet::Subscribe(packet));
             }

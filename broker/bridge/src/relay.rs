@@ -22,6 +22,7 @@ use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
 use crate::link::Link;
 use crate::pen::Pen;
 use crate::retained::Observed;
+use crate::subscribe::SNAPSHOT_ID;
 use crate::topics::Way;
 use crate::via::{Passed, Via};
 use crate::wire::{Packet, Step};
@@ -85,8 +86,6 @@ impl<'a> Relay<'a> {
             self.handle(Way::Out, packet, at)?;
         }
         self.process().await?;
-        self.infer_subscriptions().await?;
-        self.unsubscribe_unwanted().await?;
         self.await_backlog().await?;
         self.subscribe_and_compare().await?;
         loop {
@@ -346,12 +345,13 @@ impl<'a> Relay<'a> {
         };
         let local = if way == Way::In { &*target } else { source };
         message.retain &= retain && self.receiver(way).0.limits.retain;
+        let mut is_marked = false;
         if let Some(properties) = &mut message.properties {
             properties
                 .response_topic
                 .take_if(|topic| way == Way::In && !bridge.topics.allows_response(topic));
             properties.topic_alias = None;
-            properties.subscription_identifiers.clear();
+            is_marked = take(&mut properties.subscription_identifiers).contains(&SNAPSHOT_ID);
         }
         let has_stamps =
             way == Way::In || bridge.config.version == Version::V5 || message.properties.is_some();
@@ -361,7 +361,10 @@ impl<'a> Relay<'a> {
             Passed::Never
         };
         let observed = match way == Way::In && message.retain {
-            true => self.memory.ledger.observe(source, local, &message.payload),
+            true => self
+                .memory
+                .ledger
+                .observe(source, local, &message.payload, is_marked),
             false => Observed::Live,
         };
         let is_skipped = match observed {

@@ -73,34 +73,6 @@ impl Relay<'_> {
         Ok(found)
     }
 
-    /// After a restart, an MQTT 3.1.1 session is taken to have the filters under which retained values have passed.
-    pub(crate) async fn infer_subscriptions(&mut self) -> Result<()> {
-        let bridge = self.bridge;
-        let filters = bridge.topics.filters(Way::In);
-        let is_needed = bridge.config.version != Version::V5
-            && !filters.is_empty()
-            && !self.memory.ledger.is_peer_reset
-            && self.memory.subscriptions.active.is_empty();
-        let Some(store) = self.store.filter(|_| is_needed) else {
-            return Ok(());
-        };
-        let mut values = self
-            .read_local(store, &bridge.topics.retained_filters(), drop)
-            .await?;
-        values.retain(|_, (local, ())| local.is_from_peer);
-        let sources: Vec<_> = values
-            .keys()
-            .chain(self.memory.ledger.rows.keys())
-            .filter_map(|topic| bridge.topics.retained_source(topic))
-            .collect();
-        for (filter, _) in filters {
-            if sources.iter().any(|(source, _)| matches(source, &filter)) {
-                self.memory.subscriptions.active.insert(filter, None);
-            }
-        }
-        Ok(())
-    }
-
     pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
         if let Some(store) = self.store {
             self.find_local_changes(store).await?;

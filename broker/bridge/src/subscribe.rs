@@ -1,6 +1,6 @@
 //! The bridge's subscriptions at the peer. Each filter has a packet of its own, so that a refusal affects no other.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
@@ -10,9 +10,12 @@ use crate::connect::{PATIENCE, PEER};
 use crate::error::{BridgeError, Result};
 use crate::flow::suspects::RETEST;
 use crate::relay::Relay;
+use crate::retained::rows;
 use crate::topics::{Way, is_filter};
 use crate::wire::code_name;
 
+/// The subscription identifier that marks requested retained messages.
+pub(crate) const SNAPSHOT_ID: usize = 1;
 /// Connections that may end during a request before the peer is taken to refuse it that way.
 const MAX_STRIKES: u8 = 3;
 /// The limit of AWS IoT Core.
@@ -29,6 +32,9 @@ const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Subscriptions {
     /// What the peer's session may have, with the QoS if it was confirmed.
     pub(crate) active: BTreeMap<String, Option<u8>>,
+    /// The filters that it is known to have, and the list in the store.
+    pub(crate) granted: BTreeSet<String>,
+    stored: BTreeSet<String>,
     pub(crate) strikes: HashMap<String, (u8, Instant)>,
     /// The request in flight, and how many responses it still lacks.
     request: Option<(String, u8)>,
@@ -36,6 +42,15 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
+    /// Adopts the stored list, unless the session is new or this process knows it better.
+    pub(crate) fn restore(&mut self, stored: BTreeSet<String>, is_resumed: bool) {
+        if is_resumed && self.active.is_empty() {
+            self.active = stored.iter().map(|filter| (filter.clone(), None)).collect();
+            self.granted.clone_from(&stored);
+        }
+        self.stored = stored;
+    }
+
     pub(crate) fn answered(&mut self) {
         if let Some((key, missing)) = self.request.take() {
             match missing {
@@ -62,7 +77,10 @@ impl Subscriptions {
 
 impl Relay<'_> {
     pub(crate) fn subscribed(&mut self, codes: Vec<u8>) {
-        self.memory.subscriptions.codes = codes;
+        // A renewal's SUBACK does not replace that of the request.
+        if self.memory.subscriptions.codes.is_empty() {
+            self.memory.subscriptions.codes = codes;
+        }
         self.memory.subscriptions.answered();
         self.memory.ledger.subscribed();
     }
@@ -70,6 +88,7 @@ impl Relay<'_> {
     /// Waits for the responses to what was just written, and returns the codes of its SUBACK.
     async fn responses(&mut self, key: &str, count: u8) -> Result<Vec<u8>> {
         self.memory.subscriptions.request = Some((key.to_owned(), count));
+        self.memory.subscriptions.codes.clear();
         let start = Instant::now();
         self.until(|relay| relay.memory.subscriptions.request.is_none() || start.elapsed() > PATIENCE)
             .await?;
@@ -83,7 +102,38 @@ impl Relay<'_> {
         }
     }
 
-    pub(crate) async fn unsubscribe_unwanted(&mut self) -> Result<()> {
+    async fn save_filters(&mut self) {
+        let known = &mut self.memory.subscriptions;
+        if let Some(store) = self.store
+            && self.bridge.config.keeps_session()
+            && known.granted != known.stored
+            && rows::save_filters(self.bridge, store, &known.granted).await
+        {
+            known.stored.clone_from(&known.granted);
+        }
+    }
+
+    /// Subscribes for the retained messages of `filters`. Those that are `permanent` are at once renewed without the identifier, so
+    /// that live messages lack it. Returns the number of packets.
+    fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
+        let (pen, has_ids) = (&mut self.peer.outbox.pen, self.outward.limits.subscription_ids);
+        self.memory.ledger.peer_marks &= has_ids;
+        self.memory
+            .ledger
+            .subscribing(filters.iter().map(|(filter, _)| filter.as_str()));
+        pen.subscribe(
+            filters,
+            &RetainForwardRule::OnEverySubscribe,
+            has_ids.then_some(SNAPSHOT_ID),
+        );
+        if !has_ids || permanent.is_empty() {
+            return 1;
+        }
+        pen.subscribe(permanent, &RetainForwardRule::Never, None);
+        2
+    }
+
+    async fn unsubscribe_unwanted(&mut self) -> Result<()> {
         let wanted = self.bridge.topics.filters(Way::In);
         for filter in self.memory.subscriptions.active.clone().into_keys() {
             if wanted.iter().all(|(wanted, _)| *wanted != filter) {
@@ -92,6 +142,7 @@ impl Relay<'_> {
                     self.responses(&filter, 1).await?;
                 }
                 self.memory.subscriptions.active.remove(&filter);
+                self.memory.subscriptions.granted.remove(&filter);
             }
         }
         Ok(())
@@ -102,14 +153,24 @@ impl Relay<'_> {
     /// With `only_new`, it subscribes to those that the session may lack, and leaves the comparison of retained values for later.
     pub(crate) async fn subscribe(&mut self, only_new: bool) -> Result<Vec<String>> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
-        for (filter, qos) in bridge.topics.filters(Way::In) {
+        let wanted = bridge.topics.filters(Way::In);
+        let has_all = wanted
+            .iter()
+            .all(|(filter, _)| self.memory.subscriptions.granted.contains(filter));
+        let start = Instant::now();
+        for (filter, qos) in wanted {
             let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
+            if has_all && is_mirrored && !mirrored.is_empty() && !self.memory.ledger.peer_marks {
+                // Live messages that wait behind the previous snapshot would arrive after SUBACK.
+                self.drain(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
+                    .await?;
+            }
             let known = &mut self.memory.subscriptions;
             // MQTT 3.1.1 cannot subscribe without getting the retained messages, which would pass for live ones.
             if only_new
                 && is_mirrored
                 && bridge.config.version != Version::V5
-                && known.active.contains_key(&filter)
+                && known.granted.contains(&filter)
             {
                 continue;
             }
@@ -120,28 +181,33 @@ impl Relay<'_> {
                 Some("it closes the connection or does not respond".to_owned())
             } else if is_compared || known.active.get(&filter) != Some(&Some(qos)) {
                 known.active.insert(filter.clone(), None);
-                let rule = if is_compared {
-                    RetainForwardRule::OnEverySubscribe
-                } else if is_mirrored {
-                    RetainForwardRule::Never
+                let request = [(filter.clone(), qos)];
+                let packets = if is_compared {
+                    self.request_snapshot(&request, &request)
                 } else {
-                    RetainForwardRule::OnNewSubscribe
+                    let rule = if is_mirrored {
+                        RetainForwardRule::Never
+                    } else {
+                        RetainForwardRule::OnNewSubscribe
+                    };
+                    self.peer.outbox.pen.subscribe(&request, &rule, None);
+                    1
                 };
-                if is_compared {
-                    self.memory.ledger.subscribing(&filter);
-                }
-                self.peer.outbox.pen.subscribe(&[(filter.clone(), qos)], &rule);
-                let codes = self.responses(&filter, 1).await?;
+                let codes = self.responses(&filter, packets).await?;
                 codes.into_iter().find(|code| *code >= 0x80).map(code_name)
             } else {
                 None
             };
             if refusal.is_none() {
                 self.memory.subscriptions.active.insert(filter.clone(), Some(qos));
+                self.memory.subscriptions.granted.insert(filter.clone());
                 mirrored.extend(is_compared.then(|| filter.clone()));
             }
             bridge.note_filter(PEER, &filter, refusal);
         }
+        // Last, so that replacing a filter with an overlapping one leaves no gap.
+        self.unsubscribe_unwanted().await?;
+        self.save_filters().await;
         Ok(mirrored)
     }
 
@@ -152,22 +218,21 @@ impl Relay<'_> {
             if self.memory.subscriptions.is_struck_out(PROBE) {
                 break;
             }
-            let (mut filters, mut temporary) = (Vec::new(), Vec::new());
+            let (mut filters, mut kept, mut temporary) = (Vec::new(), Vec::new(), Vec::new());
             for probe @ (topic, _) in chunk {
                 let permanent = wanted.iter().find(|(filter, _)| filter == topic);
                 filters.push(permanent.unwrap_or(probe).clone());
                 temporary.extend(permanent.is_none().then(|| topic.clone()));
                 self.memory.subscriptions.active.entry(topic.clone()).or_default();
-                self.memory.ledger.subscribing(topic);
+                kept.extend(permanent.cloned());
             }
-            self.peer
-                .outbox
-                .pen
-                .subscribe(&filters, &RetainForwardRule::OnEverySubscribe);
+            let packets = self.request_snapshot(&filters, &kept);
             if !temporary.is_empty() {
                 self.peer.outbox.pen.unsubscribe(temporary.clone());
             }
-            let codes = self.responses(PROBE, 1 + u8::from(!temporary.is_empty())).await?;
+            let codes = self
+                .responses(PROBE, packets + u8::from(!temporary.is_empty()))
+                .await?;
             self.memory
                 .subscriptions
                 .active

@@ -43,6 +43,7 @@ pub(crate) struct Limits {
     pub(crate) packet_bytes: usize,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
+    pub(crate) subscription_ids: bool,
 }
 
 impl Default for Limits {
@@ -52,6 +53,7 @@ impl Default for Limits {
             packet_bytes: MAX_PACKET_BYTES,
             qos: QoS::ExactlyOnce,
             retain: true,
+            subscription_ids: false,
         }
     }
 }
@@ -207,6 +209,8 @@ fn of_v5(packet: v5::Packet, codes: (Option<u8>, u8)) -> Option<Packet> {
                         _ => usual.qos,
                     },
                     retain: said.and_then(|said| said.retain_available) != Some(0),
+                    subscription_ids: said.and_then(|said| said.subscription_identifiers_available)
+                        != Some(0),
                 },
                 keep_alive_s: said.and_then(|said| said.server_keep_alive),
             })

@@ -14,5 +14,6 @@ mod passing;
 mod peer;
 mod proxy;
 mod reload;
+mod resubscribe;
 mod retained;
 mod tls;

@@ -18,6 +18,8 @@ const WRITERS: [(&str, usize); 4] = [("out", 0), ("in", 1), ("both/here", 0), ("
 struct Model {
     pair: Pair,
     values: BTreeMap<String, String>,
+    /// The filters of a remote session take a row too.
+    has_session: bool,
 }
 
 impl Model {
@@ -25,6 +27,7 @@ impl Model {
         Self {
             pair,
             values: BTreeMap::new(),
+            has_session: true,
         }
     }
 
@@ -72,7 +75,8 @@ impl Model {
                 .values
                 .keys()
                 .filter(|topic| !topic.starts_with("in/"))
-                .count();
+                .count()
+                + usize::from(self.has_session);
             api.until_state("$MQTT_bridges", |state| state["messages"] == rows)
                 .await?;
         }
@@ -82,6 +86,7 @@ impl Model {
 
 async fn converges(keys: &str, crashes: bool) -> Result<()> {
     let mut model = Model::new(Pair::start(keys, TOPICS).await?);
+    model.has_session = !keys.contains("clean_start");
     for name in [
         "same", "changed0", "changed1", "changed2", "deleted0", "deleted1", "deleted2",
     ] {

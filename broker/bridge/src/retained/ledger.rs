@@ -73,6 +73,8 @@ pub(crate) struct Ledger {
     pub(crate) is_loaded: bool,
     /// The peer has lost its session since the last comparison, and perhaps its retained values too.
     pub(crate) is_peer_reset: bool,
+    /// The peer has been seen to put the subscription identifier on retained messages.
+    pub(crate) peer_marks: bool,
     pub(super) changes: HashMap<String, Change>,
     /// Rows to store before their topics' first values leave, or a crash could hide that the peer has them.
     pub(super) new_topics: Vec<String>,
@@ -284,9 +286,9 @@ mod tests {
             ledger.passed(Way::Out, "out", &message);
         }
         ledger.expect("in", local("old"), false);
-        ledger.subscribing("#");
+        ledger.subscribing(["#"]);
         ledger.subscribed();
-        assert_eq!(ledger.observe("in", "in", b"new"), Observed::Current);
+        assert_eq!(ledger.observe("in", "in", b"new", false), Observed::Current);
         ledger.begin_round();
         assert_eq!(ledger.settle("out", local("new")), Some(Action::Push));
     }
@@ -300,9 +302,9 @@ mod tests {
         ledger.begin_round();
         assert_eq!(ledger.settle("a", local("")), Some(Action::Save));
         ledger.expect("a", local(""), true);
-        ledger.subscribing("a");
+        ledger.subscribing(["a"]);
         ledger.subscribed();
-        assert_eq!(ledger.observe("a", "a", b"ours"), Observed::Redundant);
+        assert_eq!(ledger.observe("a", "a", b"ours", false), Observed::Redundant);
         ledger.begin_round();
         assert_eq!(ledger.settle("a", local("")), Some(Action::Push));
     }

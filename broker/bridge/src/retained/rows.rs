@@ -1,6 +1,6 @@
-//! The stored part of the ledger: a row for each retained topic that the bridge forwards to its peer.
+//! A bridge's stored state: a row for each retained topic that it forwards to its peer, and one for the filters of its session there.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::{Buf as _, BufMut as _};
 use front_mqtt::{BridgeStore, StoreError};
@@ -10,6 +10,9 @@ use crate::bridge::Bridge;
 use crate::wire::digest;
 
 const VERSION: u8 = 1;
+/// The first byte and the key of the filter list. No topic is empty.
+const FILTERS_TAG: u8 = 2;
+const FILTERS_KEY: &str = "";
 const CONCURRENT_REMOVALS: usize = 256;
 
 /// The last value that both brokers had. All zero if the first is still on its way.
@@ -54,21 +57,70 @@ fn destination(bridge: &Bridge, topic: &str) -> Option<u64> {
     Some(digest(format!("{} {target}", bridge.config.address).as_bytes()))
 }
 
-/// Reads the rows, and removes those that no longer apply.
-pub(crate) async fn load(bridge: &Bridge, store: &BridgeStore) -> Result<HashMap<String, Row>, StoreError> {
-    let (mut rows, mut obsolete) = (HashMap::new(), Vec::new());
+/// Names the session, so that the list does not outlive a change of the peer or the client ID.
+fn filters_header(bridge: &Bridge) -> Vec<u8> {
+    let mut header = vec![FILTERS_TAG];
+    header.put_u64(digest(
+        format!("{} {}", bridge.config.address, bridge.peer_id).as_bytes(),
+    ));
+    header
+}
+
+fn decode_filters(bridge: &Bridge, bytes: &[u8]) -> Option<BTreeSet<String>> {
+    let list = std::str::from_utf8(bytes.strip_prefix(&*filters_header(bridge))?).ok()?;
+    bridge
+        .config
+        .keeps_session()
+        .then(|| list.split_terminator('\0').map(str::to_owned).collect())
+}
+
+/// Returns whether the list is stored.
+pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: &BTreeSet<String>) -> bool {
+    let mut value = filters_header(bridge);
+    for filter in filters {
+        value.extend_from_slice(filter.as_bytes());
+        value.push(0);
+    }
+    put(bridge, store, FILTERS_KEY, &value)
+        .await
+        .is_some_and(|version| version > 0)
+}
+
+/// Reads the topics' rows and the filter list, and removes what no longer applies.
+pub(crate) async fn load(
+    bridge: &Bridge,
+    store: &BridgeStore,
+) -> Result<(HashMap<String, Row>, BTreeSet<String>), StoreError> {
+    let (mut rows, mut filters, mut obsolete) = (HashMap::new(), BTreeSet::new(), Vec::new());
     let mut visit = |version, bytes: &[u8]| match Row::decode(bytes) {
         Some((row, topic, to)) if destination(bridge, topic) == Some(to) => {
             rows.insert(topic.to_owned(), Row { version, ..row });
         }
-        _ => obsolete.push(version),
+        _ => match decode_filters(bridge, bytes) {
+            Some(list) => filters = list,
+            None => obsolete.push(version),
+        },
     };
     store.rows(&mut visit).await?;
     remove(store, obsolete).await;
-    Ok(rows)
+    Ok((rows, filters))
 }
 
-/// Returns the topics with their new versions. A full store must not stop the bridge, which then relies on its memory.
+/// A full store must not stop the bridge, which then relies on its memory.
+async fn put(bridge: &Bridge, store: &BridgeStore, key: &str, value: &[u8]) -> Option<u64> {
+    let saved = store.put_row(key, value).await;
+    if let Err(error) = &saved
+        && bridge.status.is_first_save_failure()
+    {
+        tracing::warn!(
+            "bridge {}: cannot store its state, so a restart may repeat retained messages or undo a deletion: {error}",
+            bridge.config.name
+        );
+    }
+    saved.ok()
+}
+
+/// Returns the topics with their new versions.
 pub(super) async fn save(
     bridge: &Bridge,
     store: &BridgeStore,
@@ -76,16 +128,8 @@ pub(super) async fn save(
 ) -> Vec<(String, u64)> {
     let saving = rows.into_iter().map(|(topic, row)| async move {
         let value = row.encode(&topic, destination(bridge, &topic)?);
-        let saved = store.put_row(&topic, &value).await;
-        if let Err(error) = &saved
-            && bridge.status.is_first_save_failure()
-        {
-            tracing::warn!(
-                "bridge {}: cannot store its retained state, so a restart may undo a deletion: {error}",
-                bridge.config.name
-            );
-        }
-        Some((topic, saved.ok()?))
+        let version = put(bridge, store, &topic, &value).await?;
+        Some((topic, version))
     });
     join_all(saving).await.into_iter().flatten().collect()
 }

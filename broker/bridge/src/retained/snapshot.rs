@@ -1,5 +1,5 @@
 //! Telling the retained messages that a SUBSCRIBE brings from live ones. Both have the retain flag, but a filter brings one for each
-//! topic, before any later live one. No I/O.
+//! topic, after SUBACK and before any later live one. With MQTT 5, a subscription identifier marks it. No I/O.
 
 use std::collections::HashMap;
 
@@ -33,6 +33,8 @@ pub(super) enum Phase {
 pub(super) struct Snapshot {
     pub(super) topics: HashMap<String, Expected>,
     filters: Vec<String>,
+    /// How many of them were in earlier packets than the last.
+    earlier: usize,
     pub(super) phase: Phase,
     /// The peer still has a value that both brokers had.
     pub(super) has_match: bool,
@@ -113,9 +115,10 @@ impl Ledger {
             .insert(topic.to_owned(), expected);
     }
 
-    pub(crate) fn subscribing(&mut self, filter: &str) {
+    pub(crate) fn subscribing<'a>(&mut self, filters: impl IntoIterator<Item = &'a str>) {
         let snapshot = self.snapshot.get_or_insert_default();
-        snapshot.filters.push(filter.to_owned());
+        snapshot.earlier = snapshot.filters.len();
+        snapshot.filters.extend(filters.into_iter().map(str::to_owned));
         snapshot.phase = Phase::Subscribing;
     }
 
@@ -125,25 +128,43 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn observe(&mut self, remote_topic: &str, topic: &str, payload: &[u8]) -> Observed {
+    pub(crate) fn observe(
+        &mut self,
+        remote_topic: &str,
+        topic: &str,
+        payload: &[u8],
+        is_marked: bool,
+    ) -> Observed {
+        self.peer_marks |= is_marked;
+        let lacks_mark = self.peer_marks && !is_marked;
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
             return Observed::Live;
         };
         let is_match = |filter: &&String| matches(remote_topic, filter);
         let due = snapshot.filters.iter().filter(is_match).count();
-        let is_early =
-            snapshot.phase == Phase::Subscribing && snapshot.filters.last().filter(is_match).is_some();
-        let is_certain = !is_early && snapshot.phase != Phase::Lingering;
+        let phase = snapshot.phase;
+        let acknowledged = match phase {
+            Phase::Subscribing => snapshot
+                .filters
+                .iter()
+                .take(snapshot.earlier)
+                .filter(is_match)
+                .count(),
+            _ => due,
+        };
         let Some(expected) = snapshot.entry(topic).filter(|expected| expected.copies < due) else {
             return Observed::Live;
         };
+        let is_copy = is_marked || (!lacks_mark && expected.copies < acknowledged);
+        let is_certain = is_marked || (is_copy && phase != Phase::Lingering);
         let digest = digest(payload);
         let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
         let is_redundant =
             is_equal || expected.superseded == Some(digest) || (expected.wins_conflict && is_certain);
         let is_known =
-            is_equal || (is_certain && [expected.superseded, expected.at_peer].contains(&Some(digest)));
-        expected.copies += usize::from(is_equal || !is_early);
+            is_certain && (is_equal || [expected.superseded, expected.at_peer].contains(&Some(digest)));
+        let is_repeated = is_equal && expected.superseded.is_none();
+        expected.copies += usize::from(is_copy);
         expected.is_seen = true;
         snapshot.has_match |= is_equal;
         let is_recorded =
@@ -161,7 +182,9 @@ impl Ledger {
         }
         match (is_redundant, is_known) {
             (true, true) => Observed::Redundant,
+            (true, false) if is_repeated => Observed::Live,
             (true, false) => Observed::Conflicting,
+            (false, _) if lacks_mark => Observed::Live,
             (false, _) => Observed::Current,
         }
     }
@@ -189,12 +212,12 @@ mod tests {
                 },
                 true,
             );
-            ledger.subscribing("#");
+            ledger.subscribing(["#"]);
             if is_subscribed {
                 ledger.subscribed();
             }
             assert_eq!(
-                ledger.observe("a", "a", payload.as_bytes()),
+                ledger.observe("a", "a", payload.as_bytes(), false),
                 expected,
                 "{payload}"
             );
@@ -214,9 +237,9 @@ mod tests {
             },
             true,
         );
-        ledger.subscribing("#");
+        ledger.subscribing(["#"]);
         ledger.subscribed();
-        assert_eq!(ledger.observe("a", "a", b"theirs"), Observed::Redundant);
+        assert_eq!(ledger.observe("a", "a", b"theirs", false), Observed::Redundant);
     }
 
     #[test]
@@ -247,14 +270,14 @@ mod tests {
                 },
                 true,
             );
-            ledger.subscribing("#");
+            ledger.subscribing(["#"]);
             ledger.subscribed();
             assert_eq!(
-                ledger.observe("a", "a", remote.as_bytes()),
+                ledger.observe("a", "a", remote.as_bytes(), false),
                 expected,
                 "{local} {remote}"
             );
-            assert_eq!(ledger.observe("a", "a", remote.as_bytes()), Observed::Live);
+            assert_eq!(ledger.observe("a", "a", remote.as_bytes(), false), Observed::Live);
         }
     }
 }

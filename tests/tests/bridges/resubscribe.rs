@@ -1,0 +1,119 @@
+//! Subscribing again after a restart or an outage neither repeats nor hides messages.
+
+use std::sync::{Mutex, mpsc};
+
+use anyhow::Result;
+use mainstem_tests::mqtt::{Broker, Publish};
+
+use crate::peer::{Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_connected};
+use crate::proxy::Proxy;
+
+const CONNECT: u8 = 1;
+const SUBSCRIBE: u8 = 8;
+const UNSUBSCRIBE: u8 = 10;
+const PINGREQ: u8 = 12;
+const V3: &str = "version: 3.1.1,";
+const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
+
+fn value(payload: &str) -> Publish {
+    Publish::new("in/a", payload).qos(2).retained()
+}
+
+#[tokio::test]
+async fn a_queued_retained_message_arrives_once_after_a_restart() -> Result<()> {
+    let mut pair = Pair::start(V3, TOPICS).await?;
+    pair.proxy.cut().await;
+    pair.broker.crash()?;
+    let [here, there] = pair.sides()?;
+    send(there, [value("queued")]).await?;
+    let mut reader = subscriber(here, "in/a").await?;
+    pair.proxy.restore();
+    until_connected(&pair.broker).await?;
+    send(there, [Publish::new("in/a", "end").qos(2)]).await?;
+    assert_eq!(reader.take_until("end").await?, ["queued"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> {
+    let (mosquitto, (sender, packets)) = (Mosquitto::start()?, mpsc::sync_channel(4096));
+    let proxy = Proxy::with_hook(mosquitto.address(), move |kind, _| sender.send(kind).is_ok())?;
+    send(mosquitto.address(), [value("known")]).await?;
+    let mut broker = start_connected(&bridge(proxy.address, V3, "{filter: in/a, direction: in}")).await?;
+    subscriber(broker.address()?, "in/a").await?.take().await?;
+    std::fs::write(
+        broker.server.folder().join("mainstem.yaml"),
+        bridge(proxy.address, V3, TOPICS),
+    )?;
+    broker.crash()?;
+    until_connected(&broker).await?;
+    // The wait for the backlog begins with a ping.
+    let requests: Vec<_> = packets
+        .try_iter()
+        .skip(1)
+        .skip_while(|kind| *kind != CONNECT)
+        .take_while(|kind| *kind != PINGREQ)
+        .filter(|kind| [SUBSCRIBE, UNSUBSCRIBE].contains(kind))
+        .collect();
+    assert_eq!(requests, [SUBSCRIBE, UNSUBSCRIBE]);
+    Ok(())
+}
+
+/// Repeats and then changes a value at the peer, just before the last of these packets of the second connection gets there.
+async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool) -> Result<()> {
+    let mosquitto = Mosquitto::start()?;
+    let there = mosquitto.address();
+    let awaited = Mutex::new([&[CONNECT, CONNECT], packets].concat().into_iter().peekable());
+    let publish = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(send(there, ["same", "other"].map(value)))
+    };
+    let proxy = Proxy::with_hook(there, move |kind, _| {
+        let is_due = awaited
+            .lock()
+            .is_ok_and(|mut awaited| awaited.next_if_eq(&kind).is_some() && awaited.peek().is_none());
+        !is_due || matches!(std::thread::spawn(publish).join(), Ok(Ok(())))
+    })?;
+    send(there, [value("same")]).await?;
+    let broker = start_connected(&bridge(proxy.address, keys, TOPICS)).await?;
+    passes(there, "in/probe", broker.address()?).await?;
+    let mut reader = subscriber(broker.address()?, "in/a").await?;
+    reader.take().await?;
+    proxy.cut().await;
+    send(there, is_deleted.then(|| value("").qos(0))).await?;
+    proxy.restore();
+    assert_eq!(reader.take_until("other").await?, ["same"]);
+    send(there, [Publish::new("in/a", "end").qos(2)]).await?;
+    assert_eq!(reader.take().await?.said(), "end");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
+    for keys in ["", V3] {
+        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repeated_value_that_the_snapshot_lacks_is_delivered() -> Result<()> {
+    repeats_before("", &[PINGREQ, SUBSCRIBE, PINGREQ], true).await
+}
+
+#[tokio::test]
+async fn a_mainstem_peer_sends_a_snapshot_larger_than_its_window() -> Result<()> {
+    const COUNT: usize = 300;
+    let peer = Broker::start()?;
+    let values = (0..COUNT).map(|number| Publish::new(&format!("in/{number}"), "m").qos(1).retained());
+    send(peer.address()?, values).await?;
+    let broker = start_connected(&bridge(peer.address()?, "", TOPICS)).await?;
+    let mut reader = subscriber(broker.address()?, "in/#").await?;
+    let mut topics = std::collections::HashSet::new();
+    while topics.len() < COUNT {
+        topics.insert(reader.take().await?.topic);
+    }
+    Ok(())
+}
