@@ -13,7 +13,6 @@ use mainstem_core::auth::Principal;
 use mainstem_message::amqp::Stored;
 use mainstem_message::deaths::{Death, Deaths};
 use mainstem_message::{more_keys, with_more_keys};
-use mainstem_record::Origin;
 use mainstem_routing::Message;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
@@ -28,7 +27,8 @@ use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY}
 use crate::delays;
 use crate::priorities::subject_by_priority;
 use crate::queues::Queues;
-use crate::{names, permissions, suspension, topics};
+use crate::topics::Subjects;
+use crate::{MAX_COPIED_BYTES, names, permissions, suspension, topics};
 
 /// How a queue's messages died, in the order of [`CAUSES`].
 #[derive(Debug, Default)]
@@ -101,34 +101,38 @@ struct Copy {
 #[derive(Default)]
 struct Routed {
     copies: Vec<Copy>,
-    /// Its subject and headers, if it reaches `amq.topic`.
-    topic: Option<(Vec<u8>, Vec<u8>)>,
-    /// Queues that must not get it by that subject.
+    /// Its subjects and headers, if it reaches `amq.topic`.
+    subjects: Subjects,
+    headers: Vec<u8>,
+    /// Queues that must not get it by a subject.
     exclude: Vec<StreamId>,
 }
 
 impl Routed {
-    fn new(copies: Vec<Copy>, subject: Option<Vec<u8>>, headers: &[u8]) -> Self {
+    fn new(copies: Vec<Copy>, subjects: Subjects, headers: &[u8]) -> Self {
         Self {
             exclude: copies.iter().map(|copy| copy.to.id()).collect(),
             copies,
-            topic: subject.map(|subject| (subject, with_more_keys(headers, &[], &[]))),
+            headers: if subjects.count() > 0 {
+                with_more_keys(headers, &[], &[])
+            } else {
+                Vec::new()
+            },
+            subjects,
         }
     }
 
-    fn message<'a>(&'a self, letter: &'a DeadLetter, id: &'a str) -> Option<Message<'a>> {
-        let (subject, headers) = self.topic.as_ref()?;
-        Some(Message {
-            origin: Origin::AMQP,
-            subject,
-            headers,
-            payload: &letter.payload,
-            id: id.as_bytes(),
-            at_least_once: true,
-            from_exchange: true,
-            exclude: &self.exclude,
-            ..Message::default()
-        })
+    fn messages<'a>(&'a self, letter: &'a DeadLetter) -> Vec<Message<'a>> {
+        self.subjects
+            .messages()
+            .map(|message| Message {
+                headers: &self.headers,
+                payload: &letter.payload,
+                at_least_once: true,
+                exclude: &self.exclude,
+                ..message
+            })
+            .collect()
     }
 }
 
@@ -188,7 +192,7 @@ impl Queues {
                 false => self.copies(&streams, &way, letter, &mut found).await,
             });
         }
-        let routes = self.routes(&way.account);
+        let (routes, mut copied_bytes) = (self.routes(&way.account), 0);
         for (letter, routed) in letters.iter().zip(&routed) {
             let routed = match routed {
                 Some(routed) => routed,
@@ -197,19 +201,32 @@ impl Queues {
                 None => break,
             };
             let id = format!("{mark}.{}.{}", queue.id().0, letter.seq);
-            let publication = routed.message(letter, &id).map(|message| routes.send(&message));
+            let (mut publications, mut is_safe) = (Vec::new(), true);
+            for message in routed.messages(letter) {
+                let id = topics::message_id(id.as_bytes(), &message);
+                let mut publication = routes.send(&Message { id: &id, ..message });
+                copied_bytes +=
+                    usize::from(message.is_carbon_copy) * (message.headers.len() + message.payload.len());
+                // A letter cannot be refused, so copies beyond the limit go one at a time.
+                if !message.is_carbon_copy || copied_bytes <= MAX_COPIED_BYTES {
+                    publications.push(publication);
+                } else if publication.stored().await.is_ok() {
+                    publication.publish_live();
+                } else {
+                    is_safe = false;
+                }
+            }
             let outcomes = routed
                 .copies
                 .iter()
                 .map(|copy| self.publish(&mut batch, (letter, copy), &id));
-            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publication));
+            stored.push((letter.seq, outcomes.collect::<Vec<_>>(), publications, is_safe));
         }
         batch.send();
-        for (seq, outcomes, mut publication) in stored {
-            let mut is_safe = match &mut publication {
-                Some(publication) => publication.stored().await.is_ok(),
-                None => true,
-            };
+        for (seq, outcomes, mut publications, mut is_safe) in stored {
+            for publication in &mut publications {
+                is_safe &= publication.stored().await.is_ok();
+            }
             for outcome in outcomes {
                 is_safe &= match outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) {
                     Ok(()) => true,
@@ -217,7 +234,7 @@ impl Queues {
                 };
             }
             if is_safe {
-                if let Some(publication) = publication {
+                for publication in publications {
                     publication.publish_live();
                 }
                 safe.push(seq);
@@ -258,7 +275,7 @@ impl Queues {
         let mut deaths = Deaths::read(&letter.headers);
         deaths.add(death);
         let headers = deaths.write(&headers, (&way.exchange, keys.first().map_or("", |key| key)));
-        let (mut names, subject) = self
+        let (mut names, subjects) = self
             .route(&way.account, &way.exchange, &keys, &letter.headers)
             .await?;
         let is_cycle = |name: &str| letter.cause != Cause::Rejected && deaths.is_cycle(name);
@@ -266,34 +283,31 @@ impl Queues {
         names.sort_unstable();
         names.dedup();
         let copies = copies_to(streams, &way.account, names, &headers, found).await?;
-        let mut routed = Routed::new(copies, subject, &headers);
+        let mut routed = Routed::new(copies, subjects, &headers);
         let cycles = deaths
             .0
             .iter()
-            .filter(|death| routed.topic.is_some() && is_cycle(&death.queue));
+            .filter(|death| routed.subjects.count() > 0 && is_cycle(&death.queue));
         let cycles =
             cycles.filter_map(|death| streams.find(&way.account, &names::stream_of(&death.queue)).ok());
         routed.exclude.extend(cycles.map(|queue| queue.id()));
-        let is_sent = !way.keeps_unrouted
-            || !routed.copies.is_empty()
-            || self
-                .routes(&way.account)
-                .find_receiver(&routed.message(letter, "")?)
-                .await
-                .ok()?;
+        let mut is_sent = !way.keeps_unrouted || !routed.copies.is_empty();
+        for message in routed.messages(letter) {
+            is_sent = is_sent || self.routes(&way.account).find_receiver(&message).await.ok()?;
+        }
         is_sent.then_some(routed)
     }
 
-    /// The queues that an exchange leads to, and the subject if it leads to `amq.topic`. `None`: that is not known now.
+    /// The queues that an exchange leads to, and the subjects if it leads to `amq.topic`. `None`: that is not known now.
     async fn route(
         &self,
         account: &str,
         exchange: &str,
         keys: &[Box<str>],
         headers: &[u8],
-    ) -> Option<(Vec<Box<str>>, Option<Vec<u8>>)> {
+    ) -> Option<(Vec<Box<str>>, Subjects)> {
         if exchange.is_empty() {
-            return Some((keys.to_vec(), None));
+            return Some((keys.to_vec(), Subjects::default()));
         }
         let topology = self.topologies().ok()?.of(account).await.ok()?;
         let stored = Stored::read(headers, "");
@@ -304,16 +318,20 @@ impl Queues {
         };
         let mut queues: Vec<Box<str>> = Vec::new();
         let routed = topology.route(exchange, &message, |name| queues.push(name.into()));
+        let mut copies = Vec::new();
         if keys.len() > 1 && matches!(routed, Ok(true)) {
             let owned: Vec<Box<[u8]>> = keys.iter().map(|&key| key.into()).collect();
-            queues.extend(self.copied_subscriptions(account, &owned).await.ok()?);
+            copies = self.route_copies(account, &owned, &mut queues).await.ok()?;
             queues.sort_unstable();
             queues.dedup();
         }
         match routed {
             Err(Refusal::Stale) => None,
-            Ok(true) => Some((queues, keys.first().copied().and_then(topics::routed_subject))),
-            _ => Some((queues, None)),
+            Ok(true) => {
+                let original = keys.first().copied().and_then(topics::routed_subject);
+                Some((queues, Subjects { original, copies }))
+            }
+            _ => Some((queues, Subjects::default())),
         }
     }
 
@@ -347,9 +365,9 @@ impl Queues {
         let (exchange, key) = mainstem_message::route(&headers).unwrap_or_default();
         let key: Box<str> = String::from_utf8_lossy(&key).into();
         let keys: Vec<_> = std::iter::once(key).chain(more_keys(&headers, true)).collect();
-        let (names, subject) = self.route(&way.account, &exchange, &keys, &headers).await?;
+        let (names, subjects) = self.route(&way.account, &exchange, &keys, &headers).await?;
         let copies = copies_to(streams, &way.account, names, &headers, found).await?;
-        Some(Routed::new(copies, subject, &headers))
+        Some(Routed::new(copies, subjects, &headers))
     }
 
     fn publish(

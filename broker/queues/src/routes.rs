@@ -3,7 +3,7 @@
 mod bindings;
 mod presence;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use mainstem_core::account::Account;
@@ -17,6 +17,9 @@ use self::bindings::Bindings;
 pub(crate) use self::presence::Presence;
 use crate::queues::Queues;
 use crate::{names, topics};
+
+/// The limit of a routing key. `CC` and `BCC` can hold longer strings.
+const MAX_KEY_BYTES: usize = 255;
 
 pub(crate) struct QueueRoutes {
     pub(crate) router: Arc<Router>,
@@ -47,23 +50,24 @@ impl Queues {
         self.routes.router.routes(account)
     }
 
-    /// The queues of the durable subscriptions that match a `CC` or `BCC` key, but not the routing key, which is the first of `keys`.
+    /// Routes the `CC` and `BCC` keys of a message on `amq.topic`, which follow the routing key in `keys`. Adds the subscriptions that
+    /// only they match to `queues`, and returns the [`copies`](topics::Subjects::copies).
     ///
     /// # Errors
     /// There is no quorum.
-    pub async fn copied_subscriptions(
+    pub async fn route_copies(
         &self,
         account: &str,
         keys: &[Box<[u8]>],
-    ) -> Result<Vec<Box<str>>, Error> {
-        if keys.len() < 2 {
-            return Ok(Vec::new());
-        }
+        queues: &mut Vec<Box<str>>,
+    ) -> Result<Vec<Vec<u8>>, Error> {
         let routes = self.routes(account);
-        routes.ready().await?;
+        routes.ready_with_streams().await?;
         let mut found: HashMap<StreamId, Option<Box<str>>> = HashMap::new();
+        let (mut seen, mut copies) = (HashSet::new(), Vec::new());
         for (index, key) in keys.iter().enumerate() {
-            let Some(subject) = topics::routed_subject(key) else {
+            let Some(subject) = topics::routed_subject(key).filter(|subject| seen.insert(subject.clone()))
+            else {
                 continue;
             };
             for queue in routes.streams_of(&subject).into_iter().filter(names::is_queue) {
@@ -71,8 +75,15 @@ impl Queues {
                     .entry(queue.id())
                     .or_insert_with(|| (index > 0).then(|| names::name_of(&queue).into_boxed_str()));
             }
+            if index > 0
+                && key.len() <= MAX_KEY_BYTES
+                && routes.may_have_receiver(&topics::message(&subject, true))
+            {
+                copies.push(subject);
+            }
         }
-        Ok(found.into_values().flatten().collect())
+        queues.extend(found.into_values().flatten());
+        Ok(copies)
     }
 
     pub(crate) fn update_routes(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
@@ -129,7 +140,7 @@ impl Subscription {
 
 impl Destination for Subscription {
     fn resolve(&self, message: &Message<'_>, targets: &mut Vec<Target>) -> Result<(), Error> {
-        if self.is_active() {
+        if !message.is_carbon_copy && self.is_active() {
             let subject = [self.prefix.as_bytes(), message.subject].concat();
             targets.push(Target {
                 stream: self.queue.clone(),

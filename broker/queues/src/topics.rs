@@ -1,6 +1,8 @@
 //! The keys of `amq.topic` as subjects.
 
 use mainstem_core::address;
+use mainstem_record::Origin;
+use mainstem_routing::Message;
 
 /// The exchange whose keys are subjects.
 pub const EXCHANGE: &str = "amq.topic";
@@ -15,6 +17,47 @@ pub fn subject_of(key: &[u8]) -> Vec<u8> {
 /// The subject of a message that an exchange has routed to `amq.topic`; `None` if it is reserved.
 pub fn routed_subject(key: &[u8]) -> Option<Vec<u8>> {
     Some(subject_of(key)).filter(|subject| !is_reserved(subject))
+}
+
+/// The subjects of a message that an exchange has routed to `amq.topic`.
+#[derive(Debug, Default)]
+pub struct Subjects {
+    /// That of its routing key.
+    pub original: Option<Vec<u8>>,
+    /// Those of its `CC` and `BCC` keys that may have receivers other than queues.
+    pub copies: Vec<Vec<u8>>,
+}
+
+impl Subjects {
+    pub fn count(&self) -> usize {
+        usize::from(self.original.is_some()) + self.copies.len()
+    }
+
+    /// A message for each subject, without content.
+    pub fn messages(&self) -> impl Iterator<Item = Message<'_>> + Send {
+        let original = self.original.as_deref().map(|subject| message(subject, false));
+        original
+            .into_iter()
+            .chain(self.copies.iter().map(|subject| message(subject, true)))
+    }
+}
+
+pub(crate) fn message(subject: &[u8], is_carbon_copy: bool) -> Message<'_> {
+    Message {
+        origin: Origin::AMQP,
+        subject,
+        from_exchange: true,
+        is_carbon_copy,
+        ..Message::default()
+    }
+}
+
+/// The ID of one of [`Subjects::messages`]. A stream that takes several must not discard them as duplicates.
+pub fn message_id(original: &[u8], message: &Message<'_>) -> Vec<u8> {
+    match message.is_carbon_copy && !original.is_empty() {
+        true => [original, b" ", message.subject].concat(),
+        false => original.to_vec(),
+    }
 }
 
 /// The filters of a binding key: `*` is one word, `#` any number of them. Behind a `#` that is not at the end they match more than the

@@ -117,6 +117,16 @@ impl Routes {
         targets.into_iter().map(|target| target.stream).collect()
     }
 
+    /// False if nothing would get the message, whatever its headers and payload.
+    pub fn may_have_receiver(&self, message: &Message<'_>) -> bool {
+        let (targets, result) = self.table.load().resolve(&Message {
+            at_least_once: true,
+            is_probe: true,
+            ..*message
+        });
+        !targets.is_empty() || result.is_err() || self.account.has_interest(message.subject)
+    }
+
     /// Whether the message has a live subscriber, or a durable destination other than sessions.
     pub fn has_receiver(&self, message: &Message<'_>) -> bool {
         let message = Message {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mainstem_tests::amqp::{self, Event};
 use mainstem_tests::mqtt::{Login, Publish, Version};
 use mainstem_tests::protocols::{
@@ -115,6 +115,57 @@ fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
     brokers.crash()?;
     assert_eq!(retry(PATIENCE, || send(true))?, 0);
     expect_everywhere(&node, &["once"])
+}
+
+#[test]
+fn cc_and_bcc_keys_reach_every_destination() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    let mut readers = Vec::new();
+    for protocol in Protocol::ALL {
+        node.connect(protocol)?.create_durable(protocol.name(), FILTER)?;
+        let is_queue = matches!(protocol, Protocol::Amqp | Protocol::Stomp);
+        readers.push((
+            protocol,
+            is_queue,
+            node.resume(protocol, protocol.name(), FILTER)?,
+        ));
+    }
+    for protocol in [Protocol::Nats, Protocol::Mqtt] {
+        let mut live = node.connect(protocol)?;
+        live.subscribe(FILTER)?;
+        readers.push((protocol, false, live));
+    }
+    let mut amqp = Amqp::connect(&node)?;
+    let dying = [("x-dead-letter-exchange", "amq.topic")];
+    amqp.declare_queue("dying", &dying)?;
+    amqp.bind_queue("dying", "amq.fanout", "")?;
+    for exchange in ["amq.topic", "amq.fanout"] {
+        for (key, cc, bcc, subjects) in [
+            ("other", "orders.a", "none", 1),
+            ("other", "none", "orders.a", 1),
+            ("orders.a", "orders.b", "orders.c", 3),
+            ("orders.a", "orders.a", "orders.a", 1),
+            ("orders.end", "none", "none", 1),
+        ] {
+            let body = format!("{exchange} {key} {cc} {bcc}");
+            let mut message = Message::new(&body).with_header("CC", cc).with_header("BCC", bcc);
+            if exchange == "amq.fanout" {
+                message = message.with(Property::Expiry, "0");
+            }
+            amqp.publish_to(exchange, key, &message)?;
+            for (protocol, is_queue, reader) in &mut readers {
+                for _ in 0..if *is_queue { 1 } else { subjects } {
+                    let got = reader.receive().with_context(|| format!("{protocol}: {body}"))?;
+                    assert_eq!(got.body, body, "{protocol}");
+                    assert!(
+                        got.headers.iter().all(|(name, _)| !name.contains("BCC")),
+                        "{protocol}"
+                    );
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 #[test]

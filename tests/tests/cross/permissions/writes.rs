@@ -72,6 +72,12 @@ pub fn add(table: &mut Table) {
         let message = cell.probe.clone().with_header("BCC", cell.protected);
         cell.writes(Amqp::connect, |mut client| client.send(cell.own, &message))
     });
+    table.add("AMQP BCC on amq.topic", SUBJECT, Checked, |cell| {
+        let message = cell.probe.clone().with_header("BCC", &cell.subject);
+        cell.writes(Amqp::connect, |mut client| {
+            client.publish_to("amq.topic", &cell.open, &message)
+        })
+    });
     table.add("AMQP binding to a queue", QUEUE, Checked, |cell| {
         through_own_exchange(cell, &[], |user| {
             Amqp::connect(user)?.bind_queue(cell.protected, cell.own, "")

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_queues::topics::Subjects;
 use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
 use mainstem_record::Origin;
 use mainstem_streams::{Published, StreamRef};
@@ -52,8 +53,8 @@ pub(crate) struct Content {
     cc_count: usize,
     pub(crate) is_mandatory: bool,
     /// Set if it reaches `amq.topic`.
-    pub(crate) subject: Option<Vec<u8>>,
-    /// That subject has a subscriber or a destination.
+    pub(crate) subjects: Subjects,
+    /// One of them has a subscriber or a destination.
     pub(crate) has_receiver: bool,
     /// Who is said to have sent it.
     user: Option<Box<[u8]>>,
@@ -73,7 +74,7 @@ pub(crate) struct Content {
 impl Content {
     /// How many outcomes its acknowledgement waits for.
     pub(crate) fn parts(&self, queues: &[StreamRef]) -> usize {
-        queues.len() + usize::from(self.subject.is_some())
+        queues.len() + self.subjects.count()
     }
 
     /// With the part of the body that is still to come.
@@ -225,7 +226,8 @@ pub(crate) fn routed(
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
     let most = connection.local.front.config.load().max_transaction_bytes;
-    let copied = copied_bytes(connection, &content, &queues);
+    let copied =
+        copied_bytes(connection, &content, &queues) + content.subjects.copies.len() * content.bytes();
     check_copied(copied)?;
     let parts = content.parts(&queues);
     let mut content = Some(content);
@@ -286,7 +288,7 @@ fn copied_bytes(connection: &Connection, content: &Content, queues: &[StreamRef]
 pub(crate) fn check_copied(bytes: usize) -> Result<(), Refusal> {
     match bytes > MAX_COPIED_BYTES {
         true => Err(Refusal::precondition(format!(
-            "per-queue message copies exceed the limit of {MAX_COPIED_BYTES} bytes"
+            "per-queue message copies and those for CC and BCC keys exceed the limit of {MAX_COPIED_BYTES} bytes"
         ))),
         false => Ok(()),
     }
@@ -321,8 +323,8 @@ pub(crate) fn send(
     });
     let ticket = ticket.map(Ticket::encode);
     let ticket = ticket.as_ref().map_or(&b""[..], |ticket| ticket);
-    if content.subject.is_some() {
-        let is_stored = topic::publish(connection, conn, content, queues, ticket);
+    for message in content.subjects.messages() {
+        let is_stored = topic::publish(connection, conn, content, &message, queues, ticket);
         if let Some(awaited) = awaited.filter(|_| is_stored != Some(true)) {
             outcomes::answered(connection, conn, awaited, is_stored.is_none());
         }

@@ -194,7 +194,7 @@ fn by_exchange(
     };
     match found {
         Ok(reaches_topic) => {
-            content.subject = reaches_topic
+            content.subjects.original = reaches_topic
                 .then(|| topics::routed_subject(&content.key))
                 .flatten();
             let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
@@ -204,20 +204,20 @@ fn by_exchange(
             let account = queue::account(connection);
             let keys: Vec<Box<[u8]>> = content.keys().map(Box::from).collect();
             let work = async move {
-                let found = store.queues.copied_subscriptions(&account, &keys).await;
-                names.extend(found.map_err(|error| {
+                let found = store.queues.route_copies(&account, &keys, &mut names).await;
+                content.subjects.copies = found.map_err(|error| {
                     Refusal::new(
                         ReplyCode::RESOURCE_ERROR,
                         format!("cannot route the message: {error}"),
                     )
-                })?);
-                Ok((store, names))
+                })?;
+                Ok((content, (store, names)))
             };
             task(
                 connection,
                 (number, publish::METHOD),
                 work,
-                move |connection, conn, found| to_queues(connection, conn, number, content, found),
+                move |connection, conn, (content, found)| to_queues(connection, conn, number, content, found),
             )
         }
         // It was cut off, and routes again when it knows what has changed.

@@ -1,11 +1,10 @@
-//! Messages that reach `amq.topic`. Their key is a subject, with subscribers and destinations in all protocols.
+//! Messages that reach `amq.topic`. Each of their keys is a subject, with subscribers and destinations in all protocols.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_queues::topics;
-use mainstem_record::Origin;
 use mainstem_routing::{Ack, Message, Routes, Sender};
 use mainstem_streams::{FrontId, StreamRef};
 use wire_amqp::ReplyCode;
@@ -30,13 +29,27 @@ pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     })?
 }
 
-fn message(subject: &[u8]) -> Message<'_> {
-    Message {
-        origin: Origin::AMQP,
-        subject,
-        from_exchange: true,
-        ..Message::default()
+async fn find_receiver(routes: &Arc<Routes>, content: &Content) -> Result<bool, Refusal> {
+    // A topic with a schema takes a message by its content.
+    let headers = mainstem_message::amqp::encode(None, &content.properties);
+    let messages: Vec<_> = content.subjects.messages().collect();
+    for message in messages {
+        let message = Message {
+            headers: &headers,
+            payload: &content.body,
+            ..message
+        };
+        let found = routes.find_receiver(&message).await;
+        if found.map_err(|error| {
+            Refusal::new(
+                ReplyCode::RESOURCE_ERROR,
+                format!("cannot route the message: {error}"),
+            )
+        })? {
+            return Ok(true);
+        }
     }
+    Ok(false)
 }
 
 /// Finds out whether a message without queues has other receivers, and goes on with [`publish::routed`].
@@ -47,29 +60,24 @@ pub(crate) fn find_receivers(
     mut content: Content,
     queues: Vec<StreamRef>,
 ) -> Result<(), Refusal> {
-    if let Some(subject) = content.subject.as_ref().filter(|_| queues.is_empty())
+    if queues.is_empty()
+        && content.subjects.count() > 0
         && let Some(routes) = routes(connection)
     {
-        content.has_receiver = routes.has_receiver(&message(subject));
+        content.has_receiver = content
+            .subjects
+            .messages()
+            .any(|message| routes.has_receiver(&message));
         if content.is_mandatory && !content.has_receiver {
-            let subject = subject.clone();
             let work = async move {
-                let found = routes.find_receiver(&message(&subject)).await;
-                found.map_err(|error| {
-                    Refusal::new(
-                        ReplyCode::RESOURCE_ERROR,
-                        format!("cannot route the message: {error}"),
-                    )
-                })
+                content.has_receiver = find_receiver(&routes, &content).await?;
+                Ok(content)
             };
             return task(
                 connection,
                 (number, publish::METHOD),
                 work,
-                move |connection, conn, found| {
-                    content.has_receiver = found;
-                    publish::routed(connection, conn, number, content, queues)
-                },
+                move |connection, conn, content| publish::routed(connection, conn, number, content, queues),
             );
         }
     }
@@ -81,6 +89,7 @@ pub(crate) fn publish(
     connection: &Connection,
     conn: &Rc<Conn>,
     content: &Content,
+    message: &Message<'_>,
     queues: &[StreamRef],
     ticket: &[u8],
 ) -> Option<bool> {
@@ -96,11 +105,11 @@ pub(crate) fn publish(
     let message = Message {
         headers: &mainstem_message::amqp::encode(None, &content.properties),
         payload: &content.body,
-        id: &connection.facts.message_id(),
+        id: &topics::message_id(&connection.facts.message_id(), message),
         // A mandatory message is not returned if a session matches, so that session must get it.
         at_least_once: ack.is_some() || content.is_mandatory,
         exclude: &queues.iter().map(StreamRef::id).collect::<Vec<_>>(),
-        ..message(content.subject.as_ref()?)
+        ..*message
     };
     mainstem_routing::publish(sender, &message, ack).ok()
 }
