@@ -271,6 +271,9 @@ pub trait LogStore: Send + Sync + 'static {
     /// Who knows which entries below a purge point are needed. To be set before cleaning begins.
     fn set_liveness(&self, group: GroupId, liveness: Arc<dyn Liveness>);
 
+    /// Whether segments that close from now on are compressed. Both kinds are always readable. It does not block.
+    fn set_compression(&self, _is_enabled: bool) {}
+
     /// Frees what nothing needs any more, and copies the rest of mostly dead segments forward. Blocking; called from a
     /// thread of its own, at intervals. `checkpoint` makes the state durable as it is now: it is called between finding
     /// out what is dead and removing it, so that no state that still needs it can come back after a crash.

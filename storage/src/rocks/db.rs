@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
 use rocksdb::statistics::Ticker;
@@ -65,6 +66,9 @@ pub struct LogDb {
     cold_folder: PathBuf,
     synced: WriteOptions,
     unlogged: WriteOptions,
+    wants_compression: AtomicBool,
+    /// The current setting of the hot and the cold database.
+    compresses: [AtomicBool; 2],
 }
 
 impl LogDb {
@@ -116,6 +120,8 @@ impl LogDb {
             cold_folder,
             synced,
             unlogged,
+            wants_compression: AtomicBool::new(false),
+            compresses: Default::default(),
         })
     }
 
@@ -157,6 +163,7 @@ impl LogDb {
     }
 
     pub fn flush_cold(&self) -> Result<(), StorageError> {
+        self.apply_compression(true);
         self.cold
             .flush()
             .map_err(|error| storage_error(&self.cold_folder, &error))
@@ -164,12 +171,48 @@ impl LogDb {
 
     /// Begins new files for what is appended from here on.
     pub fn rotate(&self) -> Result<(), StorageError> {
+        self.apply_compression(false);
         let mut wait = FlushOptions::default();
         wait.set_wait(false);
         let families = [self.family(HOT)?, self.family(META)?];
         self.db
             .flush_cfs_opt(&families, &wait)
             .map_err(|error| self.error(&error))
+    }
+
+    pub fn set_compression(&self, is_enabled: bool) {
+        self.wants_compression.store(is_enabled, Ordering::Relaxed);
+    }
+
+    /// Called before each flush, so a failure is retried.
+    fn apply_compression(&self, is_cold: bool) {
+        let (wanted, current) = (
+            self.wants_compression.load(Ordering::Relaxed),
+            &self.compresses[usize::from(is_cold)],
+        );
+        let (db, name) = if is_cold {
+            (&self.cold, DEFAULT_COLUMN_FAMILY_NAME)
+        } else {
+            (&self.db, HOT)
+        };
+        let Some(family) = db
+            .cf_handle(name)
+            .filter(|_| current.load(Ordering::Relaxed) != wanted)
+        else {
+            return;
+        };
+        let codec = if wanted {
+            "kLZ4Compression"
+        } else {
+            "kNoCompression"
+        };
+        match db.set_options_cf(
+            family,
+            &[("compression", codec), ("bottommost_compression", codec)],
+        ) {
+            Ok(()) => current.store(wanted, Ordering::Relaxed),
+            Err(error) => tracing::warn!("cannot change the compression of the log: {error}"),
+        }
     }
 
     /// For the flushes of hot or of cold segments that begin from now on.

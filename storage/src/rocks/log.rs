@@ -418,6 +418,10 @@ impl LogStore for RocksLog {
         ranges
     }
 
+    fn set_compression(&self, is_enabled: bool) {
+        self.shared.db.set_compression(is_enabled);
+    }
+
     fn set_liveness(&self, group: GroupId, liveness: Arc<dyn Liveness>) {
         if let Ok(group) = self.group(group) {
             group.set_liveness(liveness);
