@@ -39,7 +39,11 @@ impl Reason {
 
 /// Whether the destination would refuse the same message again, however much room it has.
 pub fn is_permanent(error: &Error) -> bool {
-    Reason::of(error) == Reason::TooLarge || matches!(error, Error::SchemaViolation | Error::StreamSealed)
+    Reason::of(error) == Reason::TooLarge
+        || matches!(
+            error,
+            Error::SchemaViolation | Error::StreamSealed | Error::Counter(_) | Error::Api { status: 400, .. }
+        )
 }
 
 /// Whether the destination is unavailable or overloaded. It may have stored the message.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::dispatch::flush;
 use crate::outcomes::{Outcome, Waiter};
-use crate::{Message, Routes};
+use crate::{Message, Routes, is_permanent};
 
 /// How long a batch yields to live subscribers that are behind. Like any publisher, it does not wait for them for good.
 const BACKPRESSURE: Duration = Duration::from_millis(10);
@@ -68,6 +68,7 @@ pub struct Forwarder {
     chains: Chains,
     batches: VecDeque<Batch>,
     gate: Arc<Gate>,
+    skips_refusals: bool,
 }
 
 impl Forwarder {
@@ -78,6 +79,16 @@ impl Forwarder {
             chains: Chains::default(),
             batches: VecDeque::new(),
             gate: Gate::new(),
+            skips_refusals: false,
+        }
+    }
+
+    /// Skips a destination that [will never take](is_permanent) a message, such as a sealed stream, instead of failing.
+    #[must_use]
+    pub fn skipping_refusals(self) -> Self {
+        Self {
+            skips_refusals: true,
+            ..self
         }
     }
 
@@ -143,7 +154,9 @@ impl Forwarder {
             return Ok(None);
         };
         while let Some(outcome) = batch.outcomes.front_mut() {
-            if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown)) {
+            if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
+                && !(self.skips_refusals && is_permanent(&error))
+            {
                 self.batches.clear();
                 return Err(error.into());
             }

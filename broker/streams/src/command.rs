@@ -4,23 +4,34 @@
 
 use mainstem_record::{EntryReader, InvalidRecord, Reader, Record, Truncated, Writer as _};
 
-use crate::config::{ConsumerConfig, InvalidConfig, StreamConfig};
+use crate::config::{ConsumerConfig, InvalidConfig, StreamConfig, SubjectTransform};
 use crate::error::Error;
 
+mod group;
+mod import;
 mod moving;
 mod progress;
 mod publish;
 pub(crate) mod share;
+mod timed;
 mod write;
 
+pub use group::Group;
+pub use import::Import;
 pub use moving::{Step, Summary, TakeIn};
 pub use progress::{Pending, Progress, SeqPair};
 pub use publish::{Conditions, Link, Publish, Rollup, SourceSeq};
 pub use share::Share;
+pub use timed::{Timed, TimedAction};
 pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
 
 /// A command that stores a message.
 pub trait Storable {
+    /// Like [`encode_for`](Self::encode_for), with the subject that the stream's transform gives the message.
+    fn encode_transformed(&self, stream: StreamId, _transform: &SubjectTransform, out: &mut Vec<u8>) {
+        self.encode_for(stream, out);
+    }
+
     /// Appends the command.
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
 }
@@ -81,6 +92,23 @@ pub enum Command {
         consumer: ConsumerId,
     },
     Progress(Progress),
+    /// Discards a consumer's delivery state and restarts it at `start_seq`. Format 5.
+    ResetConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        start_seq: u64,
+    },
+    /// Trims the stream's outbox up to `seq`. Format 5.
+    Republished {
+        stream: StreamId,
+        seq: u64,
+    },
+    /// Creates or replaces a consumer of an importing stream. Format 5.
+    ImportConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        row: Box<[u8]>,
+    },
     /// A step of the stream's move to another group, by the number of that move.
     Moving {
         stream: StreamId,
@@ -105,6 +133,8 @@ pub enum Command {
 pub enum Outcome {
     /// Published, with that sequence: the last of it, if it takes several.
     Stored { seq: u64 },
+    /// Stored, and this is its counter's new total. Only the leader's proposer reports it. Format 5.
+    Counted { seq: u64, total: Box<str> },
     /// Not stored: a message with its id is there already.
     Duplicate { seq: u64 },
     /// It had no effect.
@@ -148,6 +178,12 @@ const MARK: u8 = 15;
 const COMPACT: u8 = 16;
 const SHARE: u8 = 17;
 const CONDITIONAL_SHARE: u8 = 18;
+const REPUBLISHED: u8 = 50;
+const GROUP: u8 = 28;
+const RESET_CONSUMER: u8 = 60;
+const IMPORT: u8 = 40;
+const IMPORT_CONSUMER: u8 = 41;
+const TIMED: u8 = 70;
 
 /// A command of an entry, in place.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +192,9 @@ pub enum Decoded<'a> {
     TakeIn(StreamId, TakeIn<'a>),
     Write(StreamId, Box<Write<'a>>),
     Share(StreamId, Share<'a>),
+    Group(StreamId, Group),
+    Import(StreamId, Box<Import<'a>>),
+    Timed(StreamId, Box<Timed<'a>>),
     Other(Box<Command>),
 }
 
@@ -171,11 +210,18 @@ impl<'a> Decoded<'a> {
                 let (stream, taken) = TakeIn::decode(&bytes[1..])?;
                 Ok(Self::TakeIn(stream, taken))
             }
+            Some(&GROUP) => Group::decode(&bytes[1..]).map(|(stream, group)| Self::Group(stream, group)),
             Some(&WRITE) => {
                 Write::decode(&bytes[1..]).map(|(stream, write)| Self::Write(stream, Box::new(write)))
             }
             Some(&(SHARE | CONDITIONAL_SHARE)) => {
                 Share::decode(bytes).map(|(stream, share)| Self::Share(stream, share))
+            }
+            Some(&IMPORT) => {
+                Import::decode(&bytes[1..]).map(|(stream, import)| Self::Import(stream, Box::new(import)))
+            }
+            Some(&TIMED) => {
+                Timed::decode(&bytes[1..]).map(|(stream, timed)| Self::Timed(stream, Box::new(timed)))
             }
             _ => Ok(Self::Other(Box::new(Command::decode(bytes)?))),
         }
@@ -209,6 +255,8 @@ pub(crate) fn unconditional(command: &[u8]) -> Option<Record<'_>> {
 fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
     match command.first() {
         Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
+        Some(&TIMED) => Timed::decode(&command[1..]).map(|(stream, timed)| Some((stream, timed.record?))),
+        Some(&IMPORT) => Import::decode(&command[1..]).map(|(stream, import)| Some((stream, import.record?))),
         Some(&TAKE_IN) => TakeIn::decode(&command[1..]).map(|(stream, taken)| Some((stream, taken.record))),
         Some(&WRITE) => {
             Write::decode(&command[1..]).map(|(stream, write)| Some((stream, write.publish.record)))
@@ -219,7 +267,11 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
 
 /// The stream that a command publishes to; `None`: it publishes nothing.
 pub fn published_to(command: &[u8]) -> Option<StreamId> {
-    let [PUBLISH | WRITE | SHARE | CONDITIONAL_SHARE, body @ ..] = command else {
+    let [
+        PUBLISH | IMPORT | GROUP | WRITE | SHARE | CONDITIONAL_SHARE,
+        body @ ..,
+    ] = command
+    else {
         return None;
     };
     Reader::new(body).varint().ok().map(StreamId)
@@ -287,6 +339,28 @@ impl Command {
                 out.put_varint(consumer.0);
             }
             Self::Progress(progress) => progress.encode(out),
+            Self::ResetConsumer {
+                stream,
+                consumer,
+                start_seq,
+            } => {
+                begin(out, RESET_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                out.put_varint(*start_seq);
+            }
+            Self::Republished { stream, seq } => {
+                begin(out, REPUBLISHED, *stream);
+                out.put_varint(*seq);
+            }
+            Self::ImportConsumer {
+                stream,
+                consumer,
+                row,
+            } => {
+                begin(out, IMPORT_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                out.put_bytes(row);
+            }
             Self::Mark { stream, marker } => {
                 begin(out, MARK, *stream);
                 marker.encode(out);
@@ -349,6 +423,20 @@ impl Command {
             DELETE_CONSUMER => Self::DeleteConsumer {
                 stream,
                 consumer: ConsumerId(reader.varint()?),
+            },
+            IMPORT_CONSUMER => Self::ImportConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                row: reader.bytes()?.into(),
+            },
+            REPUBLISHED => Self::Republished {
+                stream,
+                seq: reader.varint()?,
+            },
+            RESET_CONSUMER => Self::ResetConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                start_seq: reader.varint()?,
             },
             PROGRESS => Self::Progress(Progress::decode(stream, reader)?),
             MARK => Self::Mark {

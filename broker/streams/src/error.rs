@@ -18,6 +18,19 @@ pub enum StoreRefusal {
     TooLarge,
 }
 
+/// Why a counter stream does not take a message. The numbers are stored in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum CounterRefusal {
+    #[error("message counter increment is missing")]
+    Missing = 0,
+    #[error("message counter has payload")]
+    Payload = 1,
+    #[error("message counter increment is invalid")]
+    Invalid = 2,
+    #[error("message counter is broken")]
+    Broken = 3,
+}
+
 /// Why a stream does not take what a writer sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriterRefusal {
@@ -133,6 +146,9 @@ pub enum Error {
     /// 10003
     #[error(transparent)]
     Writer(WriterRefusal),
+    /// 10169 to 10172
+    #[error(transparent)]
+    Counter(CounterRefusal),
     /// 10077: the disk or what is on it.
     #[error("{0}")]
     StoreBroken(Cow<'static, str>),
@@ -285,9 +301,32 @@ pub enum Error {
     /// 10003. Only routing returns it, so it never travels between nodes.
     #[error("message has no schema ID that is registered for the topic")]
     SchemaViolation,
+    /// A refusal that only clients need to tell apart, with nats-server's HTTP-like status and `err_code`. Format 5.
+    #[error("{text}")]
+    Api {
+        status: u16,
+        code: u16,
+        text: Cow<'static, str>,
+    },
 }
 
 impl Error {
+    /// Whether a forwarded message with this refusal can never be stored, so that the mark moves past it.
+    pub fn is_skipped_by_links(&self) -> bool {
+        matches!(
+            self,
+            Self::MessageTooLarge | Self::HeaderTooLarge | Self::Counter(_)
+        )
+    }
+
+    pub fn api(status: u16, code: u16, text: impl Into<Cow<'static, str>>) -> Self {
+        Self::Api {
+            status,
+            code,
+            text: text.into(),
+        }
+    }
+
     /// What a client is told when the disk, or what is on it, stands in the way.
     pub fn from_storage(error: &StorageError) -> Self {
         match error {

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 
 use crate::account::AccountUsage;
-use crate::command::{ConsumerId, StreamId};
-use crate::config::{Discard, Storage, StreamConfig};
+use crate::command::{ConsumerId, Storable, StreamId};
+use crate::config::{Discard, Storage, StreamConfig, SubjectTransform};
 use crate::engine::Desk;
 use crate::entrance::{Entrance, Gate};
 use crate::error::Error;
@@ -35,6 +35,16 @@ struct Handle {
     direct: AtomicBool,
     /// Full, it takes no new ones.
     refuses_new: AtomicBool,
+    transform: ArcSwapOption<SubjectTransform>,
+    /// Spares other streams a load of `transform` for each message.
+    has_transform: AtomicBool,
+    is_transform_suspended: AtomicBool,
+    allows_atomic: AtomicBool,
+    allows_batched: AtomicBool,
+    is_counter: AtomicBool,
+    /// The configuration, if it allows per-message TTLs or schedules.
+    timed: ArcSwapOption<StreamConfig>,
+    is_timed: AtomicBool,
     /// The highest number that was given to a consumer.
     consumer_ids: AtomicU64,
     usage: Arc<AccountUsage>,
@@ -75,6 +85,14 @@ impl StreamRef {
             no_ack: AtomicBool::new(false),
             direct: AtomicBool::new(false),
             refuses_new: AtomicBool::new(false),
+            transform: ArcSwapOption::empty(),
+            has_transform: AtomicBool::new(false),
+            is_transform_suspended: AtomicBool::new(false),
+            allows_atomic: AtomicBool::new(false),
+            allows_batched: AtomicBool::new(false),
+            is_counter: AtomicBool::new(false),
+            timed: ArcSwapOption::empty(),
+            is_timed: AtomicBool::new(false),
             consumer_ids: AtomicU64::new(0),
             usage,
             node,
@@ -128,6 +146,30 @@ impl StreamRef {
         self.0.no_ack.load(Ordering::Relaxed)
     }
 
+    pub fn allows_atomic(&self) -> bool {
+        self.0.allows_atomic.load(Ordering::Relaxed)
+    }
+
+    pub fn allows_batched(&self) -> bool {
+        self.0.allows_batched.load(Ordering::Relaxed)
+    }
+
+    pub fn is_counter(&self) -> bool {
+        self.0.is_counter.load(Ordering::Relaxed)
+    }
+
+    /// Whether it allows per-message TTLs or schedules.
+    #[inline]
+    pub fn is_timed(&self) -> bool {
+        self.0.is_timed.load(Ordering::Acquire)
+    }
+
+    /// The configuration, if the stream [is timed](Self::is_timed).
+    #[inline]
+    pub fn timed_config(&self) -> Option<Arc<StreamConfig>> {
+        self.is_timed().then(|| self.0.timed.load_full())?
+    }
+
     /// When it is full, it refuses new messages.
     pub fn refuses_new(&self) -> bool {
         self.0.refuses_new.load(Ordering::Relaxed)
@@ -136,6 +178,29 @@ impl StreamRef {
     /// So much waits to be written that its publishers are to be held back.
     pub fn is_full(&self) -> bool {
         self.entrance().door().is_full()
+    }
+
+    /// While the transform is suspended, messages keep their subjects. Returns the previous state.
+    pub fn suspend_transform(&self, is_suspended: bool) -> bool {
+        self.0
+            .is_transform_suspended
+            .swap(is_suspended, Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn transforms(&self) -> bool {
+        self.0.has_transform.load(Ordering::Relaxed) && !self.0.is_transform_suspended.load(Ordering::Relaxed)
+    }
+
+    /// Appends the command that stores a publisher's message, under the stream's subject transform.
+    #[inline]
+    pub(crate) fn encode(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {
+        if self.transforms()
+            && let Some(transform) = &*self.0.transform.load()
+        {
+            return message.encode_transformed(self.id(), transform, out);
+        }
+        message.encode_for(self.id(), out);
     }
 
     pub(crate) fn entrance(&self) -> &Entrance {
@@ -189,8 +254,25 @@ impl StreamRef {
 
     /// Takes over what is remembered of the configuration.
     pub(crate) fn reconfigure(&self, config: &StreamConfig) {
+        self.0
+            .transform
+            .store(config.subject_transform.clone().map(Arc::new));
+        self.0
+            .has_transform
+            .store(config.subject_transform.is_some(), Ordering::Relaxed);
+        self.0
+            .timed
+            .store(config.is_timed().then(|| Arc::new(config.clone())));
+        self.0.is_timed.store(config.is_timed(), Ordering::Release);
         self.0.no_ack.store(config.no_ack, Ordering::Relaxed);
         self.0.direct.store(config.allow_direct, Ordering::Relaxed);
+        self.0.allows_atomic.store(config.allow_atomic, Ordering::Relaxed);
+        self.0
+            .allows_batched
+            .store(config.allow_batched, Ordering::Relaxed);
+        self.0
+            .is_counter
+            .store(config.allow_msg_counter, Ordering::Relaxed);
         let refuses_new = config.discard == Discard::New;
         self.0.refuses_new.store(refuses_new, Ordering::Relaxed);
     }

@@ -6,9 +6,11 @@
 //! code numbers, no header names, no sockets. A front asks through [`Streams`] and is told through [`Outlet`].
 
 mod account;
+pub mod backup;
 mod clock;
 pub mod command;
 pub mod config;
+mod counter;
 mod engine;
 mod entrance;
 pub mod error;
@@ -26,6 +28,7 @@ mod readers;
 mod registry;
 mod service;
 pub mod table;
+pub mod timed;
 mod types;
 mod unpack;
 
@@ -41,14 +44,17 @@ pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
 pub use mainstem_raft::check_group;
 pub use meta::{NodeState, Start};
 pub use outlet::{
-    Advisory, Asked, Delivery, FrontId, Outlet, Published, Room, Selector, Status, Stored, Target,
+    Advisory, Asked, ClusterEvent, ConsumerEvent, Delivery, FrontId, Outlet, Published, Room, Selector,
+    Status, Stored, Target,
 };
 pub use peers::{Captured, CapturesChanged, Guest};
 pub use proposer::{Pipeline, PublishBatch, Publishing, Sharing};
 pub use service::calls::Service;
 pub use service::enforce::ROUTE_LEASE;
 pub use service::fetch::{Ends, Fetched, Growth, Kept};
+pub use service::import::StoreBatch;
 pub use service::messages::{Batch, BatchEnd};
+pub use service::outbox::Outgoing;
 pub use service::replication::{Replication, UnderReplicated};
 pub use service::tail::Tail;
 pub use service::{
@@ -58,6 +64,6 @@ pub use service::{
 };
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, GetBatch, GetMessage,
-    InfoOptions, Page, PullRequest, PurgeOptions, Replica, Said, SeqInfo, StoredMessage, StreamInfo,
-    StreamSummary, Window,
+    InfoOptions, Page, PinnedClient, PullPriority, PullRequest, PurgeOptions, Replica, Said, SeqInfo,
+    StoredMessage, StreamInfo, StreamSummary, Window,
 };

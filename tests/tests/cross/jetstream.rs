@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::brokers::{ADMIN, Brokers, user};
 
-fn config(permissions: Option<Value>) -> Value {
+pub fn config(permissions: Option<Value>) -> Value {
     let mut app = user("app");
     if let Some(permissions) = permissions {
         app["permissions"] = permissions;
@@ -25,7 +25,7 @@ fn create(client: &mut Nats, name: &str, mut config: Value) -> Result<Value> {
     client.call(&format!("CONSUMER.CREATE.s.{name}"), &request)
 }
 
-fn is_violation<T>(result: Result<T>) -> bool {
+pub fn is_violation<T>(result: Result<T>) -> bool {
     result.is_err_and(|error| format!("{error:#}").contains("Permissions Violation"))
 }
 

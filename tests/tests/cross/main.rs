@@ -9,4 +9,6 @@ mod jetstream;
 mod limits;
 mod matrix;
 mod permissions;
+mod republish;
 mod routing;
+mod schedules;

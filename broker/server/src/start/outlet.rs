@@ -4,15 +4,15 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_nats::jetstream::{Enabled, JetStream};
+use front_nats::jetstream::{Enabled, JetStream, Republisher};
 use mainstem_core::Node;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
 use mainstem_routing::{BoxFuture, Router};
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{
-    Advisory, Cause, ConsumerRef, DeadLetters, Delivery, Error, FrontId, Outlet, Published, QueuePolicy,
-    Room, Said, Selector, Status, StreamRef, Target,
+    Advisory, Cause, ClusterEvent, ConsumerRef, DeadLetters, Delivery, Error, FrontId, Outlet, Published,
+    QueuePolicy, Room, Said, Selector, Status, StreamRef, Target,
 };
 
 /// Consumers are JetStream's, but for those of MQTT's shared subscriptions and of queues; publishes are answered by the front
@@ -20,6 +20,7 @@ use mainstem_streams::{
 pub(super) struct Fronts {
     pub(super) node: Arc<Node>,
     pub(super) router: Arc<Router>,
+    pub(super) republisher: Arc<Republisher>,
     pub(super) jetstream: Arc<JetStream>,
     pub(super) mqtt: Arc<front_mqtt::Tickets>,
     pub(super) kafka: Arc<front_kafka::Front>,
@@ -60,6 +61,10 @@ impl Outlet for Fronts {
                 .has_named_interest(subject),
             false => self.jetstream.has_interest(account, subject),
         }
+    }
+
+    fn may_fire(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
+        self.jetstream.may_fire(account, owner, headers)
     }
 
     fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
@@ -112,13 +117,19 @@ impl Outlet for Fronts {
                 .tap_accounts(&Enabled::Only([account.name.clone()].into()));
         }
         self.queues.stream_changed(stream, config.map(Arc::as_ref));
+        self.republisher.stream_changed(stream, config);
         self.router.stream_changed(stream, config);
         self.topics.stream_changed(stream, config);
+        self.jetstream.sources.stream_changed(stream, config);
         self.mqtt.stream_changed(stream, config.is_some());
     }
 
     fn advisory(&self, account: &str, advisory: Advisory) {
         self.jetstream.advisory(account, advisory);
+    }
+
+    fn cluster_event(&self, event: ClusterEvent<'_>) {
+        self.jetstream.cluster_event(event);
     }
 
     fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use front_nats::Front;
-use front_nats::jetstream::{GuestFront, JetStream};
+use front_nats::jetstream::{GuestFront, JetStream, Republisher};
 use mainstem_admin::{HealthCheck, Unhealthy};
 use mainstem_queues::{Inboxes, Queues};
 use mainstem_routing::Router;
@@ -92,6 +92,7 @@ const MAX_UNNAMED: usize = 64;
 
 /// Streams that run, and the store that they are on.
 pub(super) struct Running {
+    republisher: Arc<Republisher>,
     pub(super) store: Arc<Storage>,
     pub(super) streams: Arc<Streams>,
     pub(super) router: Arc<Router>,
@@ -181,7 +182,9 @@ pub(super) async fn start(
     let tickets = front_mqtt::Tickets::new(&front.node, &router);
     let queues = Arc::new(Queues::new(&router, &front.node, Arc::clone(&front.access)));
     let topics = front_kafka::TopicRoutes::new(&router, &front.node, &front.access);
+    let republisher = Republisher::new(&router, &front.access);
     let outlet = Arc::new(Fronts {
+        republisher: Arc::clone(&republisher),
         topics: Arc::clone(&topics),
         node: Arc::clone(&front.node),
         router: Arc::clone(&router),
@@ -217,6 +220,9 @@ pub(super) async fn start(
         })?;
     }
     router.open(&streams);
+    running
+        .handle()
+        .spawn(Arc::clone(&republisher).run(Arc::clone(&streams)));
     jetstream.open(Arc::clone(&streams), &Handle::current());
     streams.serve(Service::Mqtt, &tickets, |mqtt, request| mqtt.asked(request));
     streams.serve(Service::Kafka, kafka, |kafka, request| kafka.asked(request));
@@ -245,6 +251,7 @@ pub(super) async fn start(
         store: Arc::new(store),
         streams,
         router,
+        republisher,
         front: jetstream,
         queues,
         mqtt: Arc::clone(mqtt),
@@ -412,6 +419,7 @@ impl Running {
     /// Ends while the broker goes on: what was stored is closed, and can be opened again.
     pub(super) async fn end(mut self) {
         self.stop().await;
+        self.republisher.close();
         self.router.close();
         self.front.retire().await;
         if let Some(runtime) = self.runtime.take() {

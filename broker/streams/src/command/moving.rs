@@ -51,8 +51,14 @@ pub enum Step {
     Ledger { row: Box<[u8]> },
     /// A forwarding mark. Format 4.
     Mark { source: StreamId, seq: SourceSeq },
+    /// A record that waits to be republished. Format 5.
+    Outbox { seq: u64, row: Box<[u8]> },
+    /// When schedules fire next, and their sequences. Format 5.
+    Schedules { firings: Vec<(u64, u64)> },
     /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
     Settle { summary: Summary, config: StreamConfig },
+    /// `Settle` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
+    Restored { summary: Summary, config: StreamConfig },
     /// It is in this group from now on.
     CutOver,
     /// The stream rests in the group that it leaves: nothing changes it there until the move has ended.
@@ -76,6 +82,9 @@ const FORGET: u8 = 10;
 const WRITER: u8 = 11;
 const LEDGER: u8 = 12;
 const MARK: u8 = 13;
+const OUTBOX: u8 = 50;
+const SCHEDULES: u8 = 60;
+const RESTORED: u8 = 30;
 
 /// A message that another group stored, to be kept with its sequence and its time. Ignored where it is there already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +99,10 @@ pub struct TakeIn<'a> {
 }
 
 impl<'a> TakeIn<'a> {
+    pub(crate) fn is_command(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&super::TAKE_IN)
+    }
+
     /// Appends the command.
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         begin(out, super::TAKE_IN, stream);
@@ -152,8 +165,12 @@ impl Step {
                 out.put_varint(consumer.0);
                 out.put_bytes(row);
             }
-            Self::Settle { summary, config } => {
-                out.put_u8(SETTLE);
+            Self::Settle { summary, config } | Self::Restored { summary, config } => {
+                out.put_u8(if matches!(self, Self::Settle { .. }) {
+                    SETTLE
+                } else {
+                    RESTORED
+                });
                 summary.encode(out);
                 config.encode(out);
             }
@@ -170,6 +187,15 @@ impl Step {
                 out.put_u8(MARK);
                 out.put_varint(source.0);
                 seq.encode(out);
+            }
+            Self::Schedules { firings } => {
+                out.put_u8(SCHEDULES);
+                put_ranges(out, firings);
+            }
+            Self::Outbox { seq, row } => {
+                out.put_u8(OUTBOX);
+                out.put_varint(*seq);
+                out.put_bytes(row);
             }
             Self::CutOver => out.put_u8(CUT_OVER),
             Self::Freeze => out.put_u8(FREEZE),
@@ -219,6 +245,17 @@ impl Step {
             MARK => Self::Mark {
                 source: StreamId(reader.varint()?),
                 seq: SourceSeq::decode(reader)?,
+            },
+            RESTORED => Self::Restored {
+                summary: Summary::decode(reader)?,
+                config: StreamConfig::decode(reader)?,
+            },
+            SCHEDULES => Self::Schedules {
+                firings: get_ranges(reader)?,
+            },
+            OUTBOX => Self::Outbox {
+                seq: reader.varint()?,
+                row: reader.bytes()?.into(),
             },
             CUT_OVER => Self::CutOver,
             FREEZE => Self::Freeze,

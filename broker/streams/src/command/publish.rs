@@ -1,8 +1,9 @@
 //! Publishing: a message, and what has to hold for it to be stored.
 
-use mainstem_record::{Reader, Record, Writer};
+use mainstem_record::{Batch, Native, Reader, Record, Writer};
 
 use super::{InvalidCommand, Storable, StreamId};
+use crate::config::SubjectTransform;
 
 /// What a message removes once it is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,6 +94,10 @@ impl Storable for Publish<'_> {
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
         self.encode(stream, out);
     }
+
+    fn encode_transformed(&self, stream: StreamId, transform: &SubjectTransform, out: &mut Vec<u8>) {
+        self.transformed(transform, |publish| publish.encode(stream, out));
+    }
 }
 
 impl<'a> Publish<'a> {
@@ -100,6 +105,19 @@ impl<'a> Publish<'a> {
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         super::begin(out, super::PUBLISH, stream);
         self.encode_body(out);
+    }
+
+    /// Passes on a copy with the transformed subject, or with its own if the transform does not apply.
+    pub(super) fn transformed(&self, transform: &SubjectTransform, then: impl FnOnce(Publish<'_>)) {
+        let renamed;
+        let mut copy = *self;
+        if let Record::Native(Native { subject, .. }) | Record::Batch(Batch { subject, .. }) =
+            &mut copy.record
+        {
+            renamed = transform.apply(subject);
+            *subject = renamed.as_deref().unwrap_or(*subject);
+        }
+        then(copy);
     }
 
     pub(super) fn encode_body(&self, out: &mut Vec<u8>) {

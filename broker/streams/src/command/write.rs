@@ -3,6 +3,7 @@
 use mainstem_record::{Reader, Writer as _};
 
 use super::{InvalidCommand, Publish, Storable, StreamId, begin};
+use crate::config::SubjectTransform;
 
 /// Who writes. One of a higher epoch shuts out those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +74,12 @@ impl Writer {
 }
 
 impl Storable for Write<'_> {
+    fn encode_transformed(&self, stream: StreamId, transform: &SubjectTransform, out: &mut Vec<u8>) {
+        self.publish.transformed(transform, |publish| {
+            Write { publish, ..*self }.encode_for(stream, out);
+        });
+    }
+
     fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
         begin(out, super::WRITE, stream);
         out.put_signed(self.made_ms);

@@ -3,8 +3,8 @@
 use mainstem_record::{Reader, Truncated, Writer};
 
 use super::{
-    AckPolicy, Compression, ConsumerConfig, DeliverPolicy, Discard, Metadata, PersistMode, ReplayPolicy,
-    Retention, Storage, StreamConfig, StreamConsumerLimits, StreamPlacement,
+    AckPolicy, Compression, ConsumerConfig, DeliverPolicy, Discard, Metadata, PersistMode, PriorityPolicy,
+    ReplayPolicy, Retention, Storage, StreamConfig, StreamConsumerLimits, StreamPlacement,
 };
 
 /// Version 2 added a stream's compression, and whether a consumer has a name of its own.
@@ -12,6 +12,9 @@ const VERSION: u8 = 2;
 
 /// Version 3 added a stream's placement. It is written only where there is one.
 const PLACED_VERSION: u8 = 3;
+
+/// Version 4 added the settings of format 5. It is written only for streams and consumers that use one.
+const FEATURES_VERSION: u8 = 4;
 
 /// Why bytes are not a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,27 +27,30 @@ pub enum InvalidConfig {
     Truncated(#[from] Truncated),
 }
 
-type Read<T> = Result<T, InvalidConfig>;
+pub(super) type Read<T> = Result<T, InvalidConfig>;
 
 fn version(reader: &mut Reader<'_>) -> Read<u8> {
     match reader.u8()? {
-        version @ 1..=PLACED_VERSION => Ok(version),
+        version @ 1..=FEATURES_VERSION => Ok(version),
         other => Err(InvalidConfig::Version(other)),
     }
 }
 
-fn text(reader: &mut Reader<'_>) -> Read<Box<str>> {
+pub(super) fn text(reader: &mut Reader<'_>) -> Read<Box<str>> {
     std::str::from_utf8(reader.bytes()?)
         .map(Box::from)
         .map_err(|_| InvalidConfig::Value)
 }
 
-fn list<T>(reader: &mut Reader<'_>, mut item: impl FnMut(&mut Reader<'_>) -> Read<T>) -> Read<Vec<T>> {
+pub(super) fn list<T>(
+    reader: &mut Reader<'_>,
+    mut item: impl FnMut(&mut Reader<'_>) -> Read<T>,
+) -> Read<Vec<T>> {
     let count = reader.varint()?;
     (0..count).map(|_| item(reader)).collect()
 }
 
-fn flag(reader: &mut Reader<'_>) -> Read<bool> {
+pub(super) fn flag(reader: &mut Reader<'_>) -> Read<bool> {
     match reader.u8()? {
         0 => Ok(false),
         1 => Ok(true),
@@ -124,7 +130,11 @@ impl Choice for DeliverPolicy {
     ];
 }
 impl Choice for AckPolicy {
-    const ALL: &'static [Self] = &[Self::None, Self::All, Self::Explicit];
+    const ALL: &'static [Self] = &[Self::None, Self::All, Self::Explicit, Self::FlowControl];
+}
+
+impl Choice for PriorityPolicy {
+    const ALL: &'static [Self] = &[Self::None, Self::Overflow, Self::PinnedClient, Self::Prioritized];
 }
 impl Choice for ReplayPolicy {
     const ALL: &'static [Self] = &[Self::Instant, Self::Original];
@@ -133,7 +143,9 @@ impl Choice for ReplayPolicy {
 impl StreamConfig {
     /// Appends the configuration.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        let has_features = self.needs_format_5();
         out.put_u8(match self.placement {
+            _ if has_features => FEATURES_VERSION,
             Some(_) => PLACED_VERSION,
             None => VERSION,
         });
@@ -173,16 +185,22 @@ impl StreamConfig {
         self.persist_mode.put(out);
         put_metadata(out, &self.metadata);
         self.compression.put(out);
+        if has_features {
+            out.put_u8(self.placement.is_some().into());
+        }
         if let Some(placement) = &self.placement {
             out.put_bytes(placement.cluster.as_bytes());
             put_list(out, &placement.tags);
+        }
+        if has_features {
+            self.encode_features(out);
         }
     }
 
     /// Takes a configuration from the front of what is read.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
         let version = version(reader)?;
-        Ok(Self {
+        let config = Self {
             name: text(reader)?,
             description: text(reader)?,
             subjects: list(reader, text)?,
@@ -216,21 +234,27 @@ impl StreamConfig {
                 1 => Compression::None,
                 _ => Choice::get(reader)?,
             },
-            placement: match version {
-                PLACED_VERSION => Some(StreamPlacement {
+            placement: match version == PLACED_VERSION || (version == FEATURES_VERSION && flag(reader)?) {
+                true => Some(StreamPlacement {
                     cluster: text(reader)?,
                     tags: list(reader, text)?,
                 }),
-                _ => None,
+                false => None,
             },
-        })
+            ..Self::default()
+        };
+        match version {
+            FEATURES_VERSION => config.decode_features(reader),
+            _ => Ok(config),
+        }
     }
 }
 
 impl ConsumerConfig {
     /// Appends the configuration.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(VERSION);
+        let has_features = self.needs_format_5();
+        out.put_u8(if has_features { FEATURES_VERSION } else { VERSION });
         out.put_bytes(self.durable.as_bytes());
         out.put_bytes(self.name.as_bytes());
         out.put_bytes(self.description.as_bytes());
@@ -265,12 +289,20 @@ impl ConsumerConfig {
         out.put_u8(self.mem_storage.into());
         put_metadata(out, &self.metadata);
         out.put_u8(self.is_unnamed.into());
+        if has_features {
+            out.put_varint(self.pause_until_ns);
+            put_list(out, &self.priority_groups);
+            self.priority_policy.put(out);
+            out.put_signed(self.priority_timeout_ns);
+            out.put_u8(self.direct.into());
+            out.put_u8(self.sourcing.into());
+        }
     }
 
     /// Takes a configuration from the front of what is read.
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidConfig> {
         let version = version(reader)?;
-        Ok(Self {
+        let config = Self {
             durable: text(reader)?,
             name: text(reader)?,
             description: text(reader)?,
@@ -304,6 +336,19 @@ impl ConsumerConfig {
             mem_storage: flag(reader)?,
             metadata: metadata(reader)?,
             is_unnamed: version > 1 && flag(reader)?,
+            ..Self::default()
+        };
+        if version < FEATURES_VERSION {
+            return Ok(config);
+        }
+        Ok(Self {
+            pause_until_ns: reader.varint()?,
+            priority_groups: list(reader, text)?,
+            priority_policy: Choice::get(reader)?,
+            priority_timeout_ns: reader.signed()?,
+            direct: flag(reader)?,
+            sourcing: flag(reader)?,
+            ..config
         })
     }
 }

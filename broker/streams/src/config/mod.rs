@@ -1,19 +1,28 @@
-//! How streams and consumers are configured. The names are NATS's; what is not served yet has no field.
+//! How streams and consumers are configured. The names are NATS's.
 
 mod codec;
 mod consumer;
 mod consumer_check;
+mod consumer_policy_check;
+mod import;
 mod stream;
 mod stream_check;
+mod stream_codec;
+mod stream_flow_check;
+mod transform;
 
 pub use codec::InvalidConfig;
-pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, ReplayPolicy};
+pub use consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub use consumer_check::{ConsumerLimits, check_consumer_update};
+pub(crate) use consumer_policy_check::check_group_name;
+pub(crate) use import::HOLD_IS_RESERVED;
 pub use stream::{
-    Compression, Discard, PersistMode, Retention, Storage, StreamConfig, StreamConsumerLimits,
-    StreamPlacement,
+    Compression, Discard, ExternalStream, PersistMode, Republish, Retention, SourceConsumer, Storage,
+    StreamConfig, StreamConsumerLimits, StreamPlacement, StreamSource,
 };
 pub use stream_check::{StreamLimits, check_stream_update};
+pub use stream_flow_check::is_republish_target;
+pub use transform::SubjectTransform;
 
 use std::collections::BTreeMap;
 

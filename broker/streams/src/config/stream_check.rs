@@ -12,6 +12,7 @@ use crate::matching;
 
 const DEFAULT_DUPLICATE_WINDOW_NS: i64 = Duration::from_secs(120).as_nanos() as i64;
 const SHORTEST_NS: i64 = Duration::from_millis(100).as_nanos() as i64;
+const MIN_MARKER_TTL_NS: i64 = Duration::from_secs(1).as_nanos() as i64;
 const MAX_REPLICAS: i32 = 5;
 
 /// See [`CAPTURES_KEY`].
@@ -29,11 +30,11 @@ pub struct StreamLimits {
     pub clustered: bool,
 }
 
-fn invalid<T>(reason: impl Into<std::borrow::Cow<'static, str>>) -> Result<T, Error> {
+pub(super) fn invalid<T>(reason: impl Into<std::borrow::Cow<'static, str>>) -> Result<T, Error> {
     Err(Error::InvalidStream(reason.into()))
 }
 
-fn pedantic_error<T>(reason: &'static str) -> Result<T, Error> {
+pub(super) fn pedantic_error<T>(reason: &'static str) -> Result<T, Error> {
     Err(Error::Pedantic(reason.into()))
 }
 
@@ -45,6 +46,11 @@ impl StreamConfig {
         self.fill_limits(pedantic)?;
         self.fill_times(limits, pedantic)?;
         self.check_policies()?;
+        self.check_counter()?;
+        self.fill_markers(pedantic)?;
+        self.fill_schedules(pedantic)?;
+        self.check_mirror()?;
+        self.check_sources()?;
         if self.first_seq > MAX_SEQ {
             return invalid(format!("first sequence must be at most {MAX_SEQ}"));
         }
@@ -55,7 +61,7 @@ impl StreamConfig {
         if limits.max_stream_bytes > 0 && self.max_bytes > limits.max_stream_bytes {
             return Err(Error::MaxStreamBytesExceeded);
         }
-        Ok(())
+        self.fill_transforms(pedantic)
     }
 
     fn check_names(&self) -> Result<(), Error> {
@@ -125,7 +131,7 @@ impl StreamConfig {
             return invalid("max age needs to be >= 100ms");
         }
         let limit_ns = limits.max_duplicate_window_ns;
-        if self.duplicate_window_ns == 0 {
+        if self.duplicate_window_ns == 0 && self.origins().next().is_none() {
             self.duplicate_window_ns = self.default_window(limit_ns, pedantic)?;
         }
         let window_ns = self.duplicate_window_ns;
@@ -141,7 +147,7 @@ impl StreamConfig {
                 Duration::from_nanos(limit_ns.unsigned_abs())
             ));
         }
-        if window_ns < SHORTEST_NS {
+        if window_ns != 0 && window_ns < SHORTEST_NS {
             return invalid("duplicates window needs to be >= 100ms");
         }
         Ok(())
@@ -183,7 +189,71 @@ impl StreamConfig {
             if self.num_replicas > 1 {
                 return invalid("async persist mode is not supported on replicated streams");
             }
+            if self.allow_atomic {
+                return invalid("async persist mode is not supported with atomic batch publish");
+            }
         }
+        Ok(())
+    }
+
+    fn check_counter(&self) -> Result<(), Error> {
+        let conflicts = [
+            (
+                self.discard == Discard::New,
+                "counter stream cannot use discard new",
+            ),
+            (
+                self.allow_msg_ttl || self.subject_delete_marker_ttl_ns > 0,
+                "counter stream cannot use message TTLs",
+            ),
+            (
+                self.allow_msg_schedules,
+                "counter stream cannot use message schedules",
+            ),
+            (
+                self.retention != Retention::Limits,
+                "counter stream can only use limits retention",
+            ),
+        ];
+        match conflicts.into_iter().find(|(is_set, _)| *is_set) {
+            Some((_, reason)) if self.allow_msg_counter && !self.sealed => invalid(reason),
+            _ => Ok(()),
+        }
+    }
+
+    fn fill_markers(&mut self, pedantic: bool) -> Result<(), Error> {
+        match self.subject_delete_marker_ttl_ns {
+            ..0 => invalid("subject delete marker TTL must not be negative"),
+            0 => Ok(()),
+            1..MIN_MARKER_TTL_NS => invalid("subject delete marker TTL must be at least 1 second"),
+            _ if pedantic && !self.allow_msg_ttl => {
+                invalid("subject delete marker cannot be set if message TTLs are disabled")
+            }
+            _ => {
+                self.allow_msg_ttl = true;
+                self.require_rollups("subject delete marker", pedantic)
+            }
+        }
+    }
+
+    fn fill_schedules(&mut self, pedantic: bool) -> Result<(), Error> {
+        if !self.allow_msg_schedules {
+            return Ok(());
+        }
+        if self.discard == Discard::New && !self.sealed {
+            return invalid("message scheduling cannot use discard new");
+        }
+        self.require_rollups("message scheduling", pedantic)
+    }
+
+    fn require_rollups(&mut self, feature: &str, pedantic: bool) -> Result<(), Error> {
+        if self.allow_rollup || self.sealed {
+            return Ok(());
+        }
+        if pedantic {
+            return invalid(format!("{feature} cannot be set if roll-ups are disabled"));
+        }
+        (self.allow_rollup, self.deny_purge) = (true, false);
         Ok(())
     }
 
@@ -195,11 +265,13 @@ impl StreamConfig {
         // Messages on a stream's own subjects would bypass the topic's validation.
         let is_validation =
             |key: &str| key.starts_with("kafka.confluent.") && key.ends_with(".schema.validation");
-        if (captures || !self.subjects.is_empty()) && self.metadata.keys().any(|key| is_validation(key)) {
+        if (captures || !self.subjects.is_empty() || self.origins().next().is_some())
+            && self.metadata.keys().any(|key| is_validation(key))
+        {
             return invalid("a stream with subjects cannot validate schemas: use a topic with mainstem.from");
         }
         if self.subjects.is_empty() {
-            if captures {
+            if captures && self.origins().next().is_none() {
                 self.subjects.push(self.name.clone());
             }
             return Ok(());
@@ -275,6 +347,7 @@ pub fn check_stream_update(old: &StreamConfig, new: &mut StreamConfig) -> Result
     if old.deny_purge && !new.deny_purge {
         return invalid("stream configuration update can not cancel deny purge");
     }
+    check_feature_update(old, new)?;
     if old.persist_mode != new.persist_mode {
         return invalid("stream configuration update can not change persist mode");
     }
@@ -284,6 +357,27 @@ pub fn check_stream_update(old: &StreamConfig, new: &mut StreamConfig) -> Result
         new.deny_delete = true;
         new.deny_purge = true;
         new.allow_rollup = false;
+    }
+    Ok(())
+}
+
+fn check_feature_update(old: &StreamConfig, new: &StreamConfig) -> Result<(), Error> {
+    // Removing the mirror promotes the stream.
+    if new.mirror.is_some() && new.mirror != old.mirror {
+        return Err(Error::api(
+            400,
+            10055,
+            "stream mirror configuration can not be updated",
+        ));
+    }
+    if old.allow_msg_ttl && !new.allow_msg_ttl {
+        return invalid("message TTL status can not be disabled");
+    }
+    if old.allow_msg_counter != new.allow_msg_counter {
+        return invalid("stream configuration update can not change message counter setting");
+    }
+    if old.allow_msg_schedules && !new.allow_msg_schedules {
+        return invalid("message schedules can not be disabled");
     }
     Ok(())
 }

@@ -5,11 +5,13 @@
 
 pub(crate) mod bucket;
 pub(crate) mod consumer;
+pub(crate) mod deadline;
 pub(crate) mod deleted;
 pub(crate) mod group;
 pub(crate) mod ledger;
 pub(crate) mod mark;
 pub(crate) mod msg_id;
+pub(crate) mod outbox;
 pub(crate) mod passage;
 pub(crate) mod posting;
 pub(crate) mod run;
@@ -43,10 +45,12 @@ pub(crate) enum Kind {
     Ledger = 12,
     Writer = 13,
     Mark = 14,
+    Outbox = 50,
+    Deadline = 60,
 }
 
 /// Kinds whose rows are a stream's.
-pub(crate) const OF_STREAMS: [Kind; 12] = [
+pub(crate) const OF_STREAMS: [Kind; 14] = [
     Kind::Stream,
     Kind::State,
     Kind::Runs,
@@ -59,6 +63,8 @@ pub(crate) const OF_STREAMS: [Kind; 12] = [
     Kind::Ledger,
     Kind::Writer,
     Kind::Mark,
+    Kind::Outbox,
+    Kind::Deadline,
 ];
 
 /// Why a row can not be read.

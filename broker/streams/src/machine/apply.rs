@@ -49,7 +49,8 @@ impl View {
         self.last_ns = self.last_ns.max(entry.timestamp_ns());
         self.read_ahead(&entry);
         let mut outcomes = Vec::with_capacity(entry.count());
-        for ordinal in 0..entry.count() {
+        while outcomes.len() < entry.count() {
+            let ordinal = outcomes.len();
             let command = entry.command(ordinal).unwrap_or_default();
             let decoded = Decoded::decode(command).map_err(|error| self.cx.bad_entry(index, &error))?;
             let place = Place {
@@ -79,6 +80,17 @@ impl View {
                         &taken,
                     )?
                 }
+                Decoded::Group(stream, group) => {
+                    self.publish_group(&entry, place, (stream, group), &mut outcomes)?;
+                    continue;
+                }
+                Decoded::Import(stream, import) => match self.here(stream) {
+                    Ok((stream, cx)) => stream.import(cx, place, &import)?,
+                    Err(refused) => refused,
+                },
+                Decoded::Timed(stream, timed) => self
+                    .here(stream)
+                    .map_or_else(Ok, |(stream, cx)| stream.apply_timed(cx, place, &timed))?,
                 Decoded::Other(command) => self.command(*command)?,
             };
             outcomes.push(outcome);
@@ -147,6 +159,25 @@ impl View {
                 Ok((stream, cx)) => stream.delete_consumer(cx, consumer),
                 Err(refused) => Ok(refused),
             },
+            Command::ImportConsumer {
+                stream,
+                consumer,
+                row,
+            } => Ok(match self.here(stream) {
+                Ok((stream, cx)) => stream.import_consumer(cx, consumer, &row),
+                Err(refused) => refused,
+            }),
+            Command::Republished { stream, seq } => self
+                .here(stream)
+                .map_or_else(Ok, |(stream, cx)| stream.trim_outbox(cx, 0, seq)),
+            Command::ResetConsumer {
+                stream,
+                consumer,
+                start_seq,
+            } => match self.here(stream) {
+                Ok((stream, cx)) => stream.reset_consumer(cx, consumer, start_seq),
+                Err(refused) => Ok(refused),
+            },
             Command::Progress(progress) => match self.here(progress.stream) {
                 Ok((stream, cx)) => stream.advance(cx, &progress),
                 Err(refused) => Ok(refused),
@@ -169,6 +200,7 @@ impl View {
         }
         let mut stream = StreamState::new(id, account, config, self.last_ns);
         stream.note_change(&mut self.cx, |change| change.configured = true);
+        self.cx.has_counters |= stream.config.allow_msg_counter;
         self.streams.insert(id, Box::new(stream));
         self.cx.changed_bytes += CONFIG_BYTES;
     }
@@ -193,8 +225,12 @@ impl View {
             });
         }
         stream.config_changed = true;
+        stream.reconfigure_deadlines(cx, &old);
         cx.changed_bytes += CONFIG_BYTES;
         stream.note_change(cx, |change| change.configured = true);
+        if old.republish.is_some() && stream.config.republish.is_none() {
+            stream.clear_outbox(cx);
+        }
         if is_narrower {
             stream.enforce_subject_limits(cx)?;
         }

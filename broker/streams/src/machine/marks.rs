@@ -22,10 +22,12 @@ impl StreamState {
         mut publish: Publish<'_>,
         link: Link,
     ) -> Result<Outcome, StorageError> {
-        let row = cx.rows.get(&mark::key(cx.rows.group(), self.id, link.source))?;
-        let last = row.map_or(Ok(SourceSeq::default()), |row| decode(&cx.rows, &row))?;
+        let last = self.mark_of(&cx.rows, link.source)?;
         if last.covers(link.seq) {
             return Ok(Outcome::Duplicate { seq: self.last_seq });
+        }
+        if self.config.sealed {
+            return Ok(Outcome::Refused(Error::StreamSealed));
         }
         if !last.covers(link.previous) {
             return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
@@ -37,12 +39,7 @@ impl StreamState {
             false => self.publish(cx, place, &publish)?,
         };
         // A message that can never fit must not block those behind it.
-        if matches!(
-            outcome,
-            Outcome::Stored { .. }
-                | Outcome::Duplicate { .. }
-                | Outcome::Refused(Error::MessageTooLarge | Error::HeaderTooLarge)
-        ) {
+        if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_by_links()) {
             let stored_ns = link.seq.stored_ns.max(last.stored_ns);
             self.set_mark(
                 cx,
@@ -56,16 +53,40 @@ impl StreamState {
         Ok(outcome)
     }
 
+    pub(super) fn mark_of(&self, rows: &Rows, source: StreamId) -> Result<SourceSeq, StorageError> {
+        let row = rows.get(&mark::key(rows.group(), self.id, source))?;
+        row.map_or(Ok(SourceSeq::default()), |row| decode(rows, &row))
+    }
+
     pub(super) fn set_mark(&self, cx: &mut Context, source: StreamId, seq: SourceSeq) {
         cx.rows
             .put(mark::key(cx.rows.group(), self.id, source), mark::encode(seq));
     }
 }
 
+impl View {
+    /// See [`Streams::source_position`](crate::Streams::source_position).
+    pub(crate) fn source_position(
+        &self,
+        id: StreamId,
+        source: Option<StreamId>,
+    ) -> Result<Option<SourceSeq>, StorageError> {
+        let position = |stream: &StreamState| match source {
+            Some(source) => stream.mark_of(&self.cx.rows, source),
+            None => Ok(SourceSeq {
+                seq: stream.last_seq,
+                stored_ns: stream.last_ns,
+            }),
+        };
+        self.stream(id).map(position).transpose()
+    }
+}
+
 impl Leaving {
-    /// The stream's marks, for the group that it moves to.
+    /// The stream's marks, outbox and schedules, for the group that it moves to.
     pub(crate) fn marks(&self, view: &View) -> Result<Vec<Command>, StorageError> {
-        let (rows, mut commands) = (&view.cx.rows, Vec::new());
+        let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
+        commands.extend(self.schedules(view)?);
         let prefix = of_stream(rows.group(), Kind::Mark, self.stream);
         rows.scan_prefix_from(&prefix, &prefix, |key, value| {
             commands.push(self.step(Step::Mark {

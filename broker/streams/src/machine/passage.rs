@@ -50,6 +50,12 @@ impl View {
                 first_seq,
                 config,
             } => self.arrive((id, number), &account, created_ns, first_seq, config),
+            Step::Restored { mut summary, config } => {
+                summary.bytes = self.stream(id).map_or(0, |stream| stream.bytes);
+                // The cutover is refused unless this succeeded, now or before.
+                self.settle(id, number, &summary, config)?;
+                Ok(self.cut_over(id, number))
+            }
             Step::CutOver => Ok(self.cut_over(id, number)),
             Step::Freeze => Ok(self.turn(id, Passage::Here, Passage::Frozen(number))),
             Step::Thaw => Ok(self.turn(id, Passage::Frozen(number), Passage::Here)),
@@ -78,6 +84,12 @@ impl View {
                 Some((stream, cx)) => Ok(stream.take_row(cx, None, &row)),
                 None => Ok(REFUSED),
             },
+            Step::Outbox { seq, row } => self
+                .arriving(id, number)
+                .map_or(Ok(REFUSED), |(stream, cx)| stream.take_outbox(cx, seq, &row)),
+            Step::Schedules { firings } => self
+                .arriving(id, number)
+                .map_or(Ok(REFUSED), |(stream, cx)| stream.take_schedules(cx, &firings)),
             Step::Mark { source, seq } => match self.arriving(id, number) {
                 Some((stream, cx)) => {
                     stream.set_mark(cx, source, seq);
@@ -111,6 +123,7 @@ impl View {
         let mut stream = StreamState::new(id, account, config, created_ns);
         let seq = stream.last_seq;
         stream.set_passage(&mut self.cx, Passage::Arriving(number));
+        self.cx.has_counters |= stream.config.allow_msg_counter;
         self.streams.insert(id, Box::new(stream));
         Ok(Outcome::Stored { seq })
     }
@@ -151,14 +164,20 @@ impl View {
 
     /// Drops what there is of a stream, if it is of that move.
     fn forget(&mut self, id: StreamId, number: u64) -> Result<Outcome, StorageError> {
-        let of = self.streams.get(&id).map(|stream| match stream.passage {
-            Passage::Here => stream.came_by,
-            passage => number_of(passage),
-        });
-        match of {
+        match self.stream(id).map(StreamState::move_number) {
             None => Ok(DONE),
             Some(of) if of == number => self.delete_stream(id),
             Some(_) => Ok(REFUSED),
+        }
+    }
+}
+
+impl StreamState {
+    /// The move that this copy of the stream belongs to; 0: it was created here.
+    pub(crate) fn move_number(&self) -> u64 {
+        match self.passage {
+            Passage::Here => self.came_by,
+            passage => number_of(passage),
         }
     }
 }

@@ -34,9 +34,9 @@ pub(super) struct Place {
 
 /// What is to be known of a record.
 pub(super) struct Message<'a> {
-    subject: &'a [u8],
-    headers_len: usize,
-    allows_long_headers: bool,
+    pub(super) subject: &'a [u8],
+    pub(super) headers: &'a [u8],
+    pub(super) properties: &'a [u8],
     body_len: usize,
     /// Sequences that it takes.
     pub(super) count: u32,
@@ -48,16 +48,16 @@ impl<'a> Message<'a> {
         match record {
             Record::Native(native) => Some(Self {
                 subject: native.subject,
-                headers_len: native.headers.len(),
-                allows_long_headers: native.properties == mainstem_record::Native::LONG_HEADERS,
+                headers: native.headers,
+                properties: native.properties,
                 body_len: native.payload.len(),
                 count: 1,
                 whole: false,
             }),
             Record::Batch(batch) => Some(Self {
                 subject: batch.subject,
-                headers_len: 0,
-                allows_long_headers: false,
+                headers: &[],
+                properties: &[],
                 body_len: batch.first_bytes(),
                 count: batch.messages.max(1),
                 whole: true,
@@ -68,10 +68,10 @@ impl<'a> Message<'a> {
 
     /// What is accounted for it, in all: as nats-server counts.
     pub(super) fn size(&self, storage: Storage) -> u64 {
-        let bytes = (self.subject.len() + self.headers_len + self.body_len) as u64;
+        let bytes = (self.subject.len() + self.headers.len() + self.body_len) as u64;
         match storage {
             Storage::Memory => bytes + 16,
-            Storage::File if self.headers_len == 0 => bytes + 30,
+            Storage::File if self.headers.is_empty() => bytes + 30,
             Storage::File => bytes + 34,
         }
     }
@@ -100,36 +100,85 @@ impl StreamState {
         if let Some(link) = conditions.link {
             return self.publish_linked(cx, place, *publish, link);
         }
-        if self.config.sealed {
-            return Ok(Outcome::Refused(Error::StreamSealed));
-        }
-        if !conditions.is_none()
-            && let Some(outcome) = self.check(cx, place, &message, conditions)?
-        {
+        if let Some(outcome) = self.admit(cx, place, publish, &message)? {
             return Ok(outcome);
         }
-        if let Some(error) = self.check_size(&message) {
-            return Ok(Outcome::Refused(error));
-        }
-        if self.last_seq > MAX_SEQ - u64::from(message.count) {
-            return Ok(Outcome::Refused(Error::StoreFailed(StoreRefusal::MaxMsgs)));
-        }
-        let is_wanted =
-            self.config.retention != Retention::Interest || self.interest.is_any(message.subject, |_| true);
-        if !is_wanted {
-            return self.pass_over(cx, place, &message, conditions);
-        }
         if self.config.discard == Discard::New
+            && self.has_interest_in(message.subject)
             && let Some(refusal) = self.check_room(cx, place, &message, conditions)?
         {
             return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
         }
+        self.commit(cx, place, publish, &message)
+    }
+
+    /// The outcome of a message that is not to be stored, even if there is room. It leaves the stream unchanged.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        publish: &Publish<'_>,
+        message: &Message<'_>,
+    ) -> Result<Option<Outcome>, StorageError> {
+        let conditions = &publish.conditions;
+        if self.config.sealed {
+            return Ok(Some(Outcome::Refused(Error::StreamSealed)));
+        }
+        if let Some(error) = self.check_writable() {
+            return Ok(Some(Outcome::Refused(error)));
+        }
+        if !conditions.is_none()
+            && let Some(outcome) = self.check(cx, place, message, conditions)?
+        {
+            return Ok(Some(outcome));
+        }
+        if let Some(error) = self.check_size(message).or(self.check_outbox(cx)?) {
+            return Ok(Some(Outcome::Refused(error)));
+        }
+        if let Some(subject) = self.cancelled_by(message)
+            && let Some(error) = self.check_cancellation(cx, subject)?
+        {
+            return Ok(Some(Outcome::Refused(error)));
+        }
+        if self.last_seq > MAX_SEQ - u64::from(message.count) {
+            return Ok(Some(Outcome::Refused(Error::StoreFailed(StoreRefusal::MaxMsgs))));
+        }
+        if self.config.allow_msg_counter {
+            return Ok(self
+                .check_basis(cx, place, message.subject, conditions)?
+                .map(Outcome::Refused));
+        }
+        Ok(None)
+    }
+
+    pub(super) fn has_interest_in(&self, subject: &[u8]) -> bool {
+        self.config.retention != Retention::Interest || self.interest.is_any(subject, |_| true)
+    }
+
+    /// Stores an admitted message. It never refuses: an atomic batch may be half stored.
+    #[inline]
+    pub(super) fn commit(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        publish: &Publish<'_>,
+        message: &Message<'_>,
+    ) -> Result<Outcome, StorageError> {
+        let conditions = &publish.conditions;
+        if let Some(subject) = self.cancelled_by(message) {
+            self.purge_schedule(cx, subject)?;
+        }
+        if !self.has_interest_in(message.subject) {
+            return self.pass_over(cx, place, message, conditions);
+        }
+        self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &publish.record)?;
         let is_only = || self.sole_subject.as_deref() == Some(message.subject);
         if conditions.rollup == Rollup::All || (conditions.rollup == Rollup::Subject && is_only()) {
             // All of it at once: one by one, behind the new message, it would keep the whole group waiting.
             self.remove_all(cx, self.last_seq)?;
         }
-        let seq = self.store(cx, place, &message)?;
+        let seq = self.store(cx, place, message)?;
         self.note_id(cx, place, conditions, seq);
         self.roll_up(cx, conditions, message.subject, u64::from(message.count))?;
         Ok(Outcome::Stored { seq })
@@ -151,6 +200,8 @@ impl StreamState {
             return refused(Error::StreamMismatch);
         }
         match conditions.expected_last_subject_seq {
+            // It holds the basis of the total.
+            _ if self.config.allow_msg_counter => {}
             Some(expected) => {
                 let subject = conditions.expected_subject.unwrap_or(message.subject);
                 let last = self.last_of(cx, subject)?;
@@ -211,17 +262,18 @@ impl StreamState {
         self.config.duplicate_window_ns.try_into().unwrap_or(0)
     }
 
-    fn check_size(&self, message: &Message<'_>) -> Option<Error> {
+    pub(super) fn check_size(&self, message: &Message<'_>) -> Option<Error> {
         let max = limit(self.config.max_msg_size.into());
-        if (message.headers_len + message.body_len) as u64 > max {
+        if (message.headers.len() + message.body_len) as u64 > max {
             return Some(Error::MessageTooLarge);
         }
-        (message.headers_len > MAX_HEADER_BYTES && !message.allows_long_headers)
+        (message.headers.len() > MAX_HEADER_BYTES
+            && message.properties != mainstem_record::Native::LONG_HEADERS)
             .then_some(Error::HeaderTooLarge)
     }
 
     /// Whether a message fits where limits refuse new ones.
-    fn check_room(
+    pub(super) fn check_room(
         &mut self,
         cx: &mut Context,
         place: Place,
@@ -258,7 +310,12 @@ impl StreamState {
     }
 
     /// Appends, and removes what is too much then. Returns its last sequence.
-    fn store(&mut self, cx: &mut Context, place: Place, message: &Message<'_>) -> Result<u64, StorageError> {
+    pub(super) fn store(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        message: &Message<'_>,
+    ) -> Result<u64, StorageError> {
         let was_within = self.is_within_limits();
         let pushed = self.append(cx, place, message)?;
         if pushed.count > limit(self.config.max_msgs_per_subject) {
@@ -327,6 +384,9 @@ impl StreamState {
         self.note_messages(cx, |change| change.stored = true);
         self.last_seq = seq;
         self.last_ns = place.timestamp_ns;
+        if self.config.is_timed() {
+            self.index_appended(cx, &position, message)?;
+        }
         Ok(pushed)
     }
 
@@ -368,7 +428,7 @@ impl StreamState {
         Ok(Outcome::Stored { seq })
     }
 
-    fn note_id(&mut self, cx: &mut Context, place: Place, conditions: &Conditions<'_>, seq: u64) {
+    pub(super) fn note_id(&mut self, cx: &mut Context, place: Place, conditions: &Conditions<'_>, seq: u64) {
         // Mostly both are empty. They are not compared then: `memcmp` of nothing at a dangling pointer is a fault that the
         // processor suppresses, which takes 150 ns.
         if conditions.msg_id.is_empty() {
@@ -390,7 +450,7 @@ impl StreamState {
             .insert(&mut cx.rows, self.id, conditions.msg_id, seen, window_ns);
     }
 
-    fn roll_up(
+    pub(super) fn roll_up(
         &mut self,
         cx: &mut Context,
         conditions: &Conditions<'_>,

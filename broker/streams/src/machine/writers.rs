@@ -195,6 +195,9 @@ impl StreamState {
         if let Some(mut open) = self.ledger_mut(cx).open.remove(&writer.id) {
             open.is_aborted |= kind == MarkerKind::Abort;
             if open.is_aborted {
+                for &(first, last) in &open.ranges {
+                    self.trim_outbox(cx, first, last)?;
+                }
                 outcome = self.remove_unmissed(cx, &mut open.ranges)?.outcome();
             }
             if let Outcome::Partly { .. } = outcome {

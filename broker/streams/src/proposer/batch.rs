@@ -184,13 +184,14 @@ pub struct Publishing<'a> {
 impl Publishing<'_> {
     /// Adds a message. The ticket comes back with its outcome, and means something to the front only; empty: nobody waits.
     pub fn push(&mut self, message: &(impl Storable + ?Sized), ticket: &[u8]) {
-        message.encode_for(self.stream.id(), &mut self.begun.commands);
+        self.stream.encode(message, &mut self.begun.commands);
         self.begun.shared = None;
         self.end(ticket);
     }
 
     /// The same. All messages of one `sharing` are equal but for their subjects.
     pub fn push_shared(&mut self, sharing: Option<Sharing>, message: &Publish<'_>, ticket: &[u8]) {
+        let sharing = sharing.filter(|_| !self.stream.transforms());
         let (Some(sharing), Record::Native(native)) = (sharing, &message.record) else {
             return self.push(message, ticket);
         };

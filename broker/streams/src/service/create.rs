@@ -36,7 +36,7 @@ impl Streams {
         if !self.is_enabled(account) {
             return Err(Error::AccountDisabled);
         }
-        config.validate(&self.stream_limits(account, &config), pedantic)?;
+        self.prepare_config(account, &mut config, pedantic).await?;
         self.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let named = match self.name_stream(account, &config).await {
@@ -68,11 +68,32 @@ impl Streams {
                 }?;
                 let stream = Arc::from(&*placed.config.name);
                 self.outlet.advisory(account, Advisory::StreamCreated { stream });
+                self.announce_first_leader(account, &placed.config.name, None);
                 drop(turn);
                 self.spread_subjects(&placed, true).await;
                 self.describe_new(&placed).await
             }
         }
+    }
+
+    /// Validates a configuration by itself, against the account's other streams, and against the cluster's format.
+    pub(super) async fn prepare_config(
+        &self,
+        account: &str,
+        config: &mut StreamConfig,
+        pedantic: bool,
+    ) -> Result<(), Error> {
+        config.validate(&self.stream_limits(account, config), pedantic)?;
+        config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
+        if config.needs_format_5() && self.level_5().await?.is_none() {
+            // nats.py sets this on every bucket, and buckets must be creatable during an upgrade.
+            config.allow_msg_ttl = false;
+            if config.needs_format_5() {
+                let reason = "these stream settings need data format 5: upgrade all nodes first";
+                return Err(Error::InvalidStream(reason.into()));
+            }
+        }
+        Ok(())
     }
 
     /// Checks, without changing anything, that `count` streams could be created with `config`, or updated to it from `before`.
@@ -179,7 +200,7 @@ impl Streams {
             found => Ok(found),
         })?;
         if let Some(placed) = found {
-            return match *placed.config == *config {
+            return match placed.config.satisfies(config) {
                 true => Ok(Named::Before(placed)),
                 false => Err(Error::StreamNameInUse),
             };

@@ -1,10 +1,12 @@
 //! Following the group of names: what other nodes created, changed and removed is known here as well.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::reconcile::start_consumers;
 use super::{HANDED_OVER, Streams};
 use crate::command::StreamId;
 use crate::handle::{Seat, StreamRef};
@@ -76,35 +78,40 @@ impl Streams {
 
     /// Takes over what changed since the last call.
     pub(super) fn follow_names(&self) {
+        self.follow_all(|| self.meta.take_changed());
+    }
+
+    /// Consumers start only when all of the streams are registered: they may dead-letter to each other.
+    pub(super) fn follow_all(&self, changed: impl FnOnce() -> BTreeSet<StreamId>) {
         // One after the other: what was taken by one call is done before another one says that there is nothing.
         let _following = self.following.lock().unwrap_or_else(PoisonError::into_inner);
-        for id in self.meta.take_changed() {
-            self.follow(id);
-        }
+        let new: Vec<_> = changed().into_iter().filter_map(|id| self.follow(id)).collect();
+        new.iter().for_each(start_consumers);
     }
 
     /// Takes over one stream, which this node changed.
     pub(super) fn follow_now(&self, id: StreamId) {
-        let _following = self.following.lock().unwrap_or_else(PoisonError::into_inner);
-        self.follow(id);
+        self.follow_all(|| [id].into());
     }
 
-    fn follow(&self, id: StreamId) {
+    /// Returns the stream if it is new.
+    fn follow(&self, id: StreamId) -> Option<StreamRef> {
         let placed = self.meta.with(|names| names.get(id));
         let known = self.registry.by_id(id);
         match (placed, known) {
-            (Some(placed), None) => drop(self.register(&placed)),
+            (Some(placed), None) => return self.register_idle(&placed),
             (Some(placed), Some(stream)) => {
                 stream.reconfigure(&placed.config);
                 self.reseat(&stream, &placed);
-                self.outlet.stream_changed(&stream, Some(&placed.config));
+                self.announce_config(&stream, Some(&placed.config));
             }
             (None, Some(stream)) => {
-                self.outlet.stream_changed(&stream, None);
+                self.announce_config(&stream, None);
                 self.registry.remove(&stream);
             }
             (None, None) => {}
         }
+        None
     }
 
     /// Follows a stream to the group where it is now, and looks after its move. A group that is not known yet is followed

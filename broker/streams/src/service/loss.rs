@@ -231,6 +231,18 @@ impl Hurt<'_> {
                      duplicates"
                 ));
             }
+            if touches(Kind::Outbox) {
+                said.push(format!("{name}: recent messages may not be republished"));
+            }
+            if touches(Kind::Deadline)
+                && let Some(row) = self.state.get(&stream::key(number, id))?
+                && StreamRow::decode(&row).is_ok_and(|row| row.config.is_timed())
+            {
+                self.rebuild_deadlines(id)?;
+                said.push(format!(
+                    "{name}: repeating schedules may fire early, and stopped ones may resume"
+                ));
+            }
             if touches(Kind::Mark) {
                 said.push(format!("{name}: forwarded records may be stored again"));
             }
@@ -241,6 +253,17 @@ impl Hurt<'_> {
             }
         }
         self.mend_messages(&hurt, said)
+    }
+
+    /// Drops a stream's deadline index. Its leader rebuilds it from the messages.
+    fn rebuild_deadlines(&self, id: StreamId) -> Result<(), StorageError> {
+        self.delete(&[of_stream(self.group.0, Kind::Deadline, id)])?;
+        let mut batch = Batch::default();
+        batch.put(
+            keys::deadline::backlog_key(self.group.0, id),
+            keys::deadline::encode_backlog(0, crate::machine::MAX_SEQ),
+        );
+        self.state.write(batch)
     }
 
     /// Rebuilds the streams that lost rows, and those whose messages cannot all be read.

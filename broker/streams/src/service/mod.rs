@@ -1,16 +1,21 @@
 //! The service: what fronts call, and what they are told.
 
 mod again;
+pub mod backup;
 pub mod calls;
 mod cleaner;
 mod cluster;
+mod consumer_control;
 mod consumers;
 mod create;
+mod elections;
 pub mod enforce;
 mod epoch;
 pub mod fetch;
 mod follow;
 mod heights;
+mod holds;
+pub mod import;
 mod inquiries;
 mod lane;
 mod lanes;
@@ -18,6 +23,7 @@ mod ledger;
 mod loss;
 pub mod messages;
 mod onward;
+pub(crate) mod outbox;
 mod own;
 mod reconcile;
 pub mod replication;
@@ -105,10 +111,13 @@ pub struct Streams {
     leads_changed: watch::Sender<()>,
     /// One change of a stream or consumer at a time, by name.
     turns: Turns,
+    /// The streams that ask for compression.
+    compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
     /// One at a time takes over what changed about names.
     following: Mutex<()>,
     gate: steward::level::Gate,
     handlers: calls::Handlers,
+    backups: backup::Backups,
     /// Those that follow the cluster: they end first.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one that opens and gives up groups, which ends by itself when the node is stopping.
@@ -207,10 +216,10 @@ impl Streams {
         }
     }
 
-    /// Answers a flow control request.
-    pub fn flow_control(&self, account: &str, stream: &str, consumer: &str, id: u64) {
+    /// Answers a flow control request. Under that ack policy, it acknowledges all messages up to `stored_seq`.
+    pub fn flow_control(&self, account: &str, stream: &str, consumer: &str, id: u64, stored_seq: u64) {
         if let Some(stream) = self.registry.find(account, stream) {
-            stream.desk().flow_control(stream.id(), consumer, id);
+            stream.desk().flow_control(stream.id(), consumer, id, stored_seq);
         }
     }
 

@@ -63,7 +63,7 @@ impl Streams {
         message: &dyn Storable,
     ) -> impl Future<Output = Result<Stored, Error>> + Send + 'static + use<> {
         let mut command = Vec::new();
-        message.encode_for(stream.id(), &mut command);
+        stream.encode(message, &mut command);
         let submitted = match stream.is_over(command.len()) {
             Some(error) => Err(error),
             None => Ok(stream.enter(|door| door.submit_next(command, chain.lead.term, &chain.is_broken))),
@@ -81,7 +81,7 @@ impl Streams {
     /// It is not stored; [`Error::OutcomeUnknown`]: nobody knows.
     pub async fn store(&self, stream: &StreamRef, message: &Publish<'_>) -> Result<Stored, Error> {
         let mut command = Vec::new();
-        message.encode(stream.id(), &mut command);
+        stream.encode(message, &mut command);
         if let Some(error) = stream.is_over(command.len()) {
             return Err(error);
         }
@@ -111,7 +111,7 @@ impl Streams {
 
 fn stored(outcome: Outcome) -> Result<Stored, Error> {
     let (seq, duplicate) = match outcome {
-        Outcome::Stored { seq } => (seq, false),
+        Outcome::Stored { seq } | Outcome::Counted { seq, .. } => (seq, false),
         Outcome::Duplicate { seq } => (seq, true),
         Outcome::Refused(error) => return Err(error),
         Outcome::Done { .. } | Outcome::Partly { .. } => return Err(Error::OutcomeUnknown),

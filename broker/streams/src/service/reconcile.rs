@@ -1,5 +1,6 @@
 //! Putting right at start what a crash left between the names and the data.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::Streams;
@@ -88,15 +89,30 @@ impl Streams {
     }
 
     async fn remove_nameless(&self, lane: &Lane, held: Vec<StreamId>) {
-        let nameless: Vec<_> = self.meta.with(|names| {
-            held.iter()
-                .copied()
-                .filter(|id| names.get(*id).is_none())
-                .collect()
+        self.discard_abandoned_restores(lane.number()).await;
+        // A restore can reuse an ID, but not with the same move number.
+        let numbers: HashMap<_, _> = lane.machine.with(|view| {
+            let held = held.iter().filter_map(|id| view.stream(*id));
+            held.map(|stream| (stream.id, stream.move_number())).collect()
         });
+        let nameless = || -> Vec<_> {
+            self.meta.with(|names| {
+                let ids = numbers.keys().copied();
+                ids.filter(|id| names.get(*id).is_none() && names.get_staged(*id).is_none())
+                    .collect()
+            })
+        };
         self.remove_strays(lane, &held).await;
-        for stream in self.agreed_nameless(nameless).await {
-            if let Err(error) = lane.door.call(&Command::DeleteStream { stream }).await {
+        if nameless().is_empty() || self.barrier().await.is_err() {
+            return;
+        }
+        for stream in self.agreed_nameless(nameless()).await {
+            let forget = Command::Moving {
+                stream,
+                number: numbers[&stream],
+                step: Step::Forget,
+            };
+            if let Err(error) = lane.door.call(&forget).await {
                 tracing::warn!(stream = stream.0, %error, "failed to remove orphaned stream");
             }
         }
@@ -254,9 +270,14 @@ impl Streams {
 
     /// Makes a stream known to clients.
     pub(super) fn register(&self, placed: &Placed) -> Option<StreamRef> {
-        if let Some(stream) = self.registry.by_id(placed.id) {
-            return Some(stream);
-        }
+        self.registry
+            .by_id(placed.id)
+            .or_else(|| self.register_idle(placed).inspect(start_consumers))
+    }
+
+    /// Registers a new stream without starting its consumers.
+    pub(super) fn register_idle(&self, placed: &Placed) -> Option<StreamRef> {
+        self.backups.note_served(&placed.config);
         let Some(entrance) = self.lanes.entrance(placed.group) else {
             self.registry
                 .deferred()
@@ -274,11 +295,8 @@ impl Streams {
             entrance.desk.clone(),
         );
         self.registry.insert(&stream);
-        self.outlet.stream_changed(&stream, Some(&placed.config));
+        self.announce_config(&stream, Some(&placed.config));
         self.registry.deferred().remove(&placed.id);
-        // The group may have been led here before its names were known: then its consumers were left out.
-        let id = placed.id;
-        entrance.desk.run(move |engine| engine.stream_came(id));
         Some(stream)
     }
 }
@@ -289,6 +307,12 @@ impl Streams {
         let lane = self.lane_of(placed);
         lane.is_some_and(|lane| lane.machine.with(|view| view.stream(placed.id).is_some()))
     }
+}
+
+/// The group may have been led here before the stream's name was known: then its consumers were left out.
+pub(super) fn start_consumers(stream: &StreamRef) {
+    let id = stream.id();
+    stream.desk().run(move |engine| engine.stream_came(id));
 }
 
 fn streams_of(lane: &Lane) -> Vec<StreamId> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::clock::Clock;
 use crate::engine::Desk;
 use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, Start};
-use crate::outlet::Outlet;
+use crate::outlet::{ClusterEvent, Outlet};
 use crate::peers::Peers;
 use crate::proposer::{Door, Way};
 use crate::readers::Readers;
@@ -225,14 +225,17 @@ impl Streams {
             moves_changed: Notify::new(),
             leads_changed: tokio::sync::watch::Sender::default(),
             turns: Turns::new(),
+            compressed: Mutex::default(),
             following: Mutex::default(),
             gate: Default::default(),
             handlers: Default::default(),
+            backups: Default::default(),
             tasks: Mutex::default(),
             follower: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
         });
+        streams.serve_backups();
         let level = streams.load_level();
         if level > super::LEVEL {
             streams.meta_group.shutdown().await;
@@ -245,6 +248,7 @@ impl Streams {
         if recovers {
             streams.recover_alone().await?;
         }
+        streams.watch_elections(&streams.meta_group);
         let cleaner = streams.start_cleaner()?;
         *streams.cleaner.lock().unwrap_or_else(PoisonError::into_inner) = Some(cleaner);
         Ok(streams)
@@ -267,10 +271,17 @@ impl Streams {
 
     fn start_cleaner(self: &Arc<Self>) -> std::io::Result<Cleaner> {
         let streams = Arc::downgrade(self);
+        let was_full = AtomicBool::new(false);
         let groups = move || {
-            streams
-                .upgrade()
-                .map_or_else(Vec::new, |streams| streams.groups_here())
+            let Some(streams) = streams.upgrade() else {
+                return Vec::new();
+            };
+            // Checked with each cleaning, so that it needs no timer of its own.
+            let is_full = streams.is_disk_full();
+            if !was_full.swap(is_full, Ordering::Relaxed) && is_full {
+                streams.outlet.cluster_event(ClusterEvent::DiskFull);
+            }
+            streams.groups_here()
         };
         let parts = cleaner::Parts {
             log: Arc::clone(&self.log),
@@ -357,6 +368,11 @@ impl Streams {
             Some(circle) => opening.join(of_group, circle).await?,
         };
         machine.with(|view| self.registry.count(view));
+        let counters = crate::proposer::Counters {
+            machine: Arc::clone(&machine),
+            readers: self.readers.clone(),
+        };
+        entrance.way.counters.store(Some(Arc::new(counters)));
         entrance.way.set_replica(Some(Arc::clone(&group)));
         entrance.desk.reopen();
         Ok(Arc::new(Lane {

@@ -1,6 +1,6 @@
 //! Streams: changed, removed, purged, described.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use super::Streams;
 use super::consumers::check_consumers;
@@ -8,9 +8,10 @@ use super::inquiries::consumers_of;
 use super::lane::Lane;
 use super::reconcile::done;
 use crate::command::{Command, StreamId};
-use crate::config::{Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
+use crate::config::{Compression, Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::{self, Filters};
 use crate::meta::{MetaCommand, Placed};
@@ -37,7 +38,7 @@ impl Streams {
         self.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let (before, lane) = self.locate(account, &config.name)?;
-        config.validate(&self.stream_limits(account, &config), pedantic)?;
+        self.prepare_config(account, &mut config, pedantic).await?;
         check_stream_update(&before.config, &mut config)?;
         self.check_placement(&config)?;
         check_consumers(&lane, &before, &config)?;
@@ -73,7 +74,7 @@ impl Streams {
         if let Some(stream) = self.registry.by_id(placed.id) {
             if self.peers.is_none() {
                 stream.reconfigure(&placed.config);
-                self.outlet.stream_changed(&stream, Some(&placed.config));
+                self.announce_config(&stream, Some(&placed.config));
             }
             let name = Arc::clone(stream.name());
             self.outlet
@@ -84,6 +85,19 @@ impl Streams {
         self.spread_subjects(&placed, placed.config.subjects != before.config.subjects)
             .await;
         described
+    }
+
+    /// Passes a stream's configuration, or its deletion, to the frontends and to the log, which all streams share.
+    pub(super) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        self.outlet.stream_changed(stream, config);
+        let mut compressed = self.compressed.lock().unwrap_or_else(PoisonError::into_inner);
+        match config
+            .is_some_and(|config| config.compression == Compression::S2 && config.storage == Storage::File)
+        {
+            true => compressed.insert(stream.id()),
+            false => compressed.remove(&stream.id()),
+        };
+        self.log.set_compression(!compressed.is_empty());
     }
 
     /// A stream that was changed just now. Where another node leads, its answer may come before this node's replica knows.
@@ -108,7 +122,7 @@ impl Streams {
         let stream = self.registry.by_id(placed.id);
         let consumers = lane.as_ref().map(|lane| consumers_of(lane, placed.id));
         if let Some(stream) = &stream {
-            self.outlet.stream_changed(stream, None);
+            self.announce_config(stream, None);
         }
         let deleted = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
         if let Err(error) = &deleted {
@@ -116,7 +130,7 @@ impl Streams {
             match (&stream, &self.peers) {
                 // Whether it is gone is known from the names.
                 (Some(_), Some(_)) => self.follow_now(placed.id),
-                (Some(stream), None) => self.outlet.stream_changed(stream, Some(&placed.config)),
+                (Some(stream), None) => self.announce_config(stream, Some(&placed.config)),
                 (None, _) => {}
             }
             return Err(error);
@@ -449,7 +463,7 @@ fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<Str
     Ok(info)
 }
 
-fn summary(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
+pub(super) fn summary(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
     let first_seq = view.stream(id).ok_or(Error::StreamNotFound)?.first_seq;
     let first = view.position(id, first_seq)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;

@@ -141,11 +141,9 @@ impl ApiError {
     /// A message that only a stream of another kind takes.
     pub(crate) fn message_feature(feature: MessageFeature) -> Self {
         match feature {
-            MessageFeature::Ttl => Self::new(400, 10166, "per-message TTL is disabled"),
             MessageFeature::Counter => Self::new(400, 10168, "message counters is disabled"),
             MessageFeature::FastBatch => Self::new(400, 10205, "batch publish is disabled"),
             MessageFeature::Batch => Self::new(400, 10174, "atomic publish is disabled"),
-            MessageFeature::Schedule => Self::new(400, 10188, "message schedules is disabled"),
         }
     }
 }
@@ -153,11 +151,9 @@ impl ApiError {
 /// What a message's headers may ask of a stream and no stream does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageFeature {
-    Ttl,
     Counter,
     Batch,
     FastBatch,
-    Schedule,
 }
 
 impl From<Error> for ApiError {
@@ -187,6 +183,7 @@ impl From<&Error> for ApiError {
 /// nats-server's two codes of an error.
 fn codes(error: &Error) -> (u16, u16) {
     match error {
+        Error::Api { status, code, .. } => (*status, *code),
         Error::InvalidStream(_) => (500, 10052),
         Error::LimitsViolateConsumers(_) => (500, 10069),
         Error::Pedantic(_) => (400, 10157),
@@ -210,6 +207,7 @@ fn codes(error: &Error) -> (u16, u16) {
         Error::MessageTooLarge => (400, 10054),
         Error::HeaderTooLarge => (400, 10097),
         Error::SchemaViolation => (400, 10003),
+        Error::Counter(refusal) => (400, 10169 + *refusal as u16),
         Error::StreamMismatch => (400, 10060),
         Error::WrongLastSequence { .. } => (400, 10071),
         Error::WrongLastMsgId { .. } => (400, 10070),

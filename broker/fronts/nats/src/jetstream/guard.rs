@@ -8,13 +8,16 @@ use std::sync::{Arc, Weak};
 use mainstem_core::address;
 use mainstem_core::auth::{Guard, Principal, Reach};
 use mainstem_core::subject::{is_reserved, tokens};
-use mainstem_streams::config::{AckPolicy, ConsumerConfig, StreamConfig};
+use mainstem_routing::sources;
+use mainstem_streams::config::{
+    AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource, SubjectTransform,
+};
 use mainstem_streams::{CAPTURES_KEY, Streams};
 
 use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
-use super::{is_of_domain, json, tap};
+use super::{backup, is_of_domain, json, tap};
 use crate::front::Front;
 
 const INTERNAL_STREAMS: [&str; 5] = ["$MQTT_", "$KAFKA_", "$EXCHANGES", "$POLICIES", "$MAINSTEM_"];
@@ -24,6 +27,10 @@ pub(crate) struct ApiGuard(pub(crate) Weak<Front>);
 impl Guard for ApiGuard {
     fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {
         permits(principal, subject, payload, self)
+    }
+
+    fn permits_headers(&self, principal: &Principal, headers: &[u8]) -> bool {
+        mainstem_streams::timed::permits(principal, headers)
     }
 }
 
@@ -119,10 +126,13 @@ pub(super) fn may_keep_pulling(
     }
 }
 
-/// Whether this API subject creates or updates a consumer.
-pub(super) fn creates_consumer(subject: &[u8]) -> bool {
+/// Whether this API subject creates or updates a consumer or a stream.
+pub(super) fn records_owner(subject: &[u8]) -> bool {
     let request = request_of(subject).and_then(|request| std::str::from_utf8(request).ok());
-    matches!(request.and_then(Op::parse), Some(Op::ConsumerCreate(_)))
+    matches!(
+        request.and_then(Op::parse),
+        Some(Op::ConsumerCreate(_) | Op::Transfer(_) | Op::StreamCreate { .. } | Op::StreamUpdate { .. })
+    )
 }
 
 fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
@@ -153,6 +163,7 @@ fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl
         | Op::DirectGetLast { .. }
         | Op::Next { .. }
         | Op::StreamPurge { .. } => true,
+        Op::Transfer(transfer) => !transfer.is_restore,
         _ => false,
     };
     if is_managed(stream) && !may_use_managed(principal, stream, only_reads) {
@@ -177,7 +188,11 @@ fn may_access_messages(
         Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
         Op::StreamCreate { .. } | Op::StreamUpdate { .. } => {
             let config = json::read::<json::stream::StreamConfig>(payload, false).ok();
-            config.is_none_or(|config| may_configure(principal, &config.into(), lookup().as_deref()))
+            config.map(StreamConfig::from).is_none_or(|new| {
+                let old = lookup();
+                may_configure(principal, &new, old.as_deref())
+                    && may_source(principal, &new, old.as_deref(), catalog)
+            })
         }
         Op::ConsumerCreate(_) => json::read::<ConsumerCreate>(payload, false)
             .ok()
@@ -187,7 +202,20 @@ fn may_access_messages(
                 principal.may_reply_to(config.deliver_subject.as_bytes())
                     && (may_consume(&config) || lookup().is_none())
             }),
+        // It stores any subject, and its consumers may deliver to any.
+        Op::StreamImport { .. } => principal.has_full_access() && principal.may_manage(b">"),
         Op::Next { consumer, .. } => may_pull(principal, (stream, consumer), catalog),
+        Op::Transfer(transfer) if transfer.is_restore => {
+            backup::config_of(stream, payload).is_none_or(|config| {
+                may_access_messages(
+                    principal,
+                    (Op::StreamCreate { stream }, stream),
+                    config.as_bytes(),
+                    catalog,
+                )
+            })
+        }
+        Op::Transfer(_) => may_read(&[]),
         Op::DirectGetLast { subject, .. } => may_read(&[subject]),
         Op::MessageGet { .. } | Op::DirectGet { .. } => {
             let get: MessageGet = json::read(payload, false).unwrap_or_default();
@@ -250,11 +278,44 @@ fn may_read(
     if is_clear(b">") || (filters.peek().is_some() && filters.all(|filter| is_clear(filter.as_bytes()))) {
         return true;
     }
+    let is_all_clear =
+        || !principal.denies_any(b">", Reach::Topics) && is_clear(b"$KV.>") && is_clear(b"$O.>");
+    // A copy outlives changes to its origin, so only the source's own filters tell what it holds.
+    let is_source_clear = |source: &StreamSource| match &*source.filter_subject {
+        "" => is_all_clear(),
+        filter => is_clear(filter.as_bytes()),
+    };
     match stream() {
-        Some(stream) => subjects(&stream).iter().all(|subject| is_clear(subject)),
+        Some(stream) => {
+            stream.origins().all(is_source_clear) && subjects(&stream).iter().all(|subject| is_clear(subject))
+        }
         // Another node may know the stream, so it could hold any subject that a stream can capture.
-        None => !principal.denies_any(b">", Reach::Topics) && is_clear(b"$KV.>") && is_clear(b"$O.>"),
+        None => is_all_clear(),
     }
+}
+
+/// Whether the user may read what the stream is to copy. Each message is checked again when it is copied.
+pub(super) fn may_source(
+    principal: &Principal,
+    new: &StreamConfig,
+    old: Option<&StreamConfig>,
+    catalog: &impl Catalog,
+) -> bool {
+    let may_copy = |source: &StreamSource| {
+        let origin = catalog.stream(&principal.account().name, &source.name);
+        let consumes = origin
+            .as_ref()
+            .is_some_and(|origin| origin.retention != Retention::Limits);
+        sources::may_request(principal, source, consumes)
+            && may_read(principal, &sources::filters(source), || origin)
+    };
+    // The messages of a removed source stay, and the stream would no longer look as if it had them.
+    let may_replace = |old: &StreamConfig| {
+        old.origins()
+            .all(|source| new.origins().any(|kept| kept == source))
+            || may_read(principal, &[], || Some(Arc::new(old.clone())))
+    };
+    new.origins().all(may_copy) && old.is_none_or(may_replace)
 }
 
 /// The filters of the messages in a stream. Those of a Kafka partition, `a=b:3`, have the topic's subject.
@@ -264,6 +325,10 @@ fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
         .iter()
         .map(|subject| subject.as_bytes().to_vec())
         .collect();
+    let renamed = stream
+        .subject_transform
+        .as_ref()
+        .map(|transform| transform.output_filter().into_bytes());
     if stream.metadata.contains_key(CAPTURES_KEY) {
         let (topic, mut subject) = (stream.name.split(':').next().unwrap_or_default(), Vec::new());
         address::dotted_to_subject(topic.replace('=', ".").as_bytes(), &mut subject);
@@ -277,7 +342,20 @@ fn subjects(stream: &StreamConfig) -> Vec<Vec<u8>> {
     } else if subjects.is_empty() {
         subjects.push(stream.name.as_bytes().to_vec());
     }
+    subjects.extend(renamed);
     subjects
+}
+
+/// Renaming a message must neither reveal a denied subject nor write to one.
+pub(super) fn may_transform(
+    principal: &Principal,
+    stream: &StreamConfig,
+    transform: &SubjectTransform,
+) -> bool {
+    may_read(principal, &[transform.filter()], || {
+        Some(Arc::new(stream.clone()))
+    }) && (transform.dest().is_empty()
+        || principal.may_publish_all(transform.output_filter().as_bytes(), Reach::All))
 }
 
 fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamConfig>) -> bool {
@@ -301,7 +379,12 @@ fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamC
         !principal.denies_any(subject, Reach::All)
             && (tokens(subject).next() != Some(b"$QUEUE") || principal.may_manage(b"$QUEUE.*"))
     };
+    let mut transforms = new
+        .subject_transform
+        .iter()
+        .chain(new.republish.as_ref().map(|republish| &republish.transform));
     (!reroutes || principal.has_full_access())
+        && transforms.all(|transform| may_transform(principal, new, transform))
         && (after == before || after.iter().chain(&before).all(may_capture))
 }
 

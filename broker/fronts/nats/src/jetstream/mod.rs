@@ -23,9 +23,11 @@ mod ack;
 mod advisory;
 mod api;
 mod asker;
+mod backup;
+mod batch;
 mod config;
 mod direct;
-mod duration;
+
 mod elsewhere;
 mod error;
 mod guard;
@@ -39,6 +41,8 @@ mod owner;
 mod publish;
 mod pull;
 mod puller;
+mod republish;
+mod sources;
 mod status;
 mod subject;
 mod tap;
@@ -50,6 +54,7 @@ use arc_swap::ArcSwapOption;
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::{Gate, Injection, Source, Tap, TapId};
 pub(crate) use mainstem_record::headers;
+use mainstem_routing::sources::Sources;
 use mainstem_streams::{Service, Streams};
 use tokio::runtime::Handle;
 
@@ -66,6 +71,7 @@ pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub(crate) use monitor::NOT_LEADER;
 pub use monitor::{JetStreamVarz, register};
+pub use republish::Republisher;
 pub(crate) use subject::PREFIX as API_PREFIX;
 
 /// Consumers share so many gates: one that is closed holds up those that share it for 10 ms.
@@ -81,8 +87,12 @@ pub struct JetStream {
     streams: ArcSwapOption<Streams>,
     api: Api,
     hold: Hold,
+    transfers: backup::Slots,
+    pub sources: Arc<Sources>,
+    batches: Arc<batch::Batches>,
     /// Accounts that have their taps.
     tapped: Mutex<Vec<Tapped>>,
+    system_tap: ArcSwapOption<TapId>,
     /// Closed while recipients of deliveries are behind.
     gates: Box<[Arc<Gate>]>,
 }
@@ -112,12 +122,16 @@ impl JetStream {
         let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
         let jetstream = Arc::new(Self {
             front: Arc::clone(front),
+            batches: batch::Batches::new(&front.node, &config),
             bounds,
             config,
             streams: ArcSwapOption::empty(),
             api: Api::default(),
             hold: Hold::default(),
+            transfers: backup::Slots::default(),
+            sources: Sources::new(&front.node, &front.access),
             tapped: Mutex::default(),
+            system_tap: ArcSwapOption::empty(),
             gates: (0..GATES).map(|_| Gate::new()).collect(),
         });
         if front.cluster().is_some() {
@@ -132,12 +146,12 @@ impl JetStream {
     pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
         self.hold.runtime.get_or_init(|| runtime.clone());
         streams.serve(Service::JetStream, self, elsewhere::asked);
+        self.sources.open(&streams, runtime);
         self.streams.store(Some(streams));
         api::start(self, runtime);
         self.tap_accounts(&self.config.accounts);
-        if self.front.cluster().is_some() {
-            tap::add_system(self, &self.account(&self.front.system_account));
-        }
+        let system_tap = tap::add_system(self, &self.account(&self.front.system_account));
+        self.system_tap.store(system_tap.map(Arc::new));
     }
 
     /// Accounts that came to be since get their taps, and those of `enabled` have JetStream from now on. Returns those
@@ -194,6 +208,7 @@ impl JetStream {
     pub fn close(&self) {
         self.streams.store(None);
         self.api.close();
+        self.sources.close();
     }
 
     /// The front has no JetStream any more: requests find nobody.
@@ -204,6 +219,9 @@ impl JetStream {
         for Tapped { account, ids, .. } in tapped {
             let account = self.account(&account);
             ids.iter().for_each(|id| account.remove_tap(id));
+        }
+        if let Some(id) = self.system_tap.swap(None) {
+            self.account(&self.front.system_account).remove_tap(&id);
         }
         // Remembered routes still lead to streams.
         self.front.node.ask_all(|worker| worker.invalidate_routes()).await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::subject::is_inbox;
-use mainstem_streams::config::ConsumerConfig;
+use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{ConsumerRef, Target};
 
 use super::JetStream;
@@ -43,8 +43,14 @@ pub(super) fn push_denial(
     ))
 }
 
-/// Whether the consumer needs an owner, and all nodes support owners.
+/// Whether the consumer or stream needs an owner, and all nodes support owners.
 pub(super) async fn should_record(jetstream: &JetStream, request: &Request) -> bool {
+    // Such a stream needs format 5, so a node that is too old for owners could not serve the request anyway.
+    if json::read::<json::stream::StreamConfig>(&request.body, false)
+        .is_ok_and(|config| StreamConfig::from(config).needs_owner())
+    {
+        return true;
+    }
     let needs_owner = json::read::<ConsumerCreate>(&request.body, false).is_ok_and(|create| {
         let config = ConsumerConfig::from(create.config);
         config.is_push() && !is_inbox(config.deliver_subject.as_bytes())

@@ -8,7 +8,7 @@ use mainstem_core::account::Account;
 use mainstem_core::auth::Reach;
 use mainstem_core::{Entry, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
-use mainstem_streams::{ConsumerRef, Target};
+use mainstem_streams::{ConsumerRef, Target, timed};
 
 use super::JetStream;
 use super::asker::Asker;
@@ -18,7 +18,7 @@ use super::headers::{self, Builder};
 /// A user with subscribe deny rules, who is refused by a node that does not know the name. Requires format 4.
 const HEADER: &str = "Mainstem-Puller";
 /// Any user. Requires format 5.
-const USER_HEADER: &str = "Mainstem-User";
+const USER_HEADER: &str = timed::USER;
 
 /// The format that all nodes support.
 pub(super) fn level(jetstream: &JetStream) -> u32 {
@@ -74,14 +74,17 @@ pub(super) struct Attributed<'a> {
 }
 
 impl<'a> Attributed<'a> {
-    /// `None` unless a local user pulls or creates a consumer. Call it on the publisher's worker.
+    /// `None` unless a local user pulls, schedules, or configures a consumer or stream. Call it on the publisher's worker.
     pub(super) fn new(source: Source, run: &Run<'a>, level: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
-        if source.node != 0
-            || !run.subject.starts_with(b"$JS.")
-            || !(run.entries.iter().any(is_pull) || guard::creates_consumer(run.subject))
-        {
+        let is_schedule = |entry: &Entry| headers::value(parts(entry).0, timed::SCHEDULE).is_some();
+        let is_request = run.subject.starts_with(b"$JS.");
+        let needs_user = || match is_request {
+            true => run.entries.iter().any(is_pull) || guard::records_owner(run.subject),
+            false => run.entries.iter().any(is_schedule),
+        };
+        if source.node != 0 || !needs_user() {
             return None;
         }
         let conn = mainstem_front::local_conn(source.conn)?;
@@ -90,7 +93,7 @@ impl<'a> Attributed<'a> {
             .restricted_principal()
             .is_some_and(|principal| principal.denies_any(b">", Reach::All));
         let names = [
-            (level >= 4 && has_deny_rules).then_some(HEADER),
+            (level >= 4 && has_deny_rules && is_request).then_some(HEADER),
             (level >= 5).then_some(USER_HEADER),
         ];
         if names == [None, None] {
@@ -104,8 +107,12 @@ impl<'a> Attributed<'a> {
                 .splitn(2, |&byte| byte == b'\n')
                 .nth(1)
                 .filter(|lines| lines.ends_with(b"\r\n\r\n"));
-            buffer.extend_from_slice(&prefix);
-            buffer.extend_from_slice(lines.unwrap_or(b"\r\n"));
+            if is_request || is_schedule(entry) {
+                buffer.extend_from_slice(&prefix);
+                buffer.extend_from_slice(lines.unwrap_or(b"\r\n"));
+            } else {
+                buffer.extend_from_slice(block);
+            }
             let header_len = (buffer.len() - start) as u32;
             buffer.extend_from_slice(payload);
             entries.push(Entry {

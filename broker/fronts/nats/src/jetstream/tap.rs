@@ -5,15 +5,18 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
-use mainstem_core::{Forwarded, Run, Source, Tap};
+use mainstem_core::subject::is_subset;
+use mainstem_core::{Forwarded, Run, Source, Tap, TapId};
 use mainstem_streams::{Ack, Place, PullRequest, Streams};
 
 use super::ack::{self, AckSubject};
 use super::api::{Counts, Request};
 use super::asker::Asker;
+use super::error::ApiError;
 use super::headers::{self, Builder};
+use super::json::{self, info::Success};
 use super::puller::{self, Attributed};
-use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED};
+use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED, is_admin_route};
 use super::{API_LEVEL, JetStream, Tapped, pull, status};
 use crate::journey;
 
@@ -38,13 +41,11 @@ pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped 
             jetstream: Arc::clone(jetstream),
             account: Arc::clone(account),
             prefix_len: prefix.len(),
+            is_system: false,
             enabled: Arc::clone(&enabled),
             counts: Arc::clone(&counts),
         });
-        for served in SERVED {
-            let filter = format!("{prefix}{served}");
-            ids.extend(account.add_tap(filter.as_bytes(), Arc::clone(&tap) as Arc<dyn Tap>));
-        }
+        ids.extend(account.add_tap(format!("{prefix}>").as_bytes(), Arc::clone(&tap) as Arc<dyn Tap>));
         taps.push(tap);
     }
     let acks = Arc::new(AckTap {
@@ -62,18 +63,16 @@ pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped 
 }
 
 /// Adds the tap of the system account, which has no streams: what concerns the whole cluster is asked there.
-pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) {
+pub(crate) fn add_system(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Option<TapId> {
     let tap = Arc::new(ApiTap {
         jetstream: Arc::clone(jetstream),
         account: Arc::clone(account),
         prefix_len: PREFIX.len(),
+        is_system: true,
         enabled: Arc::new(AtomicBool::new(true)),
         counts: Arc::default(),
     });
-    for served in SYSTEM_SERVED {
-        let filter = format!("{PREFIX}{served}");
-        account.add_tap(filter.as_bytes(), Arc::clone(&tap) as Arc<dyn Tap>);
-    }
+    account.add_tap(format!("{PREFIX}>").as_bytes(), tap)
 }
 
 /// Takes what other nodes hand over because this one leads, or because it has streams at all.
@@ -132,19 +131,33 @@ struct ApiTap {
     jetstream: Arc<JetStream>,
     account: Arc<Account>,
     prefix_len: usize,
+    is_system: bool,
     enabled: Arc<AtomicBool>,
     counts: Arc<Counts>,
 }
 
 impl Tap for ApiTap {
+    fn responds(&self, run: &Run<'_>) -> bool {
+        !is_admin_route(run.subject)
+    }
+
     fn take(&self, source: Source, run: &Run<'_>) {
         let subject = run.subject.get(self.prefix_len..).unwrap_or_default();
         let Some((subject, op)) = std::str::from_utf8(subject)
             .ok()
             .and_then(|subject| Some((subject, Op::parse(subject)?)))
+            .filter(|(subject, op)| self.serves(subject.as_bytes(), op))
         else {
-            return;
+            return self.refuse_route(subject, run);
         };
+        let redirected = self
+            .jetstream
+            .redirect_to_mirror(&self.account.name, &op)
+            .filter(|_| self.is_enabled());
+        let (subject, op) = redirected
+            .as_deref()
+            .and_then(|subject| Some((subject, Op::parse(subject)?)))
+            .unwrap_or((subject, op));
         let place = match op.is_answered_by_subject() {
             true => self.place(&op),
             false => None,
@@ -171,7 +184,11 @@ impl Tap for ApiTap {
             }
             let (block, body) = run.bytes(entry.body).split_at(entry.header_len as usize);
             let user = match op {
-                Op::Next { .. } | Op::ConsumerCreate(_) => puller::user(source, block),
+                Op::Next { .. }
+                | Op::ConsumerCreate(_)
+                | Op::Transfer(_)
+                | Op::StreamCreate { .. }
+                | Op::StreamUpdate { .. } => puller::user(source, block),
                 _ => Box::default(),
             };
             let asked = Asked {
@@ -182,6 +199,7 @@ impl Tap for ApiTap {
                 },
                 reply: run.reply(entry),
                 too_new: wants_newer(block),
+                is_redirected: redirected.is_some(),
                 body,
             };
             match op {
@@ -203,10 +221,44 @@ struct Asked<'a> {
     reply: &'a [u8],
     /// It wants a newer API than this one.
     too_new: bool,
+    /// A mirror answers this direct get for its origin.
+    is_redirected: bool,
     body: &'a [u8],
 }
 
+fn is_among(routes: &[&str], subject: &[u8]) -> bool {
+    routes.iter().any(|route| is_subset(subject, route.as_bytes()))
+}
+
 impl ApiTap {
+    fn serves(&self, subject: &[u8], op: &Op<'_>) -> bool {
+        match self.is_system {
+            true => is_among(SYSTEM_SERVED, subject),
+            false => op.is_answered_by_subject() || is_among(SERVED, subject),
+        }
+    }
+
+    /// Answers in JSON, because clients report "no responders" as "JetStream is not enabled".
+    fn refuse_route(&self, subject: &[u8], run: &Run<'_>) {
+        if is_admin_route(run.subject) {
+            return;
+        }
+        let error = match self.is_system {
+            true if is_among(SERVED, subject) => ApiError::not_enabled_for_account(),
+            false if is_among(SYSTEM_SERVED, subject) => {
+                ApiError::new(403, 10003, "this request requires a system account user")
+            }
+            _ if subject.starts_with(b"ACCOUNT.") => {
+                ApiError::new(400, 10003, "this request is not supported")
+            }
+            _ => ApiError::bad_request(),
+        };
+        let json = json::answer::<Success>("system", &Err(error));
+        for entry in run.entries.iter().filter(|entry| !entry.reply.is_empty()) {
+            self.jetstream.send(&self.account, run.reply(entry), b"", &json);
+        }
+    }
+
     /// Which node answers. A replica that has caught up can give messages as well as the one that leads.
     fn place(&self, op: &Op<'_>) -> Option<Place> {
         let (streams, stream) = (self.streams()?, op.stream()?);
@@ -252,6 +304,7 @@ impl ApiTap {
             _ => None,
         };
         if let Some(stream) = direct
+            && !asked.is_redirected
             && !self.gives_directly(stream)
         {
             return self.nobody(asked);
@@ -259,6 +312,10 @@ impl ApiTap {
         let request = Request {
             account: Arc::clone(&self.account),
             source: asked.asker.source,
+            user: direct
+                .is_none()
+                .then(|| puller::user(asked.asker.source, b""))
+                .filter(|user| !user.is_empty()),
             owner: Some(asked.asker.user)
                 .filter(|user| !user.is_empty())
                 .map(Box::from),
@@ -303,10 +360,10 @@ impl ApiTap {
     }
 }
 
-const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
+pub(super) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// The headers want a level of the API that is above ours, or none that can be read.
-fn wants_newer(block: &[u8]) -> bool {
+pub(super) fn wants_newer(block: &[u8]) -> bool {
     let Some(wanted) = headers::value(block, REQUIRED_API_LEVEL) else {
         return false;
     };
@@ -342,7 +399,7 @@ impl Tap for AckTap {
             return;
         }
         if !run.subject.starts_with(ack::PREFIX.as_bytes()) {
-            return self.flow_control(&streams, run.subject);
+            return self.flow_control(&streams, run);
         }
         // Where nobody leads now, or somebody else since a moment ago, it waits for whoever does.
         let subject = AckSubject::parse(run.subject);
@@ -417,9 +474,14 @@ impl AckTap {
             .is_ok()
     }
 
-    fn flow_control(&self, streams: &Streams, subject: &[u8]) {
-        if let Some((stream, consumer, id)) = flow_control_parts(subject) {
-            streams.flow_control(&self.account.name, stream, consumer, id);
+    fn flow_control(&self, streams: &Streams, run: &Run<'_>) {
+        let Some((stream, consumer, id)) = flow_control_parts(run.subject) else {
+            return;
+        };
+        for entry in run.entries {
+            let block = &run.body(entry)[..entry.header_len as usize];
+            let stored_seq = headers::value(block, "Nats-Last-Stream").map_or(0, headers::number);
+            streams.flow_control(&self.account.name, stream, consumer, id, stored_seq);
         }
     }
 }

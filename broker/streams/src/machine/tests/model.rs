@@ -412,8 +412,10 @@ impl Model {
                 Some(stream.advance(progress))
             }
             Command::UpdateConsumer { .. }
+            | Command::ResetConsumer { .. }
             | Command::Moving { .. }
             | Command::Mark { .. }
+            | Command::Republished { .. }
             | Command::Compact { .. } => None,
         }
     }

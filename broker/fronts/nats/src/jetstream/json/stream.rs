@@ -2,12 +2,11 @@
 
 use mainstem_streams::config::{self, Compression, Discard, Metadata, PersistMode, Retention, Storage};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::is_default;
+use super::time::Time;
 
-/// A stream's configuration, as clients send it and as they get it back. What stands only in requests that are refused
-/// is read as it is and never written.
+/// A stream's configuration, as clients send it and as they get it back.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct StreamConfig {
@@ -36,18 +35,18 @@ pub(crate) struct StreamConfig {
     duplicate_window: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     placement: Option<Placement>,
-    #[serde(skip_serializing)]
-    mirror: Option<Value>,
-    #[serde(skip_serializing)]
-    sources: Vec<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<Source>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sources: Vec<Source>,
     #[serde(with = "CompressionName")]
     compression: Compression,
     #[serde(skip_serializing_if = "is_default")]
     first_seq: u64,
-    #[serde(skip_serializing)]
-    subject_transform: Option<Value>,
-    #[serde(skip_serializing)]
-    republish: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject_transform: Option<Transform>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    republish: Option<Republish>,
     allow_direct: bool,
     pub(crate) mirror_direct: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -58,23 +57,75 @@ pub(crate) struct StreamConfig {
     allow_rollup_hdrs: bool,
     consumer_limits: ConsumerLimits,
     allow_msg_ttl: bool,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     subject_delete_marker_ttl: i64,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     allow_msg_counter: bool,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     allow_atomic: bool,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     allow_msg_schedules: bool,
     #[serde(with = "PersistModeName", skip_serializing_if = "is_default")]
     persist_mode: PersistMode,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     allow_batched: bool,
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     pub(crate) metadata: Metadata,
     /// Of the request, not of the stream: refuse what would be set right otherwise.
     #[serde(skip_serializing)]
     pub(crate) pedantic: bool,
+}
+
+/// A mirror or a source.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct Source {
+    name: Box<str>,
+    #[serde(skip_serializing_if = "is_default")]
+    opt_start_seq: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    opt_start_time: Option<Time>,
+    #[serde(skip_serializing_if = "is_default")]
+    filter_subject: Box<str>,
+    #[serde(skip_serializing_if = "is_default")]
+    subject_transforms: Vec<Transform>,
+    #[serde(skip_serializing_if = "is_default")]
+    external: Option<External>,
+    #[serde(skip_serializing_if = "is_default")]
+    consumer: Option<SourceConsumer>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Transform {
+    src: Box<str>,
+    dest: Box<str>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct External {
+    api: Box<str>,
+    deliver: Box<str>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+struct SourceConsumer {
+    #[serde(skip_serializing_if = "is_default")]
+    name: Box<str>,
+    #[serde(skip_serializing_if = "is_default")]
+    deliver_subject: Box<str>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+struct Republish {
+    #[serde(skip_serializing_if = "is_default")]
+    src: Box<str>,
+    dest: Box<str>,
+    #[serde(skip_serializing_if = "is_default")]
+    headers_only: bool,
 }
 
 /// Which nodes may hold a stream.
@@ -154,26 +205,6 @@ impl StreamConfig {
             .as_ref()
             .is_some_and(|placement| *placement != Placement::default())
     }
-
-    /// The first feature that the configuration asks for and that is not built. `allow_msg_ttl` is not among them: nats.py
-    /// asks for it with every bucket. It is answered with false, and a message with a TTL is refused.
-    pub(crate) fn unbuilt(&self) -> Option<&'static str> {
-        let asked = [
-            (self.mirror.is_some(), "mirrors"),
-            (!self.sources.is_empty(), "sources"),
-            (self.subject_transform.is_some(), "subject transforms"),
-            (self.republish.is_some(), "republishing"),
-            (self.subject_delete_marker_ttl != 0, "subject delete markers"),
-            (self.allow_msg_counter, "message counters"),
-            (self.allow_atomic, "atomic batch publishing"),
-            (self.allow_msg_schedules, "message schedules"),
-            (self.allow_batched, "batch publishing"),
-        ];
-        asked
-            .iter()
-            .find(|(asked, _)| *asked)
-            .map(|(_, feature)| *feature)
-    }
 }
 
 impl From<StreamConfig> for config::StreamConfig {
@@ -217,6 +248,20 @@ impl From<StreamConfig> for config::StreamConfig {
             persist_mode: json.persist_mode,
             compression: json.compression,
             metadata: json.metadata,
+            allow_msg_ttl: json.allow_msg_ttl,
+            allow_msg_counter: json.allow_msg_counter,
+            allow_atomic: json.allow_atomic,
+            allow_msg_schedules: json.allow_msg_schedules,
+            allow_batched: json.allow_batched,
+            sources: json.sources.into_iter().map(Into::into).collect(),
+            subject_transform: json.subject_transform.map(Into::into),
+            mirror: json.mirror.map(|mirror| Box::new(mirror.into())),
+            republish: json.republish.map(|republish| config::Republish {
+                transform: config::SubjectTransform::new(republish.src, republish.dest),
+                headers_only: republish.headers_only,
+            }),
+            subject_delete_marker_ttl_ns: json.subject_delete_marker_ttl,
+            owner: Box::default(),
         }
     }
 }
@@ -259,7 +304,82 @@ impl From<config::StreamConfig> for StreamConfig {
             persist_mode: config.persist_mode,
             compression: config.compression,
             metadata: config.metadata,
-            ..Self::default()
+            allow_msg_ttl: config.allow_msg_ttl,
+            allow_msg_counter: config.allow_msg_counter,
+            allow_atomic: config.allow_atomic,
+            allow_msg_schedules: config.allow_msg_schedules,
+            allow_batched: config.allow_batched,
+            sources: config.sources.into_iter().map(Into::into).collect(),
+            subject_transform: config.subject_transform.map(Into::into),
+            mirror: config.mirror.map(|mirror| (*mirror).into()),
+            republish: config.republish.map(|republish| Republish {
+                src: republish.transform.src().into(),
+                dest: republish.transform.dest().into(),
+                headers_only: republish.headers_only,
+            }),
+            subject_delete_marker_ttl: config.subject_delete_marker_ttl_ns,
+            pedantic: false,
+        }
+    }
+}
+
+impl From<Transform> for config::SubjectTransform {
+    fn from(json: Transform) -> Self {
+        Self::new(json.src, json.dest)
+    }
+}
+
+impl From<config::SubjectTransform> for Transform {
+    fn from(transform: config::SubjectTransform) -> Self {
+        Self {
+            src: transform.src().into(),
+            dest: transform.dest().into(),
+        }
+    }
+}
+
+impl From<config::ExternalStream> for External {
+    fn from(config::ExternalStream { api, deliver }: config::ExternalStream) -> Self {
+        Self { api, deliver }
+    }
+}
+
+impl From<Source> for config::StreamSource {
+    fn from(json: Source) -> Self {
+        Self {
+            name: json.name,
+            opt_start_seq: json.opt_start_seq,
+            opt_start_time_ns: json
+                .opt_start_time
+                .map(|time| i64::try_from(time.0).unwrap_or(i64::MAX)),
+            filter_subject: json.filter_subject,
+            subject_transforms: json.subject_transforms.into_iter().map(Into::into).collect(),
+            external: json
+                .external
+                .map(|External { api, deliver }| config::ExternalStream { api, deliver }),
+            consumer: json.consumer.map(|consumer| config::SourceConsumer {
+                name: consumer.name,
+                deliver_subject: consumer.deliver_subject,
+            }),
+        }
+    }
+}
+
+impl From<config::StreamSource> for Source {
+    fn from(source: config::StreamSource) -> Self {
+        Self {
+            name: source.name,
+            opt_start_seq: source.opt_start_seq,
+            opt_start_time: source
+                .opt_start_time_ns
+                .map(|nanos| Time(u64::try_from(nanos).unwrap_or(0))),
+            filter_subject: source.filter_subject,
+            subject_transforms: source.subject_transforms.into_iter().map(Into::into).collect(),
+            external: source.external.map(Into::into),
+            consumer: source.consumer.map(|consumer| SourceConsumer {
+                name: consumer.name,
+                deliver_subject: consumer.deliver_subject,
+            }),
         }
     }
 }

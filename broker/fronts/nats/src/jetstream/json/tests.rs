@@ -41,19 +41,6 @@ fn bad_json() {
 }
 
 #[test]
-fn what_is_not_built_is_named() {
-    let unbuilt = |body: &str| read::<StreamConfig>(body.as_bytes(), true).unwrap().unbuilt();
-    assert_eq!(unbuilt(r#"{"mirror":{"name":"M"}}"#), Some("mirrors"));
-    assert_eq!(unbuilt(r#"{"sources":[{"name":"M"}]}"#), Some("sources"));
-    assert_eq!(unbuilt(r#"{"compression":"s2"}"#), None);
-    assert_eq!(unbuilt(r#"{"placement":{"cluster":"","tags":[]}}"#), None);
-    assert_eq!(unbuilt(r#"{"sources":[],"allow_msg_ttl":false}"#), None);
-    let consumer = r#"{"config":{"priority_policy":"overflow","priority_groups":["A"]}}"#;
-    let consumer: ConsumerCreate = read(consumer.as_bytes(), true).unwrap();
-    assert_eq!(consumer.config.unbuilt(), Some("priority groups"));
-}
-
-#[test]
 fn answers_say_what_they_are() {
     let text = |result| String::from_utf8(answer::<Success>("stream_delete", &result)).unwrap();
     assert_eq!(

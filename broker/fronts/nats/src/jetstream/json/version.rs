@@ -1,7 +1,9 @@
 //! What nats-server notes in the metadata of streams and consumers: the API level that one needs, which is stored, and
 //! its own version and level, which are only shown.
 
-use mainstem_streams::config::{Metadata, PersistMode, StreamConfig};
+use mainstem_streams::config::{
+    AckPolicy, ConsumerConfig, Metadata, PersistMode, PriorityPolicy, StreamConfig,
+};
 
 use crate::front::NATS_VERSION;
 
@@ -14,16 +16,29 @@ const LEVEL: &str = "_nats.level";
 
 /// Notes the level that a stream needs. What only answers show is taken out.
 pub(crate) fn mark_stream(config: &mut StreamConfig) {
-    let required = match config.persist_mode {
-        PersistMode::Default => "0",
-        PersistMode::Async => "2",
+    let is_async = config.persist_mode == PersistMode::Async;
+    let required = if config.allow_batched {
+        "4"
+    } else if config.allow_msg_counter || config.allow_atomic || config.allow_msg_schedules || is_async {
+        "2"
+    } else if config.allow_msg_ttl || config.subject_delete_marker_ttl_ns > 0 {
+        "1"
+    } else {
+        "0"
     };
     mark(&mut config.metadata, required);
 }
 
-/// Notes the level that a consumer needs: what is built needs none.
-pub(crate) fn mark_consumer(metadata: &mut Metadata) {
-    mark(metadata, "0");
+/// Notes the level that a consumer needs.
+pub(crate) fn mark_consumer(config: &mut ConsumerConfig) {
+    let required = if config.ack_policy == AckPolicy::FlowControl {
+        "4"
+    } else if config.pause_until_ns > 0 || config.priority_policy != PriorityPolicy::None {
+        "1"
+    } else {
+        "0"
+    };
+    mark(&mut config.metadata, required);
 }
 
 fn mark(metadata: &mut Metadata, required: &str) {

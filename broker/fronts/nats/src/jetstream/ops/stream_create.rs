@@ -7,10 +7,10 @@ use serde::Serialize;
 use super::Context;
 use crate::jetstream::error::ApiError;
 use crate::jetstream::guard::is_managed;
-use crate::jetstream::json::info::{Shown, StreamInfo};
+use crate::jetstream::json::info::StreamInfo;
 use crate::jetstream::json::stream::StreamConfig;
 use crate::jetstream::json::{is_default, version};
-use crate::jetstream::now_ns;
+use crate::jetstream::sources;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Created {
@@ -37,13 +37,13 @@ pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Create
         ));
     }
     let pedantic = json.pedantic;
-    let config = checked(json)?;
+    let config = checked(json)?.with_owner(context.request.owner.as_deref());
     let info = context
         .streams
         .create_stream(context.account, config, pedantic)
         .await?;
     Ok(Created {
-        info: Some(StreamInfo::new(info, Shown::Versions, now_ns())),
+        info: Some(context.jetstream.describe_changed(context.account, info).await),
         did_create: true,
     })
 }
@@ -52,29 +52,25 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let json: StreamConfig = context.read()?;
     check_name(stream, &json)?;
     let pedantic = json.pedantic;
-    let mut config = checked(json)?;
+    let mut config = checked(json)?.with_owner(context.request.owner.as_deref());
     context.streams.keep_wanted_replicas(context.account, &mut config);
     let info = context
         .streams
         .update_stream(context.account, config, pedantic)
         .await?;
-    let mut info = StreamInfo::new(info, Shown::Versions, now_ns());
+    let mut info = context.jetstream.describe_changed(context.account, info).await;
     info.domain = context.domain();
     Ok(Some(info))
 }
 
-fn check_name(stream: &str, json: &StreamConfig) -> Result<(), ApiError> {
+pub(crate) fn check_name(stream: &str, json: &StreamConfig) -> Result<(), ApiError> {
     match *json.name == *stream {
         true => Ok(()),
         false => Err(ApiError::stream_mismatch()),
     }
 }
 
-/// What is not built is refused, never left out.
-fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
-    if let Some(feature) = json.unbuilt() {
-        return Err(ApiError::invalid_stream(format!("{feature} are not supported")));
-    }
+pub(crate) fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
     if json.prefers_a_leader() {
         return Err(ApiError::invalid_stream(
             "preferred server not permitted in placement",
@@ -89,6 +85,12 @@ fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
         return Err(ApiError::invalid_stream(format!(
             "subject {subject:?} is reserved"
         )));
+    }
+    sources::check(&config)?;
+    if config.needs_owner() && is_managed(&config.name) {
+        return Err(ApiError::invalid_stream(
+            "queues and internal streams cannot mirror, source, transform or republish",
+        ));
     }
     version::mark_stream(&mut config);
     Ok(config)

@@ -1,0 +1,282 @@
+//! Publishes the outboxes of the streams that this node leads, and enforces their owners' permissions on republishing and transforms.
+//!
+//! An outbox is trimmed after its destinations have the messages, so a new leader may resend some. Durable destinations drop those.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+use mainstem_core::auth::{Access, Principal, Reach};
+use mainstem_core::subject::is_valid_literal;
+use mainstem_routing::{ForwardError, Forwarded, Forwarder, Router};
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::config::{StreamConfig, is_republish_target};
+use mainstem_streams::{Error, Outgoing, StoredMessage, StreamRef, Streams};
+use tokio::sync::{Notify, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use super::json::time::Time;
+use super::{guard, headers};
+
+const TRIM_INTERVAL: Duration = Duration::from_millis(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A message that one stream has republished this often is in a cycle through other streams.
+const MAX_ROUNDS: usize = 8;
+const STREAM_HEADER: &str = "Nats-Stream";
+
+type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
+
+/// There is one for each start of the stream service.
+pub struct Republisher {
+    router: Arc<Router>,
+    access: Arc<Access>,
+    /// The streams with `republish` or `subject_transform`.
+    configs: Mutex<Configs>,
+    changed: Notify,
+}
+
+impl Republisher {
+    pub fn new(router: &Arc<Router>, access: &Arc<Access>) -> Arc<Self> {
+        Arc::new(Self {
+            router: Arc::clone(router),
+            access: Arc::clone(access),
+            configs: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        let mut configs = self.configs();
+        if let Some(config) =
+            config.filter(|config| config.republish.is_some() || config.subject_transform.is_some())
+        {
+            self.authorize_transform(stream, config);
+            configs.insert(stream.id(), (stream.clone(), Arc::clone(config)));
+        } else if configs.remove(&stream.id()).is_none() {
+            return;
+        }
+        self.changed.notify_one();
+    }
+
+    /// Releases the streams, which refer to their outlet and thereby to this.
+    pub fn close(&self) {
+        self.configs().clear();
+        self.changed.notify_one();
+    }
+
+    /// Runs until it is dropped.
+    pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
+        let (mut leads, mut reloads) = (streams.lead_changes(), self.access.reloads());
+        let (mut tasks, mut running) = (JoinSet::new(), HashMap::<StreamId, AbortHandle>::default());
+        loop {
+            let mut obsolete = std::mem::take(&mut running);
+            for stream in self
+                .refresh()
+                .into_iter()
+                .filter(|stream| streams.lead_of(stream).is_some())
+            {
+                let id = stream.id();
+                let pump = || Pump {
+                    republisher: Arc::clone(&self),
+                    streams: Arc::clone(&streams),
+                    stream,
+                    sent: watch::Sender::new(0),
+                };
+                running.insert(
+                    id,
+                    obsolete.remove(&id).unwrap_or_else(|| tasks.spawn(pump().run())),
+                );
+            }
+            obsolete.values().for_each(AbortHandle::abort);
+            while tasks.try_join_next().is_some() {}
+            tokio::select! {
+                () = self.changed.notified() => {}
+                Ok(()) = leads.changed() => {}
+                Ok(()) = reloads.changed() => {}
+            }
+        }
+    }
+
+    /// Authorizes all transforms again, and returns the streams that republish.
+    fn refresh(&self) -> Vec<StreamRef> {
+        let mut republishing = Vec::new();
+        for (stream, config) in self.configs().values() {
+            self.authorize_transform(stream, config);
+            republishing.extend(config.republish.is_some().then(|| stream.clone()));
+        }
+        republishing
+    }
+
+    fn authorize_transform(&self, stream: &StreamRef, config: &StreamConfig) {
+        let is_denied = config
+            .subject_transform
+            .as_ref()
+            .zip(self.owner(stream, config))
+            .is_some_and(|(transform, owner)| !guard::may_transform(&owner, config, transform));
+        if !stream.suspend_transform(is_denied) && is_denied {
+            tracing::warn!(
+                ?stream,
+                owner = config.owner(),
+                "subject transform is suspended: its owner lacks permission"
+            );
+        }
+    }
+
+    /// As with push consumers, a removed owner stops nothing, so that users and keys can be rotated.
+    fn owner(&self, stream: &StreamRef, config: &StreamConfig) -> Option<Principal> {
+        self.access.owner(
+            config.owner()?,
+            self.router.routes(stream.account()).account(),
+            None,
+        )
+    }
+
+    fn configs(&self) -> MutexGuard<'_, Configs> {
+        self.configs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Empties one stream's outbox.
+struct Pump {
+    republisher: Arc<Republisher>,
+    streams: Arc<Streams>,
+    stream: StreamRef,
+    /// All destinations have the messages up to this sequence.
+    sent: watch::Sender<u64>,
+}
+
+impl Pump {
+    async fn run(self) {
+        tokio::join!(self.keep_forwarding(), self.keep_trimming());
+    }
+
+    async fn keep_forwarding(&self) {
+        let (mut backoff, mut logged) = (MIN_BACKOFF, None);
+        loop {
+            let Err(error) = self.forward(&mut backoff).await;
+            if backoff == MAX_BACKOFF && is_log_due(&mut logged) {
+                tracing::warn!(stream = ?self.stream, %error, "republishing is stalled; retrying");
+            }
+            sleep(backoff).await;
+            backoff = MAX_BACKOFF.min(2 * backoff);
+        }
+    }
+
+    async fn forward(&self, backoff: &mut Duration) -> Result<Infallible, ForwardError> {
+        let (streams, stream) = (&self.streams, &self.stream);
+        let level = streams.level_4().await?.ok_or(Error::NotAvailable)?;
+        streams.catch_up(stream.account(), stream.name()).await?;
+        let routes = self.republisher.router.routes(stream.account());
+        // Each message is authorized below, so that a denied one stops no other.
+        let publisher = Principal::service("republish", Arc::clone(routes.account()), None);
+        let (mut forwarder, mut logged) = (
+            Forwarder::new(routes, stream.id(), level).skipping_refusals(),
+            None,
+        );
+        loop {
+            let after = *self.sent.borrow();
+            let (mut messages, through) = streams.read_outbox(stream, after).await?;
+            let config = streams
+                .config(stream.account(), stream.name())
+                .ok_or(Error::StreamNotFound)?;
+            let owner = self.republisher.owner(stream, &config);
+            messages.retain(|outgoing| {
+                let reason = refusal(stream.name(), owner.as_ref(), outgoing);
+                if let Some(reason) = reason.filter(|_| is_log_due(&mut logged)) {
+                    tracing::warn!(
+                        ?stream,
+                        seq = outgoing.message.seq,
+                        "message is not republished: {reason}"
+                    );
+                }
+                reason.is_none()
+            });
+            let messages = messages
+                .into_iter()
+                .map(|outgoing| annotate(stream.name(), outgoing))
+                .collect();
+            forwarder.send(&publisher, messages).await?;
+            forwarder.complete().await?;
+            self.sent.send_replace(through);
+            *backoff = MIN_BACKOFF;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn keep_trimming(&self) {
+        let (mut sent, mut trimmed) = (self.sent.subscribe(), 0);
+        while sent.wait_for(|seq| *seq > trimmed).await.is_ok() {
+            let seq = *sent.borrow();
+            match self.streams.trim_outbox(&self.stream, seq).await {
+                Ok(()) => trimmed = seq,
+                Err(_) => sleep(MAX_BACKOFF).await,
+            }
+            sleep(TRIM_INTERVAL).await;
+        }
+    }
+}
+
+fn is_log_due(logged: &mut Option<Instant>) -> bool {
+    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+    if is_due {
+        *logged = Some(Instant::now());
+    }
+    is_due
+}
+
+fn refusal(stream: &str, owner: Option<&Principal>, outgoing: &Outgoing) -> Option<&'static str> {
+    let Outgoing {
+        message, destination, ..
+    } = outgoing;
+    if !is_valid_literal(destination) || !is_republish_target(destination) {
+        return Some("its destination is reserved");
+    }
+    if owner.is_some_and(|owner| {
+        !owner.may_publish(destination) || owner.denies_any(&message.subject, Reach::All)
+    }) {
+        return Some("the stream's owner lacks permission");
+    }
+    let rounds = headers::lines(&message.headers)
+        .filter(|line| *line == (STREAM_HEADER.as_bytes(), stream.as_bytes()));
+    (rounds.count() >= MAX_ROUNDS).then_some("it is in a cycle")
+}
+
+/// Adds nats-server's headers.
+fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
+    let StoredMessage {
+        seq,
+        timestamp_ns,
+        subject,
+        headers: block,
+        mut payload,
+        last_seq,
+        ..
+    } = outgoing.message;
+    let mut block = headers::Builder::from(&block)
+        .line(STREAM_HEADER, stream)
+        .line("Nats-Subject", subject)
+        .number("Nats-Sequence", seq)
+        .line("Nats-Time-Stamp", Time(timestamp_ns).text())
+        .number("Nats-Last-Sequence", last_seq);
+    if outgoing.headers_only {
+        block = block.number("Nats-Msg-Size", payload.len() as u64);
+        payload = Bytes::new();
+    }
+    Forwarded {
+        seq: SourceSeq {
+            seq,
+            stored_ns: timestamp_ns,
+        },
+        origin: outgoing.origin,
+        subject: outgoing.destination,
+        headers: block.finish().into(),
+        payload,
+    }
+}

@@ -1,0 +1,83 @@
+//! Subject transforms and republishing, with all protocols and with permissions.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
+use mainstem_tests::server::PATIENCE;
+use serde_json::json;
+
+use crate::brokers::{ADMIN, Brokers};
+use crate::jetstream::{config, is_violation};
+
+#[test]
+fn every_protocol_is_transformed_and_republished_to_every_protocol() -> Result<()> {
+    let brokers = Brokers::start(1, &config(None))?;
+    let endpoint = brokers.endpoint(0, ADMIN);
+    let stream = json!({
+        "subjects": ["in.x"],
+        "subject_transform": {"src": "in.*", "dest": "stored.$1"},
+        "republish": {"src": "stored.*", "dest": "out.$1"},
+    });
+    Nats::connect(&endpoint)?.create_stream("s", stream)?;
+    for protocol in Protocol::ALL {
+        endpoint
+            .connect(protocol)?
+            .create_durable(protocol.name(), "out.>")?;
+    }
+    for protocol in Protocol::LIVE {
+        endpoint
+            .connect(protocol)?
+            .store("in.x", &Message::new(protocol.name()))?;
+    }
+    endpoint
+        .connect(Protocol::Kafka)?
+        .send("s", &Message::new("kafka"))?;
+    for protocol in Protocol::ALL {
+        let mut reader = endpoint.resume(protocol, protocol.name(), "out.>")?;
+        for writer in Protocol::ALL {
+            assert_eq!(reader.receive()?.body, writer.name(), "read by {protocol}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
+    let denied = json!({"publish": {"deny": ["out.s.closed"]}, "subscribe": {"deny": ["s.secret"]}});
+    let brokers = Brokers::start(1, &config(None))?;
+    let connect = |user: &str| Nats::connect(&brokers.endpoint(0, user));
+    let stream =
+        json!({"subject_transform": {"src": "s.secret", "dest": "renamed"}, "republish": {"dest": "out.>"}});
+    connect("app")?.create_stream("s", stream)?;
+    let (mut admin, mut reader) = (connect(ADMIN)?, connect(ADMIN)?);
+    reader.subscribe("out.>")?;
+    admin.store("s.secret", &Message::new("before"))?;
+    assert_eq!(reader.receive()?.subject, "out.renamed");
+
+    brokers.reload(&config(Some(denied)))?;
+    brokers.server(0).await_log("subject transform is suspended")?;
+    for subject in ["s.secret", "s.closed", "s.open"] {
+        admin.store(subject, &Message::new("after"))?;
+    }
+    assert_eq!(reader.receive()?.subject, "out.s.open");
+    for setting in ["republish", "subject_transform"] {
+        for (src, dest) in [("s.secret", "mine"), ("s.open", "out.s.closed")] {
+            let update = json!({"name": "s", "subjects": ["s.>"], setting: {"src": src, "dest": dest}});
+            ensure!(
+                is_violation(connect("app")?.call("STREAM.UPDATE.s", &update)),
+                "{update}"
+            );
+        }
+        let create = json!({"name": "t", setting: {"src": "t", "dest": "out.s.closed"}});
+        ensure!(
+            is_violation(connect("app")?.call("STREAM.CREATE.t", &create)),
+            "{create}"
+        );
+    }
+
+    brokers.reload(&config(None))?;
+    retry(PATIENCE, || {
+        admin.store("s.secret", &Message::new("restored"))?;
+        ensure!(reader.receive()?.subject == "out.renamed", "still suspended");
+        Ok(())
+    })
+}
