@@ -148,7 +148,8 @@ PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{c
 
 # Queues and topics are younger than the first format, and each step to a new format needs a build before it.
 has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
-NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level::) \
+NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level:: --skip batches::) \
+    $(if $(shell git grep -l 'LEVEL: u32 = [123]' '$(FROM)' -- broker/streams),,--skip batches::) \
     $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::) \
     $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::)
 
@@ -272,6 +273,11 @@ bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, 
 bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three nats-server v2.14.5, with ARGS
 	bin/mainstem bench compare --cluster 3 --server-a "bin/nats-server -js -sd {dir}" --name-a mainstem \
 	    --server-b "$(NATS_SERVER) -js -sd {dir}" --name-b nats-server $(ARGS)
+
+.PHONY: bench-jetstream-features
+bench-jetstream-features: build $(NATS_SERVER) ## measure atomic batches, mirrors and TTLs against nats-server v2.14.5, with ARGS
+	@.ci/need python3
+	python3 -B benches/jetstream_features bin/nats-server $(NATS_SERVER) $(ARGS)
 
 .PHONY: bench-cross
 bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue against MQTT to MQTT, with ARGS

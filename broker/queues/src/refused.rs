@@ -68,6 +68,7 @@ impl Queues {
                 duplicate: false,
             };
             tell(&mut std::iter::once(Published {
+                total: "",
                 ticket: &ticket,
                 stream: stream.name(),
                 result: outcome.map(|()| stored),

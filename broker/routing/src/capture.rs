@@ -6,18 +6,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use mainstem_core::{Collector, Entry, Run, Source, Tap};
 use mainstem_record::headers::without_status;
 use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Publish};
+use mainstem_streams::command::{Conditions, Publish, Rollup};
+use mainstem_streams::timed::Prepared;
 use mainstem_streams::{Error, Publishing, StreamRef};
 
 use crate::dispatch::{collector, with_batch};
 use crate::outcomes::{Staged, Waiter};
 use crate::pressure::Client;
-use crate::{Message, Routes};
+use crate::{Ingest, Message, Routes};
 
 /// Interprets the `Nats-*` headers of a NATS message for the stream that captures it.
 pub trait Admission: Send + Sync + 'static {
     /// `None` if the message is refused, which its publisher has then been told.
     fn admit<'a>(&self, stream: &StreamRef, reply: &[u8], headers: &'a [u8]) -> Option<Conditions<'a>>;
+
+    /// The user of a connection of this worker; empty for any other.
+    fn user(&self, source: Source) -> Box<str>;
+
+    /// Takes a message that belongs to a batch, and returns false for any other.
+    fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool;
 }
 
 fn message<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
@@ -30,21 +37,51 @@ fn message<'a>(run: &Run<'a>, entry: &Entry) -> Message<'a> {
     }
 }
 
+#[inline]
+pub(crate) fn publish_of<'a>(
+    message: &Message<'a>,
+    mut conditions: Conditions<'a>,
+    prepared: Option<&'a Prepared>,
+) -> Publish<'a> {
+    let Message {
+        subject,
+        headers,
+        payload,
+        ..
+    } = *message;
+    let mut native = Native {
+        subject,
+        headers,
+        payload,
+        ..Native::default()
+    };
+    if let Some(prepared) = prepared {
+        native.headers = &prepared.headers;
+        native.properties = &prepared.properties;
+        if prepared.is_schedule {
+            conditions.rollup = Rollup::Subject;
+        }
+    }
+    Publish {
+        conditions,
+        record: Record::Native(native),
+    }
+}
+
 fn has_replies(run: &Run<'_>) -> bool {
     run.entries.iter().any(|entry| !entry.reply.is_empty())
 }
 
 /// Stores what a stream captures. A message with a reply subject is a JetStream publish.
 pub(crate) struct StreamTap {
-    routes: Arc<Routes>,
-    stream: StreamRef,
+    to: Ingest,
     /// The last run was staged, so the account's backpressure applies.
     is_staging: AtomicBool,
 }
 
 /// How the JetStream publishes of a run are acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Path {
+pub(crate) enum Path {
     /// By their stream alone.
     Plain,
     /// After their other destinations.
@@ -56,13 +93,18 @@ enum Path {
 impl StreamTap {
     pub(crate) fn new(routes: &Arc<Routes>, stream: &StreamRef) -> Self {
         Self {
-            routes: Arc::clone(routes),
-            stream: stream.clone(),
+            to: Ingest {
+                user: None,
+                routes: Arc::clone(routes),
+                stream: stream.clone(),
+            },
             is_staging: AtomicBool::new(false),
         }
     }
+}
 
-    fn path(&self, subject: &[u8]) -> Path {
+impl Ingest {
+    pub(crate) fn path(&self, subject: &[u8]) -> Path {
         let is_current = self.routes.is_current();
         let table = self.routes.table.load();
         match is_current {
@@ -83,59 +125,51 @@ impl StreamTap {
         path: Path,
         source: Source,
     ) -> Result<(), Error> {
-        let Message {
-            subject,
-            headers,
-            payload,
-            ..
-        } = *message;
-        let Some(conditions) = self.routes.shared.admission.admit(&self.stream, reply, headers) else {
+        let Some(conditions) = self
+            .routes
+            .shared
+            .admission
+            .admit(&self.stream, reply, message.headers)
+        else {
             return Ok(());
         };
         let publishing = publishing.as_mut().map_err(|error| error.clone())?;
-        let record = Record::Native(Native {
-            subject,
-            headers,
-            payload,
-            ..Native::default()
-        });
-        let publish = Publish { conditions, record };
+        let prepared = self.prepare(message)?;
+        let publish = publish_of(message, conditions, prepared.as_ref());
         if path == Path::Plain || reply.is_empty() {
             publishing.push(&publish, if self.stream.is_silent() { b"" } else { reply });
             return Ok(());
         }
+        let staged = Staged {
+            reply: reply.to_vec(),
+            ..self.staged(message, &conditions, path, Client::of(source))?
+        };
+        publishing.push(&publish, &self.routes.shared.stage(staged));
+        Ok(())
+    }
+
+    /// Keeps a message for its other destinations. The caller sets the reply subject.
+    pub(crate) fn staged(
+        &self,
+        message: &Message<'_>,
+        conditions: &Conditions<'_>,
+        path: Path,
+        client: Option<Client>,
+    ) -> Result<Staged, Error> {
         let message = Message {
             at_least_once: true,
             exclude: &[self.stream.id()],
             ..*message
         };
-        let staged = Staged {
-            buffered: self
-                .routes
-                .buffer(&message, Client::of(source), path == Path::Early)?,
+        Ok(Staged {
+            buffered: self.routes.buffer(&message, client, path == Path::Early)?,
             stream: self.stream.clone(),
-            reply: reply.to_vec(),
+            reply: Vec::new(),
             may_repeat: !conditions.msg_id.is_empty(),
-        };
-        publishing.push(&publish, &self.routes.shared.stage(staged));
-        Ok(())
-    }
-}
-
-impl Tap for StreamTap {
-    fn sends_replies(&self) -> bool {
-        true
+        })
     }
 
-    fn take(&self, source: Source, run: &Run<'_>) {
-        let path = if has_replies(run) {
-            self.path(run.subject)
-        } else {
-            Path::Plain
-        };
-        if self.is_staging.load(Ordering::Relaxed) != (path != Path::Plain) {
-            self.is_staging.store(path != Path::Plain, Ordering::Relaxed);
-        }
+    fn append(&self, source: Source, run: &Run<'_>, path: Path) {
         let count = run.entries.len();
         with_batch(|batch| {
             let mut publishing = batch.to(
@@ -159,13 +193,67 @@ impl Tap for StreamTap {
             }
         });
     }
+}
+
+impl Tap for StreamTap {
+    fn sends_replies(&self) -> bool {
+        true
+    }
+
+    fn take(&self, source: Source, run: &Run<'_>) {
+        let allows_batches = self.to.stream.allows_atomic() || self.to.stream.allows_batched();
+        let is_timed = self.to.stream.is_timed()
+            && (allows_batches || run.entries.iter().any(|entry| entry.header_len > 0));
+        let needs_user = is_timed && source.conn != 0;
+        let attributed = needs_user.then(|| Ingest {
+            user: Some(self.to.routes.shared.admission.user(source)),
+            ..self.to.clone()
+        });
+        let to = attributed.as_ref().unwrap_or(&self.to);
+        let path = if has_replies(run) {
+            to.path(run.subject)
+        } else {
+            Path::Plain
+        };
+
+        let is_staging = path != Path::Plain || allows_batches;
+        if self.is_staging.load(Ordering::Relaxed) != is_staging {
+            self.is_staging.store(is_staging, Ordering::Relaxed);
+        }
+        if !allows_batches {
+            return to.append(source, run, path);
+        }
+        for entry in run.entries {
+            let message = message(run, entry);
+            let stripped = without_status(message.headers);
+            let message = Message {
+                headers: stripped.as_deref().unwrap_or(message.headers),
+                ..message
+            };
+            if !to
+                .routes
+                .shared
+                .admission
+                .take_batched(to, &message, run.reply(entry))
+            {
+                to.append(
+                    source,
+                    &Run {
+                        entries: std::slice::from_ref(entry),
+                        ..*run
+                    },
+                    path,
+                );
+            }
+        }
+    }
 
     fn collector(&self) -> Option<&Arc<dyn Collector>> {
         Some(collector())
     }
 
     fn name(&self) -> Option<&str> {
-        Some(self.stream.name())
+        Some(self.to.stream.name())
     }
 
     fn stores(&self) -> bool {
@@ -173,7 +261,7 @@ impl Tap for StreamTap {
     }
 
     fn is_full(&self) -> bool {
-        self.stream.is_full() || (self.is_staging.load(Ordering::Relaxed) && self.routes.is_congested())
+        self.to.stream.is_full() || (self.is_staging.load(Ordering::Relaxed) && self.to.routes.is_congested())
     }
 }
 
@@ -186,6 +274,7 @@ impl Tap for RouteTap {
         for entry in run.entries {
             let message = message(run, entry);
             let headers = match run.reply(entry) {
+                [] if self.0.is_batched(run.subject, message.headers) => continue,
                 [] => message.headers.into(),
                 // A JetStream publish goes to its stream first.
                 _ if is_captured => continue,

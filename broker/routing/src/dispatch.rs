@@ -226,6 +226,7 @@ impl Routes {
             ticket,
             stream,
             result: Err(error),
+            total: "",
         };
         self.shared
             .published(&self.account.name, &mut std::iter::once(outcome));

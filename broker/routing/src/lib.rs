@@ -1,6 +1,6 @@
 //! Durable routing: which streams store a subject, and when its publisher may be acknowledged.
 //!
-//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, and the [`Forwarder`]. It must not
+//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, the [`Forwarder`] and [`sources`]. It must not
 //! know a protocol's frames, nor what a queue, a session or a topic is: those register a [`Destination`].
 
 mod backlog;
@@ -9,6 +9,7 @@ mod destination;
 mod dispatch;
 mod failures;
 mod forward;
+mod ingest;
 mod lease;
 mod message;
 mod outcomes;
@@ -16,6 +17,7 @@ mod pressure;
 mod publish;
 mod router;
 mod routes;
+pub mod sources;
 mod table;
 mod undeliverable;
 
@@ -25,6 +27,7 @@ pub use capture::Admission;
 pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
 pub use failures::{is_permanent, is_transient};
 pub use forward::{ForwardError, Forwarded, Forwarder};
+pub use ingest::{Held, Ingest, OnRefusal, Receipt};
 pub use message::Message;
 pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};
 pub use router::Router;

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::backlog::Buffered;
 use crate::failures::{Reason, is_permanent};
+use crate::ingest::{Collecting, Receipt};
 use crate::lock;
 use crate::router::Shared;
 
@@ -32,6 +33,7 @@ pub(crate) enum Waiter<'a> {
         reply: Vec<u8>,
         stream: StreamRef,
         stored: Stored,
+        total: Box<str>,
     },
 }
 
@@ -50,10 +52,12 @@ impl Waiter<'_> {
                 reply,
                 stream,
                 stored,
+                total,
             } => Waiter::PubAck {
                 reply,
                 stream,
                 stored,
+                total,
             },
         }
     }
@@ -69,6 +73,8 @@ enum Ticket<'a> {
     Single(FrontId, &'a [u8]),
     Joined(u64),
     Staged(u64),
+    /// One of the messages of an [`Ingest::store`](crate::Ingest::store). It takes the place of a reply subject.
+    Member(u64, u32),
     /// Wraps the ticket of a copy that becomes a dead letter if its queue is full.
     Overflowing(u64, &'a [u8]),
 }
@@ -77,6 +83,7 @@ impl<'a> Ticket<'a> {
     fn encode(self) -> Vec<u8> {
         match self {
             Self::Overflowing(id, ticket) => [&[ESCAPE, 4][..], &id.to_le_bytes(), ticket].concat(),
+            Self::Member(id, at) => [&[ESCAPE, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat(),
             Self::Unawaited => vec![ESCAPE, 0],
             Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
             Self::Joined(id) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
@@ -94,9 +101,17 @@ impl<'a> Ticket<'a> {
                 let (id, ticket) = rest.split_first_chunk()?;
                 Self::Overflowing(u64::from_le_bytes(*id), ticket)
             }
+            [5, rest @ ..] => {
+                let (id, at) = rest.split_first_chunk()?;
+                Self::Member(u64::from_le_bytes(*id), u32::from_le_bytes(at.try_into().ok()?))
+            }
             _ => Self::Unawaited,
         })
     }
+}
+
+pub(crate) fn member_ticket(id: u64, at: u32) -> Vec<u8> {
+    Ticket::Member(id, at).encode()
 }
 
 /// Every ticket comes back exactly once, so the proposers' queues bound these maps.
@@ -105,6 +120,7 @@ pub(crate) struct InFlight {
     last_id: u64,
     joined: HashMap<u64, Join>,
     staged: HashMap<u64, Staged>,
+    collecting: HashMap<u64, Collecting>,
     overflowing: HashMap<u64, (StreamRef, DeadLetter)>,
 }
 
@@ -124,6 +140,23 @@ pub(crate) struct Staged {
 }
 
 impl InFlight {
+    pub(crate) fn collect(&mut self, collecting: Collecting) -> u64 {
+        self.last_id += 1;
+        self.collecting.insert(self.last_id, collecting);
+        self.last_id
+    }
+
+    /// Returns the receipts after the last one.
+    fn receive(&mut self, id: u64, at: u32, receipt: Receipt) -> Option<Collecting> {
+        let collecting = self.collecting.get_mut(&id)?;
+        *collecting.receipts.get_mut(at as usize)? = receipt;
+        collecting.remaining -= 1;
+        if collecting.remaining > 0 {
+            return None;
+        }
+        self.collecting.remove(&id)
+    }
+
     fn join(&mut self, waiter: Waiter<'static>, copies: usize) -> u64 {
         self.last_id += 1;
         let outcome = Ok(Stored {
@@ -145,7 +178,11 @@ impl InFlight {
     fn settle(&mut self, id: u64, outcome: Outcome) -> Option<Join> {
         let join = self.joined.get_mut(&id)?;
         let outcome = match (&join.waiter, outcome) {
-            (Waiter::Task(_), Err(error)) if Reason::of(&error) == Reason::TooLarge => Ok(NEW),
+            (Waiter::Task(_), Err(error))
+                if Reason::of(&error) == Reason::TooLarge || matches!(error, Error::Counter(_)) =>
+            {
+                Ok(NEW)
+            }
             (_, outcome) => outcome,
         };
         if let Ok(before) = join.outcome {
@@ -197,7 +234,12 @@ impl Shared {
     }
 
     pub(crate) fn complete(&self, account: &str, waiter: Waiter<'_>, outcome: Outcome) {
-        self.send(account, answer(waiter, outcome).as_slice());
+        self.send(
+            account,
+            answer(waiter, outcome)
+                .and_then(|answer| self.unless_member(answer))
+                .as_slice(),
+        );
     }
 
     pub(crate) fn published(&self, account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
@@ -228,6 +270,7 @@ impl Shared {
             ticket,
             stream,
             result,
+            total,
         } = published;
         match Ticket::decode(ticket)? {
             Ticket::Unawaited => answer(Waiter::None, self.review(account, stream, result)),
@@ -238,7 +281,7 @@ impl Shared {
             Ticket::Joined(id) => {
                 let outcome = self.review(account, stream, result);
                 let join = lock(&self.in_flight).settle(id, outcome)?;
-                answer(join.waiter, join.outcome)
+                self.unless_member(answer(join.waiter, join.outcome)?)
             }
             Ticket::Overflowing(id, ticket) => {
                 let (queue, letter) = lock(&self.in_flight).overflowing.remove(&id)?;
@@ -251,13 +294,34 @@ impl Shared {
                         ticket,
                         stream,
                         result,
+                        total,
                     },
                 )
             }
             Ticket::Staged(id) => {
                 let staged = lock(&self.in_flight).staged.remove(&id)?;
-                staged.resume(result)
+                self.unless_member(staged.resume(result, total.into())?)
             }
+            Ticket::Member(id, at) => {
+                self.receive(id, at, result);
+                None
+            }
+        }
+    }
+
+    /// Collects the PubAck of a batch's member, and gives any other answer back.
+    fn unless_member<'a>(&self, answer: Answer<'a>) -> Option<Answer<'a>> {
+        let (Some(_), Some(Ticket::Member(id, at))) = (&answer.stream, Ticket::decode(&answer.ticket)) else {
+            return Some(answer);
+        };
+        self.receive(id, at, answer.outcome);
+        None
+    }
+
+    fn receive(&self, id: u64, at: u32, receipt: Receipt) {
+        let complete = lock(&self.in_flight).receive(id, at, receipt);
+        if let Some(Collecting { receipts, done, .. }) = complete {
+            done(receipts);
         }
     }
 
@@ -283,6 +347,7 @@ impl Shared {
                 ticket: &answer.ticket,
                 stream: answer.stream.as_ref().map_or("", |stream| stream.name()),
                 result: answer.outcome.clone(),
+                total: &answer.total,
             });
             outlet.published(answers[0].front, account, &mut published);
         }
@@ -291,7 +356,7 @@ impl Shared {
 
 impl Staged {
     /// Sends the message on if its stream has it. That includes a duplicate: the first attempt may have ended between the two steps.
-    fn resume(self, outcome: Outcome) -> Option<Answer<'static>> {
+    fn resume(self, outcome: Outcome, total: Box<str>) -> Option<Answer<'static>> {
         let Self {
             mut buffered,
             stream,
@@ -317,11 +382,12 @@ impl Staged {
                         reply,
                         stream,
                         stored,
+                        total,
                     },
                 );
                 None
             }
-            outcome => pub_ack(reply, stream, outcome),
+            outcome => pub_ack(reply, stream, outcome, total),
         }
     }
 }
@@ -332,6 +398,7 @@ struct Answer<'a> {
     ticket: Cow<'a, [u8]>,
     stream: Option<StreamRef>,
     outcome: Outcome,
+    total: Box<str>,
 }
 
 /// Wakes a task, or returns what a frontend is to be told.
@@ -343,6 +410,7 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
             ticket,
             stream: None,
             outcome,
+            total: Box::default(),
         }),
         Waiter::Task(task) | Waiter::Client(task) => {
             // The task may have been cancelled.
@@ -353,6 +421,7 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
             reply,
             stream,
             stored,
+            total,
         } => {
             // A plain refusal would promise that nothing was stored.
             let partial = |error| match Reason::of(&error) {
@@ -365,18 +434,20 @@ fn answer(waiter: Waiter<'_>, outcome: Outcome) -> Option<Answer<'_>> {
                     .into(),
                 ),
             };
-            pub_ack(reply, stream, outcome.map(|_| stored).map_err(partial))
+            pub_ack(reply, stream, outcome.map(|_| stored).map_err(partial), total)
         }
     }
 }
 
-fn pub_ack(reply: Vec<u8>, stream: StreamRef, outcome: Outcome) -> Option<Answer<'static>> {
-    let is_answered = !stream.is_silent() && outcome != Err(Error::OutcomeUnknown);
+fn pub_ack(reply: Vec<u8>, stream: StreamRef, outcome: Outcome, total: Box<str>) -> Option<Answer<'static>> {
+    let is_answered =
+        reply.starts_with(&[ESCAPE]) || (!stream.is_silent() && outcome != Err(Error::OutcomeUnknown));
     is_answered.then(|| Answer {
         front: FrontId::NATS,
         ticket: reply.into(),
         stream: Some(stream),
         outcome,
+        total,
     })
 }
 

@@ -195,6 +195,11 @@ pub struct StreamLimits {
     pub max_request_batch: Option<u32>,
     /// Longest `duplicate_window` of a stream.
     pub max_duplicate_window_ms: Option<u64>,
+    /// For this and the other limits on batches, `None` means the default.
+    pub max_batch_inflight_per_stream: Option<u32>,
+    pub max_batch_inflight_total: Option<u32>,
+    pub max_batch_size: Option<u32>,
+    pub max_batch_timeout_ms: Option<u64>,
 }
 
 /// What one account may store; `None`: no limit.

@@ -12,7 +12,7 @@ use crate::config::{ConsumerConfig, StreamConfig};
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::letters::{Cause, DeadLetters, QueuePolicy};
-use crate::types::Said;
+use crate::types::{ClusterInfo, PinnedClient, Said};
 
 /// Who publishes, and is told what became of it. Nothing of it is stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -49,6 +49,11 @@ pub trait Outlet: Send + Sync + 'static {
 
     /// Somebody subscribes to the subject.
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool;
+
+    /// Whether the user who published a schedule may still use the target and the source in its headers.
+    fn may_fire(&self, _account: &str, _owner: &str, _headers: &[u8]) -> bool {
+        true
+    }
 
     /// Why permissions keep a push consumer from delivering now. It is paused meanwhile.
     fn push_denial(&self, _to: &Target, _consumer: &ConsumerRef, _config: &ConsumerConfig) -> Option<String> {
@@ -92,6 +97,9 @@ pub trait Outlet: Send + Sync + 'static {
 
     /// Something happened that operators may want to know.
     fn advisory(&self, account: &str, advisory: Advisory);
+
+    /// Like an advisory, but for the operators of the whole cluster too.
+    fn cluster_event(&self, _event: ClusterEvent<'_>) {}
 
     /// When messages of this stream are dead, if it is a queue.
     fn queue_policy(&self, stream: &StreamConfig) -> QueuePolicy {
@@ -232,6 +240,7 @@ pub struct Delivery<'a> {
     pub ack: bool,
     /// During which it is delivered.
     pub lead: Lead,
+    pub pinned: Option<&'a PinnedClient>,
 }
 
 /// A word about a pull request or a push consumer.
@@ -245,8 +254,12 @@ pub enum Status {
     },
     /// 100: answer to go on. `id` comes back in [`Streams::flow_control`](crate::Streams::flow_control).
     FlowControl { id: u64 },
-    /// 400
-    BadRequest,
+    /// 400, with the reason.
+    BadRequest(&'static str),
+    /// 423: another client is pinned.
+    PinMismatch,
+    /// 423: the request's pin has ended; what it still wanted.
+    PinLost { messages: u64, bytes: u64 },
     /// 404: nothing there now, and the request does not wait.
     NoMessages,
     /// 408: those who wait already want more than there is, and the request does not wait.
@@ -290,6 +303,8 @@ pub struct Published<'a> {
     /// The stream's name.
     pub stream: &'a str,
     pub result: Result<Stored, Error>,
+    /// The new total if the message incremented a counter, or empty.
+    pub total: &'a str,
 }
 
 /// Where a publish went.
@@ -303,6 +318,11 @@ pub struct Stored {
 /// Something that operators may want to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Advisory {
+    Consumer {
+        stream: Arc<str>,
+        consumer: Arc<str>,
+        event: ConsumerEvent,
+    },
     StreamCreated {
         stream: Arc<str>,
     },
@@ -354,4 +374,38 @@ pub enum Advisory {
         consumer_seq: u64,
         deliveries: u64,
     },
+}
+
+/// A change in who gets a consumer's messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConsumerEvent {
+    Pause { is_paused: bool, until_ns: u64 },
+    Pinned { group: String, id: Arc<str> },
+    Unpinned { group: String, reason: &'static str },
+}
+
+impl ConsumerEvent {
+    pub(crate) fn announce(self, outlet: &dyn Outlet, consumer: &ConsumerRef) {
+        let stream = consumer.stream();
+        let advisory = Advisory::Consumer {
+            stream: Arc::clone(stream.name()),
+            consumer: Arc::clone(consumer.name()),
+            event: self,
+        };
+        outlet.advisory(stream.account(), advisory);
+    }
+}
+
+/// A change in availability.
+#[derive(Clone, Copy, Debug)]
+pub enum ClusterEvent<'a> {
+    /// A replicated stream or consumer has a new leader. If `group` names none, it has lost its quorum.
+    Leadership {
+        stream: &'a StreamRef,
+        consumer: Option<&'a str>,
+        group: &'a ClusterInfo,
+    },
+    /// This node leads the metadata group now.
+    MetadataLeader,
+    DiskFull,
 }

@@ -95,6 +95,61 @@ fn a_jetstream_publish_goes_on_once_and_only_if_its_stream_has_it() -> Result<()
 }
 
 #[test]
+fn an_atomic_batch_goes_on_only_after_its_commit() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    let mut nats = Nats::connect(&node)?;
+    nats.create_stream("orders", json!({"allow_atomic": true}))?;
+    create_destinations(&node)?;
+    node.connect(Protocol::Mqtt)?.create_durable("online", FILTER)?;
+    let mut online = node.resume(Protocol::Mqtt, "online", FILTER)?;
+    let member = |id: &str, seq: &str| {
+        Message::new(format!("{id} {seq}"))
+            .with_header("Nats-Batch-Id", id)
+            .with_header("Nats-Batch-Sequence", seq)
+    };
+    for id in ["open", "other", "orders"] {
+        nats.publish(SUBJECT, &member(id, "1"))?;
+    }
+    for id in ["other", "orders"] {
+        let commit = member(id, "2")
+            .with_header("Nats-Batch-Commit", "1")
+            .with_header("Nats-Expected-Stream", id);
+        assert_eq!(nats.store(SUBJECT, &commit).is_ok(), id == "orders");
+    }
+    let expected = ["orders 1", "orders 2"];
+    expect_everywhere(&node, &expected)?;
+    assert_eq!(drain(&mut *online)?, expected);
+    Ok(())
+}
+
+#[test]
+fn every_protocol_increments_a_counter() -> Result<()> {
+    let (_brokers, node) = start(1)?;
+    let mut nats = Nats::connect(&node)?;
+    nats.create_stream("orders", json!({"allow_msg_counter": true}))?;
+    create_destinations(&node)?;
+    let increment = Message::default().with_header("Nats-Incr", "2");
+    for writer in Protocol::LIVE {
+        node.connect(writer)?.store(SUBJECT, &increment)?;
+    }
+    let ack = nats.request(SUBJECT, &increment)?;
+    assert!(ack.contains(r#""val":"10""#), "{ack}");
+    assert!(
+        Stomp::connect(&node)?
+            .store(SUBJECT, &Message::new("end"))
+            .is_err()
+    );
+    for reader in READERS {
+        assert_eq!(
+            drain(&mut *node.resume(reader, reader.name(), FILTER)?)?,
+            [""; 5],
+            "{reader}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn a_resent_qos_2_publish_reaches_each_destination_once() -> Result<()> {
     let (mut brokers, node) = start(1)?;
     create_destinations(&node)?;

@@ -12,6 +12,7 @@ use crate::bucket::{self, Bucket};
 use crate::cas::Step;
 use crate::nemesis::Nemesis;
 use crate::nodes::Nodes;
+use crate::sources;
 use crate::work::{self, Job, Work};
 use crate::world::{Findings, World, Wrong, login, within};
 
@@ -41,6 +42,12 @@ pub async fn look(
     let told = work.last();
     let (last, jobs) = read(nemesis, work::STREAM, told, Job::parse, findings).await?;
     check_replicas(&jobs, |job| job.sequence, findings);
+    for copy in sources::COPIES.into_iter().filter(|_| findings.count() == 0) {
+        sources::await_copy(&nemesis.nodes, copy, last).await;
+        let (_, copies) = read(nemesis, copy, None, Job::parse, findings).await?;
+        check_replicas(&copies, |job| job.sequence, findings);
+        sources::check(copy, &jobs[0], &copies[0], findings);
+    }
     if let Err(error) = work.drain(nemesis.nodes.address(0), last).await {
         findings.add(Wrong::Stuck, format!("the consumer: {error:#}"));
     }
@@ -48,7 +55,7 @@ pub async fn look(
 }
 
 /// Where a stream ends, of which clients were told up to `told`, and what each node has of it.
-async fn read<T>(
+pub async fn read<T>(
     nemesis: &Nemesis,
     stream: &str,
     told: Option<u64>,
@@ -100,7 +107,7 @@ async fn last_of(nodes: &Nodes, stream: &str, told: u64) -> Result<u64> {
 }
 
 /// All nodes have the same messages, without a gap.
-fn check_replicas<T: PartialEq + Debug>(
+pub fn check_replicas<T: PartialEq + Debug>(
     replicas: &[Vec<T>],
     sequence: impl Fn(&T) -> u64,
     findings: &Findings,

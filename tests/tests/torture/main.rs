@@ -7,6 +7,7 @@
 mod acks;
 mod append;
 mod appended;
+mod batches;
 mod bite;
 mod bridges;
 mod bucket;
@@ -29,6 +30,7 @@ mod report;
 mod run;
 mod sessions;
 mod signs;
+mod sources;
 mod timeline;
 mod transactions;
 mod work;

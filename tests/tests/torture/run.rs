@@ -11,6 +11,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 
 use crate::append::{Kind, Producer};
+use crate::batches::Batches;
 use crate::bucket::Bucket;
 use crate::crossings::Crossings;
 use crate::look::look;
@@ -95,6 +96,7 @@ async fn torture(
     let crossings = is_honest
         .then(|| Crossings::begin(&nemesis.nodes, world))
         .transpose()?;
+    let batches = is_honest.then(|| Batches::begin(&nemesis.nodes, world));
     let mut clients = Clients::start(nemesis, world, random);
     clients.join(sessions.clients(random));
     clients.join(queues.clients(random));
@@ -114,6 +116,9 @@ async fn torture(
     let transactions = transactions.map_or(Ok(0), |client| client.check(&world.findings))?;
     let looked = look(nemesis, &producers, &clients.bucket, &clients.work, world).await;
     looked.context("what is left can not be read")?;
+    if let Some(batches) = batches {
+        batches.check(nemesis, &world.findings).await?;
+    }
     sessions.check().await;
     queues.check().await;
     let (crossings, lanes) = crossings.map(Crossings::finish).transpose()?.unwrap_or_default();
@@ -156,6 +161,8 @@ pub async fn prepare(nodes: &Nodes) -> Result<()> {
             api.stream(BULK, bulk::config(replicas, 4)).await?;
             Producer::create(&mut api, replicas).await?;
             Bucket::create(&mut api, replicas).await?;
+            Batches::create(&mut api, replicas).await?;
+            crate::sources::create(&mut api, replicas).await?;
             Work::create(&mut api, replicas).await
         };
         match within(START, made).await {

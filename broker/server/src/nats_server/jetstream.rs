@@ -209,14 +209,27 @@ fn limit(limits: &mut StreamLimits, key: &str, node: &Node, report: &mut Report)
         let count = whole(node).ok().and_then(positive);
         count.map(|count| u32::try_from(count).unwrap_or(u32::MAX))
     };
+    let time_ms = || {
+        let time_ns = text(node).ok().and_then(|text| duration::parse(text).ok());
+        time_ns
+            .and_then(positive)
+            .map(|time_ns| (time_ns / 1_000_000).max(1))
+    };
     match key {
         "max_ack_pending" => limits.max_ack_pending = count(),
         "max_request_batch" => limits.max_request_batch = count(),
-        "duplicate_window" => {
-            let window_ns = text(node).ok().and_then(|text| duration::parse(text).ok());
-            let window_ns = window_ns.and_then(positive);
-            limits.max_duplicate_window_ms = window_ns.map(|window_ns| (window_ns / 1_000_000).max(1));
+        "duplicate_window" => limits.max_duplicate_window_ms = time_ms(),
+        "batch" => {
+            if let Value::Map(batch) = &node.value {
+                for (key, node) in batch.iter() {
+                    limit(limits, &format!("batch.{}", key.to_lowercase()), node, report);
+                }
+            }
         }
+        "batch.max_inflight_per_stream" => limits.max_batch_inflight_per_stream = count(),
+        "batch.max_inflight_total" => limits.max_batch_inflight_total = count(),
+        "batch.max_msgs" => limits.max_batch_size = count(),
+        "batch.timeout" => limits.max_batch_timeout_ms = time_ms(),
         _ => report.not_built(node, "this stream limit"),
     }
 }

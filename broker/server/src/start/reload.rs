@@ -225,7 +225,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         fixed.keep("streams.domain", &old_api.domain, &mut new_api.domain);
         fixed.keep("streams.strict", &old_api.strict, &mut new_api.strict);
         fixed.keep(
-            "streams.max_ack_pending, streams.max_request_batch or streams.max_duplicate_window",
+            "streams.max_ack_pending, streams.max_request_batch, streams.max_batch_* or streams.max_duplicate_window",
             &old_api.limits,
             &mut new_api.limits,
         );

@@ -22,6 +22,10 @@ pub(crate) struct Context {
     pub(crate) changed: Changed,
     /// About what changes of streams and subjects cost at a checkpoint.
     pub(crate) changed_bytes: usize,
+    /// The group has had a counter stream since it was opened.
+    pub(super) has_counters: bool,
+    /// The last entry with a stale counter total.
+    pub(super) stale_entry: Option<u64>,
     log: Arc<dyn LogStore>,
     /// The entry that was read last.
     entry: Option<(u64, Bytes)>,
@@ -57,6 +61,8 @@ impl Context {
             held: Held::default(),
             changed: Changed::new(),
             changed_bytes: 0,
+            has_counters: false,
+            stale_entry: None,
             log,
             entry: None,
         }

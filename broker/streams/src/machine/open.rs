@@ -45,6 +45,7 @@ impl View {
             })?;
         for stream in streams.values_mut() {
             stream.count_held(&mut cx);
+            cx.has_counters |= stream.config.allow_msg_counter;
         }
         Ok(Self {
             streams,

@@ -74,6 +74,10 @@ mod tests {
         prop_oneof![
             any::<u64>().prop_map(|seq| Outcome::Stored { seq }),
             any::<u64>().prop_map(|seq| Outcome::Duplicate { seq }),
+            any::<u64>().prop_map(|seq| Outcome::Counted {
+                seq,
+                total: "-1".into()
+            }),
             any::<u64>().prop_map(|removed| Outcome::Done { removed }),
             any::<u64>().prop_map(|removed| Outcome::Partly { removed }),
             any::<u64>().prop_map(|last| Outcome::Refused(Error::WrongLastSequence { last })),

@@ -169,6 +169,14 @@ impl Taken {
             let Some(stream) = command::published_to(command) else {
                 continue;
             };
+            // One verdict for a whole group, which its members then repeat.
+            if let Some((_, group)) = command::Group::of(command) {
+                let bytes = self
+                    .ends
+                    .get(place + group.count as usize)
+                    .map_or(0, |last| last - end);
+                last = Some((stream, why(stream, bytes as usize)));
+            }
             let known = last.take().filter(|(of, _)| *of == stream);
             let (_, error) = last.insert(known.unwrap_or_else(|| (stream, why(stream, command.len()))));
             if let Some(error) = error {

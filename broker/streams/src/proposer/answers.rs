@@ -83,6 +83,10 @@ impl Told {
             .map(|(number, (stream, ticket))| Published {
                 ticket,
                 stream,
+                total: match self.outcomes.as_ref().map(|outcomes| outcomes.get(number)) {
+                    Ok(Some(Outcome::Counted { total, .. })) => total,
+                    _ => "",
+                },
                 result: match &self.outcomes {
                     Ok(outcomes) => outcomes.get(number).map_or(Err(Error::OutcomeUnknown), stored),
                     Err(error) => Err(error.clone()),
@@ -94,7 +98,7 @@ impl Told {
 
 fn stored(outcome: &Outcome) -> Result<Stored, Error> {
     match outcome {
-        Outcome::Stored { seq } => Ok(Stored {
+        Outcome::Stored { seq } | Outcome::Counted { seq, .. } => Ok(Stored {
             seq: *seq,
             duplicate: false,
         }),

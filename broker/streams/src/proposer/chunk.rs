@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Pipeline;
 use super::tickets::Publishers;
 use crate::command::share::{is_share, nth, select};
-use crate::command::{Outcome, StreamId};
+use crate::command::{Group, Outcome, StreamId};
 use crate::error::Error;
 
 /// What a caller is told: the outcome of each of its commands, or why there is none.
@@ -154,10 +154,17 @@ impl Chunk {
         CHUNK_BYTES + self.commands.len() + self.ends.len() * COMMAND_BYTES
     }
 
-    /// How many commands from `from` on fit into `room` bytes; at least one, and all that share a message with the last.
+    /// How many commands from `from` on fit into `room` bytes; at least one, and all that share a message or a group with the last.
     pub(crate) fn fitting(&self, from: usize, room: usize) -> usize {
         let start = self.start(from);
         let fitting = self.ends[from..].partition_point(|&end| end as usize - start <= room);
+        let group_end = |at: usize| Some(at + 1 + Group::of(self.command(from + at)?)?.1.count as usize);
+        if from + fitting < self.len()
+            && let Some(end) = (0..fitting.max(1)).rev().find_map(group_end)
+            && end > fitting
+        {
+            return end;
+        }
         let behind = (from + fitting.max(1)..).map_while(|at| self.command(at));
         fitting.max(1) + behind.take_while(|command| is_share(command)).count()
     }

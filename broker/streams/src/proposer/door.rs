@@ -1,6 +1,6 @@
 //! Where commands come in.
 
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use crossbeam::queue::SegQueue;
@@ -34,6 +34,8 @@ pub(crate) struct Door {
     left: SegQueue<StreamId>,
     /// Nobody proposes what comes in here any more.
     has_ended: AtomicBool,
+    /// Backups that are taking their snapshots.
+    pauses: AtomicU32,
 }
 
 impl Door {
@@ -44,6 +46,7 @@ impl Door {
             streams: Arc::downgrade(streams),
             left: SegQueue::new(),
             has_ended: AtomicBool::new(false),
+            pauses: AtomicU32::new(0),
         })
     }
 
@@ -172,6 +175,20 @@ impl Door {
     /// Who proposes looks again at what it keeps aside.
     pub(crate) fn wake(&self) {
         self.queue.wake();
+    }
+
+    /// Commands wait in the queue until [`resume`](Door::resume).
+    pub(crate) fn pause(&self) {
+        self.pauses.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.pauses.fetch_sub(1, Ordering::SeqCst);
+        self.wake();
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pauses.load(Ordering::SeqCst) > 0
     }
 
     /// Takes a chunk that went in by another door. [`refuse_late`](Door::refuse_late) comes after it.

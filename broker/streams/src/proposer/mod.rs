@@ -10,6 +10,7 @@ mod answers;
 mod aside;
 mod batch;
 mod chunk;
+mod counting;
 mod delay;
 mod door;
 mod flying;
@@ -24,6 +25,7 @@ mod way;
 
 pub use batch::{PublishBatch, Publishing, Sharing};
 pub(crate) use chunk::Answer;
+pub(crate) use counting::Counters;
 pub(crate) use door::Door;
 pub use pipeline::Pipeline;
 pub(crate) use way::{Leader, Way, refusal};

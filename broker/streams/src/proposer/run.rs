@@ -6,8 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, Stream};
 use mainstem_record::EntryBuilder;
+use tokio::sync::oneshot;
 
 use super::ENTRY_BYTES;
 use super::answers::Answers;
@@ -75,6 +77,10 @@ pub(crate) struct Proposer {
     /// Ends when somebody leads the group, or after [`HOLD_NS`].
     held: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     last_timestamp_ns: u64,
+    /// The number of the last flight with counter increments.
+    counting_flight: u64,
+    /// Dropped to let that flight start, once those before it have landed.
+    counting_gate: Option<oneshot::Sender<()>>,
 }
 
 impl Proposer {
@@ -98,6 +104,8 @@ impl Proposer {
             landed_flights: 0,
             held: None,
             last_timestamp_ns: 0,
+            counting_flight: 0,
+            counting_gate: None,
         }
     }
 
@@ -155,8 +163,14 @@ impl Proposer {
     }
 
     fn may_start(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.door.is_paused() {
+            return false;
+        }
         if self.flights.is_empty() {
             return self.delay.poll(cx, &self.queue).is_ready();
+        }
+        if self.landed_flights < self.counting_flight {
+            return false;
         }
         let next = Next {
             waiting_bytes: self.queue.waiting_bytes(),
@@ -263,10 +277,29 @@ impl Proposer {
         if !gathered.waiters.is_empty() {
             let (flight, sent) = match gathered.bytes {
                 0 => way::nothing(),
-                _ => self.way.propose(entry.finish()),
+                _ => self.propose_entry(entry.finish(), term),
             };
             self.fly(gathered, flight, sent);
         }
+    }
+
+    fn propose_entry(&mut self, entry: Bytes, term: u64) -> (way::Flight, Sent) {
+        let counters = self.way.counters.load_full();
+        let Some(counters) =
+            counters.filter(|counters| !crate::counter::streams_in(&counters.machine, &entry).is_empty())
+        else {
+            return self.way.propose(entry);
+        };
+        let (gate, opened) = oneshot::channel();
+        self.counting_gate = (!self.flights.is_empty()).then_some(gate);
+        self.counting_flight = self.begun_flights + 1;
+        self.last_timestamp_ns += super::counting::timestamps(&entry);
+        let proposal = counters.propose(Arc::clone(&self.way), term, entry.clone());
+        let flight = async move {
+            let _ = opened.await;
+            proposal.await
+        };
+        (Box::pin(flight), Sent::Entry(entry))
     }
 
     /// Hands what waits over to the node that leads the group. What clients published is not mixed with the rest.
@@ -372,6 +405,9 @@ impl Proposer {
 
     fn land(&mut self, flight: Landed) {
         self.landed_flights += 1;
+        if self.flights.len() == 1 {
+            self.counting_gate = None;
+        }
         let took_ns = self.clock.steady_ns().saturating_sub(flight.began_ns);
         let is_mark = flight.waiters.iter().all(|waiters| waiters.len() == 0);
         let (chunks, waiting) = (flight.waiters.len(), self.queue.len());

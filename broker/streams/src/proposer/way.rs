@@ -82,6 +82,8 @@ pub(crate) struct Way {
     number: u32,
     /// This node has a replica, now: it comes and goes while commands wait.
     replica: ArcSwapOption<Group>,
+    /// Set together with the replica.
+    pub(crate) counters: ArcSwapOption<super::Counters>,
     /// There are other nodes.
     peers: Option<Arc<Peers>>,
 }
@@ -91,6 +93,7 @@ impl Way {
         Arc::new(Self {
             number,
             replica: ArcSwapOption::new(replica),
+            counters: ArcSwapOption::empty(),
             peers,
         })
     }

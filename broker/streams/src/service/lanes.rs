@@ -92,6 +92,7 @@ impl Lanes {
         lane.heights.close();
         join(&self.engines, Some(lane.number())).await;
         lane.way.set_replica(None);
+        lane.way.counters.store(None);
         self.here.rcu(|lanes| with(lanes, lane.number(), None));
     }
 

@@ -332,8 +332,13 @@ pub(crate) fn pick(
             .is_some_and(|shelf| shelf.routes.is_captured(run.subject));
     // Its session gets it from the stream.
     let is_fed = |entry: &Entry| {
+        let block = &run.body(entry)[..entry.header_len as usize];
         (hides_reply && !entry.reply.is_empty())
-            || mainstem_message::is_stored(&run.body(entry)[..entry.header_len as usize])
+            || mainstem_message::is_stored(block)
+            || client
+                .shelf
+                .as_ref()
+                .is_some_and(|shelf| shelf.routes.is_batched(run.subject, block))
     };
     let is_any_fed = options.qos != QoS::AtMostOnce && run.entries.iter().any(is_fed);
     let mut aliases = client.own_aliases.borrow_mut();

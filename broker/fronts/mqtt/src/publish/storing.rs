@@ -98,7 +98,7 @@ pub(crate) fn sender<'a>(
     Sender::new(&connection.local.worker, conn, shelf.map(|shelf| &shelf.routes))
 }
 
-pub(super) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
+pub(crate) fn ticket(connection: &Connection, conn: &Rc<Conn>, kind: Kind, number: u64) -> Ticket {
     Ticket {
         worker: connection.local.worker.index() as u16,
         conn: conn.id(),
@@ -128,7 +128,9 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
             if (is_inside(connection) || connection.facts.embedded.is_some()) && is_permanent(error) =>
         {
             match error {
-                Error::SchemaViolation | Error::StreamSealed => ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR,
+                Error::SchemaViolation | Error::StreamSealed | Error::Counter(_) => {
+                    ReasonCode::IMPLEMENTATION_SPECIFIC_ERROR
+                }
                 _ => ReasonCode::PACKET_TOO_LARGE,
             }
         }

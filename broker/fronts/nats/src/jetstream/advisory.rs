@@ -1,13 +1,21 @@
 //! Advisories: JSON on `$JS.EVENT.ADVISORY`, for operators and dead-letter queues.
 
-use mainstem_streams::Advisory;
+mod audit;
+mod cluster;
+
+use std::sync::Arc;
+
+use mainstem_core::Injection;
+use mainstem_core::account::Account;
+use mainstem_streams::{Advisory, ConsumerEvent};
 use rand::Rng;
 use serde::Serialize;
+use serde_json::json;
 
 use super::json::time::Time;
-use super::now_ns;
+use super::{JetStream, now_ns};
 
-const PREFIX: &str = "$JS.EVENT.ADVISORY";
+pub(super) const PREFIX: &str = "$JS.EVENT.ADVISORY";
 const ACK_METRIC: &str = "$JS.EVENT.METRIC.CONSUMER.ACK";
 
 #[derive(Serialize)]
@@ -58,9 +66,31 @@ struct AckMetric<'a> {
     deliveries: u64,
 }
 
+impl JetStream {
+    /// Builds the body only if a subscriber or a stream would get it.
+    pub(super) fn publish_advisory(
+        &self,
+        account: &Arc<Account>,
+        subject: &str,
+        body: impl FnOnce() -> Vec<u8>,
+    ) {
+        let subject = subject.as_bytes();
+        if account.has_receivers(subject) {
+            let mut injection = Injection::new(account).captured();
+            injection.push(subject, subject, b"", b"", &body());
+            self.front.node.inject(injection);
+        }
+    }
+}
+
 /// Subject and body of an advisory.
-pub(crate) fn message(advisory: &Advisory, domain: Option<&str>) -> (String, Vec<u8>) {
+pub(crate) fn message(account: &str, advisory: &Advisory, domain: Option<&str>) -> (String, Vec<u8>) {
     match advisory {
+        Advisory::Consumer {
+            stream,
+            consumer,
+            event,
+        } => consumer_event(account, stream, consumer, event, domain),
         Advisory::StreamCreated { stream } => stream_action("CREATED", "create", stream, domain),
         Advisory::StreamUpdated { stream } => stream_action("UPDATED", "modify", stream, domain),
         Advisory::StreamDeleted { stream } => stream_action("DELETED", "delete", stream, domain),
@@ -143,6 +173,32 @@ pub(crate) fn message(advisory: &Advisory, domain: Option<&str>) -> (String, Vec
     }
 }
 
+pub(super) fn batch_abandoned(
+    stream: &str,
+    batch: &str,
+    reason: &str,
+    domain: Option<&str>,
+) -> (String, Vec<u8>) {
+    #[derive(Serialize)]
+    struct Abandoned<'a> {
+        stream: &'a str,
+        batch: &'a str,
+        reason: &'a str,
+    }
+    (
+        format!("{PREFIX}.STREAM.BATCH_ABANDONED.{stream}"),
+        body(
+            "stream_batch_abandoned",
+            Abandoned {
+                stream,
+                batch,
+                reason,
+            },
+            domain,
+        ),
+    )
+}
+
 fn stream_action(event: &str, action: &'static str, stream: &str, domain: Option<&str>) -> (String, Vec<u8>) {
     let subject = format!("{PREFIX}.STREAM.{event}.{stream}");
     (
@@ -167,6 +223,38 @@ fn consumer_action(
     (subject, body("consumer_action", action, domain))
 }
 
+fn consumer_event(
+    account: &str,
+    stream: &str,
+    consumer: &str,
+    event: &ConsumerEvent,
+    domain: Option<&str>,
+) -> (String, Vec<u8>) {
+    let (token, kind, mut fields) = match event {
+        ConsumerEvent::Pause { is_paused, until_ns } => (
+            "PAUSE",
+            "consumer_pause",
+            json!({"paused": is_paused, "pause_until": Time(*until_ns)}),
+        ),
+        ConsumerEvent::Pinned { group, id } => (
+            "PINNED",
+            "consumer_group_pinned",
+            json!({"account": account, "group": group, "pinned_id": &**id}),
+        ),
+        ConsumerEvent::Unpinned { group, reason } => (
+            "UNPINNED",
+            "consumer_group_unpinned",
+            json!({"account": account, "group": group, "reason": reason}),
+        ),
+    };
+    fields["stream"] = stream.into();
+    fields["consumer"] = consumer.into();
+    (
+        format!("{PREFIX}.CONSUMER.{token}.{stream}.{consumer}"),
+        body(kind, fields, domain),
+    )
+}
+
 fn of_delivery(event: &str, kind: &str, delivery: &Delivery<'_>, domain: Option<&str>) -> (String, Vec<u8>) {
     let subject = format!(
         "{PREFIX}.CONSUMER.{event}.{}.{}",
@@ -175,7 +263,7 @@ fn of_delivery(event: &str, kind: &str, delivery: &Delivery<'_>, domain: Option<
     (subject, body(kind, delivery, domain))
 }
 
-fn body(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
+pub(super) fn body(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
     event(&format!("advisory.v1.{kind}"), body, domain)
 }
 
@@ -192,7 +280,7 @@ fn event(kind: &str, body: impl Serialize, domain: Option<&str>) -> Vec<u8> {
 }
 
 /// 22 letters and digits, as long as nats-server's ids.
-fn id() -> String {
+pub(super) fn id() -> String {
     let letters = rand::rng().sample_iter(rand::distr::Alphanumeric);
     letters.take(22).map(char::from).collect()
 }

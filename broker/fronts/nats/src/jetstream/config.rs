@@ -34,6 +34,15 @@ pub struct RequestLimits {
     pub max_ack_pending: i64,
     #[serde(rename = "max_duplicate_window", skip_serializing_if = "is_default")]
     pub max_duplicate_window_ns: i64,
+    /// For this and the other limits on batches, 0 means the default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_batch_inflight_per_stream: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_batch_inflight_total: i64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_batch_size: i64,
+    #[serde(rename = "max_batch_timeout", skip_serializing_if = "is_default")]
+    pub max_batch_timeout_ns: i64,
 }
 
 /// Which accounts have JetStream. The system account never has.

@@ -8,7 +8,8 @@ use mainstem_core::account::Account;
 use mainstem_core::{Gate, Injection, Node};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{
-    Advisory, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored, Target,
+    Advisory, ClusterEvent, ConsumerRef, Delivery, FrontId, Outlet, Published, Room, Said, Status, Stored,
+    Target,
 };
 
 use super::asker::Asker;
@@ -70,6 +71,12 @@ impl Outlet for JetStream {
         self.account(account).has_interest(subject)
     }
 
+    fn may_fire(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
+        // A removed owner stops nothing, so that users and keys can be rotated.
+        let owner = self.front.access.owner(owner, &self.account(account), None);
+        owner.is_none_or(|owner| mainstem_streams::timed::permits(&owner, headers))
+    }
+
     fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
         owner::push_denial(self, to, consumer, config)
     }
@@ -96,10 +103,11 @@ impl Outlet for JetStream {
             ticket,
             stream,
             result,
+            total,
         } in outcomes
         {
             match result {
-                Ok(stored) => answers.stored(ticket, stream, domain, stored),
+                Ok(stored) => answers.stored(ticket, stream, domain, stored, total),
                 Err(error) => answers.refused(ticket, stream, &ApiError::from(&error)),
             }
         }
@@ -138,10 +146,12 @@ impl Outlet for JetStream {
 
     fn advisory(&self, account: &str, advisory: Advisory) {
         let account = self.account(account);
-        let (subject, body) = advisory::message(&advisory, self.config.domain.as_deref());
-        let mut injection = Injection::new(&account).captured();
-        injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
-        self.front.node.inject(injection);
+        let (subject, body) = advisory::message(&account.name, &advisory, self.config.domain.as_deref());
+        self.publish_advisory(&account, &subject, || body);
+    }
+
+    fn cluster_event(&self, event: ClusterEvent<'_>) {
+        self.announce(event);
     }
 }
 
@@ -171,11 +181,21 @@ fn flow_control_subject(consumer: &ConsumerRef, id: u64) -> String {
 }
 
 fn push(injection: &mut Injection, route: &[u8], reply: &[u8], delivery: &Delivery<'_>) {
-    if delivery.headers_only {
-        let headers = Builder::from(delivery.headers)
-            .number("Nats-Msg-Size", delivery.payload_len as u64)
-            .finish();
-        return injection.push(route, delivery.subject, reply, &headers, b"");
+    if delivery.headers_only || delivery.pinned.is_some() {
+        let mut headers = Builder::from(delivery.headers);
+        if delivery.headers_only {
+            headers = headers.number("Nats-Msg-Size", delivery.payload_len as u64);
+        }
+        if let Some(client) = delivery.pinned {
+            headers = headers.line("Nats-Pin-Id", &*client.id);
+        }
+        return injection.push(
+            route,
+            delivery.subject,
+            reply,
+            &headers.finish(),
+            delivery.payload,
+        );
     }
     match shared_body(delivery) {
         Some(body) => {
@@ -216,7 +236,7 @@ impl Answers {
     }
 
     /// The message is stored, or was before.
-    fn stored(&mut self, reply: &[u8], stream: &str, domain: Option<&str>, stored: Stored) {
+    fn stored(&mut self, reply: &[u8], stream: &str, domain: Option<&str>, stored: Stored, total: &str) {
         self.json.clear();
         self.json.extend_from_slice(b"{\"stream\":");
         self.text(stream);
@@ -229,6 +249,10 @@ impl Answers {
         self.json.extend_from_slice(digits.format(stored.seq).as_bytes());
         if stored.duplicate {
             self.json.extend_from_slice(b",\"duplicate\": true");
+        }
+        if !total.is_empty() {
+            self.json.extend_from_slice(b",\"val\":");
+            self.text(total);
         }
         self.json.push(b'}');
         self.push(reply, b"");
@@ -249,7 +273,8 @@ impl Answers {
         };
         // Strings and numbers always serialize.
         self.json = serde_json::to_vec(&refused).unwrap_or_default();
-        let busy = error.code == 429;
+        // As in nats-server, the limits on open batches have no status line.
+        let busy = error.code == 429 && !matches!(error.err_code, 10210 | 10211);
         let headers: &[u8] = if busy {
             b"NATS/1.0 429 Too Many Requests\r\n\r\n"
         } else {

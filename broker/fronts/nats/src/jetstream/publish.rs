@@ -1,17 +1,35 @@
 //! What the headers of a publish ask of the stream that stores it.
 
-use mainstem_routing::Admission;
+use mainstem_core::Source;
+use mainstem_routing::{Admission, Ingest, Message};
 use mainstem_streams::StreamRef;
 use mainstem_streams::command::{Conditions, Rollup};
+use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
+use mainstem_streams::timed;
 
-use super::duration;
 use super::error::{ApiError, MessageFeature};
 use super::outlet::Answers;
 use super::{JetStream, headers};
 
-/// Ends the reply subject of a publish that belongs to a fast batch.
-const FAST_BATCH: &[u8] = b".$FI";
+/// Which headers a publish may have.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Allowed {
+    increment: bool,
+    /// Routing validates TTLs and schedules.
+    timed: bool,
+    batch: bool,
+}
+
+impl Allowed {
+    pub(super) fn in_batch(stream: &StreamRef) -> Self {
+        Self {
+            increment: stream.is_counter(),
+            timed: stream.is_timed(),
+            batch: true,
+        }
+    }
+}
 
 impl Admission for JetStream {
     fn admit<'a>(&self, stream: &StreamRef, reply: &[u8], headers: &'a [u8]) -> Option<Conditions<'a>> {
@@ -22,31 +40,51 @@ impl Admission for JetStream {
                 answers.send(&self.front.node);
             }
         };
-        parse(reply, headers).inspect_err(refuse).ok()
+        let allowed = Allowed {
+            increment: stream.is_counter(),
+            timed: stream.is_timed(),
+            batch: false,
+        };
+        parse(reply, headers, allowed).inspect_err(refuse).ok()
+    }
+
+    fn user(&self, source: Source) -> Box<str> {
+        super::puller::user(source, b"")
+    }
+
+    fn take_batched(&self, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
+        self.batches.take(to, message, reply)
     }
 }
 
 /// Fails if the publish asks for something invalid or unsupported.
 #[inline]
-fn parse<'a>(reply: &[u8], headers: &'a [u8]) -> Result<Conditions<'a>, ApiError> {
+fn parse<'a>(reply: &[u8], headers: &'a [u8], allowed: Allowed) -> Result<Conditions<'a>, ApiError> {
     match headers {
-        _ if reply.ends_with(FAST_BATCH) => Err(ApiError::message_feature(MessageFeature::FastBatch)),
+        _ if reply.ends_with(super::batch::FAST_SUFFIX) => {
+            Err(ApiError::message_feature(MessageFeature::FastBatch))
+        }
         [] => Ok(Conditions::default()),
-        headers => conditions(headers),
+        headers => conditions(headers, allowed),
     }
 }
 
 /// Reads all headers once; of several with one name the first counts.
-fn conditions(block: &[u8]) -> Result<Conditions<'_>, ApiError> {
+pub(super) fn conditions(block: &[u8], allowed: Allowed) -> Result<Conditions<'_>, ApiError> {
     let mut conditions = Conditions::default();
     let mut seen = Seen::default();
     for (name, value) in headers::lines(block) {
         let Some(name) = name.strip_prefix(b"Nats-") else {
             continue;
         };
-        if !value.is_empty() {
+        seen.timed |= name == b"TTL" || name.starts_with(b"Schedule");
+        let is_allowed = (allowed.increment && name == b"Incr") || (allowed.batch && name == b"Batch-Id");
+        if !value.is_empty() && !is_allowed {
             seen.line(name, value, &mut conditions)?;
         }
+    }
+    if seen.timed && !allowed.timed {
+        timed::prepare(&StreamConfig::default(), b"", block, None, 0)?;
     }
     if seen.expected_subject && conditions.expected_last_subject_seq.is_none() {
         return Err(ApiError::from(Error::ExpectedSubjectSeqMissing));
@@ -58,6 +96,7 @@ fn conditions(block: &[u8]) -> Result<Conditions<'_>, ApiError> {
 #[derive(Default)]
 struct Seen {
     expected_subject: bool,
+    timed: bool,
     rollup: bool,
 }
 
@@ -113,25 +152,12 @@ fn rollup(value: &[u8]) -> Result<Rollup, ApiError> {
 /// Headers, named without `Nats-`, that ask for what is not built.
 fn unbuilt(name: &[u8], value: &[u8]) -> Option<ApiError> {
     let feature = match name {
-        b"TTL" if value.is_empty() => return None,
-        b"TTL" if is_ttl(value) => MessageFeature::Ttl,
-        b"TTL" => return Some(ApiError::new(400, 10165, "invalid per-message TTL")),
         b"Incr" if is_integer(value) => MessageFeature::Counter,
         b"Incr" => return Some(ApiError::new(400, 10171, "message counter increment is invalid")),
         b"Batch-Id" => MessageFeature::Batch,
-        b"Schedule" | b"Schedule-Next" | b"Scheduler" => MessageFeature::Schedule,
         _ => return None,
     };
     Some(ApiError::message_feature(feature))
-}
-
-/// A time to live: `never`, a second or more in Go's text, or whole seconds.
-fn is_ttl(value: &[u8]) -> bool {
-    let text = std::str::from_utf8(value).unwrap_or_default();
-    match duration::parse(text) {
-        Some(time_ns) => time_ns >= 1_000_000_000,
-        None => text.eq_ignore_ascii_case("never") || text.bytes().all(|byte| byte.is_ascii_digit()),
-    }
 }
 
 fn is_integer(value: &[u8]) -> bool {
@@ -148,7 +174,7 @@ mod tests {
 
     fn read(lines: &str) -> Result<String, u16> {
         let block = format!("NATS/1.0\r\n{lines}\r\n\r\n");
-        parse(b"r", block.as_bytes())
+        parse(b"r", block.as_bytes(), Allowed::default())
             .map(|conditions| format!("{conditions:?}"))
             .map_err(|error| error.err_code)
     }
@@ -189,7 +215,7 @@ mod tests {
         assert_eq!(read("Nats-Schedule: @at 2040-01-01T00:00:00Z"), Err(10188));
         assert_eq!(read("Nats-Rollup: half"), Err(10111));
         assert_eq!(read("Nats-Expected-Last-Subject-Sequence-Subject: a"), Err(10193));
-        let fast = parse(b"_INBOX.x.id.10.ok.1.0.$FI", b"");
+        let fast = parse(b"_INBOX.x.id.10.ok.1.0.$FI", b"", Allowed::default());
         assert_eq!(fast.map_err(|error| error.err_code).err(), Some(10205));
     }
 

@@ -75,6 +75,17 @@ fn request_limits(options: &StreamsOptions) -> RequestLimits {
     RequestLimits {
         max_ack_pending: count(options.limits.max_ack_pending),
         max_request_batch: count(options.limits.max_request_batch),
+        max_batch_inflight_per_stream: count(options.limits.max_batch_inflight_per_stream),
+        max_batch_inflight_total: count(options.limits.max_batch_inflight_total),
+        max_batch_size: count(options.limits.max_batch_size),
+        max_batch_timeout_ns: i64::try_from(
+            options
+                .limits
+                .max_batch_timeout_ms
+                .unwrap_or(0)
+                .saturating_mul(1_000_000),
+        )
+        .unwrap_or(i64::MAX),
         max_duplicate_window_ns: i64::try_from(window_ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX),
     }
 }

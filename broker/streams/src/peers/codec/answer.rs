@@ -74,6 +74,12 @@ impl Body for Vec<Outcome> {
                 Outcome::Duplicate { seq } => (1, *seq),
                 Outcome::Done { removed } => (2, *removed),
                 Outcome::Partly { removed } => (3, *removed),
+                Outcome::Counted { seq, total } => {
+                    out.put_u8(9);
+                    out.put_varint(*seq);
+                    out.put_bytes(total.as_bytes());
+                    continue;
+                }
                 Outcome::Refused(error) => {
                     out.put_u8(4);
                     put_error(out, error);
@@ -98,6 +104,10 @@ impl Body for Vec<Outcome> {
                     removed: bytes.varint()?,
                 },
                 4 => Outcome::Refused(get_error(bytes)?),
+                9 => Outcome::Counted {
+                    seq: bytes.varint()?,
+                    total: String::from_utf8_lossy(bytes.bytes()?).into(),
+                },
                 other => return Err(Malformed::Kind(other)),
             })
         };

@@ -1,0 +1,143 @@
+//! Atomic batches and fast ingest. An open batch exists only in the memory of its publisher's node, so it survives leader
+//! changes and stream moves.
+
+mod atomic;
+mod fast;
+mod fast_reply;
+mod open;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mainstem_core::{Injection, Node};
+use mainstem_routing::{Ingest, Message};
+use mainstem_streams::Stored;
+use serde::Serialize;
+
+use self::open::Open;
+use super::error::ApiError;
+use super::json::is_default;
+use super::outlet::Answers;
+use super::tap::REQUIRED_API_LEVEL;
+use super::{JetStreamConfig, RequestLimits, headers};
+
+/// Ends the reply subject of a publish that belongs to a fast batch.
+pub(super) const FAST_SUFFIX: &[u8] = b".$FI";
+
+const MAX_ID_BYTES: usize = 64;
+const DEFAULT_TIMEOUT_NS: u64 = 10_000_000_000;
+
+pub(super) struct Batches {
+    node: Arc<Node>,
+    domain: Option<Box<str>>,
+    limits: RequestLimits,
+    atomic: Mutex<atomic::Staging>,
+    fast: Mutex<Open<fast::Inbox>>,
+}
+
+#[derive(Serialize)]
+struct PubAck<'a> {
+    stream: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<&'a str>,
+    seq: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    duplicate: bool,
+    batch: &'a str,
+    count: u64,
+}
+
+impl Batches {
+    pub(super) fn new(node: &Arc<Node>, config: &JetStreamConfig) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            domain: config.domain.clone(),
+            limits: config.limits,
+            atomic: Mutex::default(),
+            fast: Mutex::default(),
+        })
+    }
+
+    /// Returns false unless the message belongs to a kind of batch that the stream allows.
+    pub(super) fn take(self: &Arc<Self>, to: &Ingest, message: &Message<'_>, reply: &[u8]) -> bool {
+        let taken = match reply.ends_with(FAST_SUFFIX) {
+            true => to
+                .stream()
+                .allows_batched()
+                .then(|| self.take_fast(to, message, reply)),
+            false if to.stream().allows_atomic() => atomic::Headers::parse(message.headers)
+                .map(|headers| self.take_atomic(to, message, &headers, reply)),
+            false => None,
+        };
+        if let Some(Err(error)) = &taken {
+            self.refuse(to, reply, error);
+        }
+        taken.is_some()
+    }
+
+    fn timeout(&self) -> Duration {
+        Duration::from_nanos(limit(self.limits.max_batch_timeout_ns, DEFAULT_TIMEOUT_NS))
+    }
+
+    fn refuse(&self, to: &Ingest, reply: &[u8], error: &ApiError) {
+        if !reply.is_empty() && !to.stream().is_silent() && error.is_answered() {
+            let mut answers = Answers::new(to.account());
+            answers.refused(reply, to.stream().name(), error);
+            answers.send(&self.node);
+        }
+    }
+
+    fn acknowledge(&self, to: &Ingest, reply: &[u8], (id, count): (&[u8], u64), stored: Stored) {
+        let ack = PubAck {
+            stream: to.stream().name(),
+            domain: self.domain.as_deref(),
+            seq: stored.seq,
+            duplicate: stored.duplicate,
+            batch: &String::from_utf8_lossy(id),
+            count,
+        };
+        self.send(to, reply, &serde_json::to_vec(&ack).unwrap_or_default());
+    }
+
+    fn send(&self, to: &Ingest, reply: &[u8], payload: &[u8]) {
+        if !reply.is_empty() && !to.stream().is_silent() {
+            let mut injection = Injection::new(to.account());
+            injection.push(reply, reply, b"", b"", payload);
+            self.node.inject(injection);
+        }
+    }
+}
+
+fn limit(configured: i64, default: u64) -> u64 {
+    if configured > 0 {
+        configured.unsigned_abs()
+    } else {
+        default
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text)
+        .ok()
+        .filter(|text| !text.starts_with('+'))?
+        .parse()
+        .ok()
+}
+
+/// The required API level is not stored.
+fn without_level(block: &[u8]) -> Vec<u8> {
+    let mut kept = headers::lines(block)
+        .filter(|(name, _)| *name != REQUIRED_API_LEVEL.as_bytes())
+        .peekable();
+    if kept.peek().is_none() {
+        return Vec::new();
+    }
+    kept.fold(headers::Builder::from(b""), |block, (name, value)| {
+        block.line(&String::from_utf8_lossy(name), value)
+    })
+    .finish()
+}

@@ -1,0 +1,104 @@
+//! A counter as its messages store it.
+
+use std::collections::BTreeMap;
+
+use mainstem_record::{Native, headers};
+use serde::Deserialize;
+
+use super::integer::Integer;
+use crate::command::Conditions;
+use crate::error::CounterRefusal;
+
+const INCREMENT: &str = "Nats-Incr";
+const SOURCES: &str = "Nats-Counter-Sources";
+const STREAM_SOURCE: &str = "Nats-Stream-Source";
+
+/// Every increment stores and returns the total, however small it is itself.
+const MAX_DIGITS: usize = 4096;
+
+#[derive(Clone, Default)]
+pub(super) struct Value {
+    pub(super) total: Integer,
+    /// The last total of each source stream and subject.
+    sources: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+fn total_in(payload: &[u8]) -> Option<Integer> {
+    #[derive(Deserialize)]
+    struct Body {
+        val: String,
+    }
+    Integer::parse(serde_json::from_slice::<Body>(payload).ok()?.val.as_bytes())
+}
+
+impl Value {
+    /// `None` if the stored message is not a counter's.
+    pub(super) fn read(block: &[u8], payload: &[u8]) -> Option<Self> {
+        let sources = headers::value(block, SOURCES).map(serde_json::from_slice);
+        Some(Self {
+            total: total_in(payload)?,
+            sources: sources.transpose().ok()?.unwrap_or_default(),
+        })
+    }
+
+    /// The value after a message, and the headers to store with it.
+    pub(super) fn after(
+        mut self,
+        message: &Native<'_>,
+        conditions: &Conditions<'_>,
+    ) -> Result<(Self, Vec<u8>), CounterRefusal> {
+        let increment = headers::value(message.headers, INCREMENT).ok_or(CounterRefusal::Missing)?;
+        let mut increment = Integer::parse(increment).ok_or(CounterRefusal::Invalid)?;
+        let source = headers::value(message.headers, STREAM_SOURCE);
+        match source {
+            Some(source) if conditions.link.is_some() => {
+                increment = self
+                    .update_source(source, message)
+                    .ok_or(CounterRefusal::Broken)?;
+            }
+            _ if !message.payload.is_empty() => return Err(CounterRefusal::Payload),
+            _ if *conditions != super::without_expectations(conditions) => {
+                return Err(CounterRefusal::Invalid);
+            }
+            Some(_) => return Err(CounterRefusal::Broken),
+            None => {}
+        }
+        let mut block = headers::Builder::from(b"");
+        for (name, value) in headers::lines(message.headers) {
+            block = match &*String::from_utf8_lossy(name) {
+                // A publisher must not be able to change what the sources have contributed.
+                SOURCES => block,
+                INCREMENT if source.is_some() => block.line(INCREMENT, increment.to_string()),
+                name => block.line(name, value),
+            };
+        }
+        if !self.sources.is_empty() {
+            block = block.line(
+                SOURCES,
+                serde_json::to_vec(&self.sources).map_err(|_| CounterRefusal::Broken)?,
+            );
+        }
+        self.total = self.total + increment;
+        if self.total.digit_count() > MAX_DIGITS {
+            return Err(CounterRefusal::Invalid);
+        }
+        Ok((self, block.finish()))
+    }
+
+    /// Returns how much the source's total has changed, which includes increments that it no longer stores.
+    fn update_source(&mut self, header: &[u8], message: &Native<'_>) -> Option<Integer> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let mut fields = header.split(|byte| *byte == b' ');
+        let (stream, subject) = (fields.next()?, fields.nth(3).unwrap_or(message.subject));
+        let total = total_in(message.payload)?;
+        match self
+            .sources
+            .entry(text(stream))
+            .or_default()
+            .insert(text(subject), total.to_string())
+        {
+            Some(previous) => Some(total + -Integer::parse(previous.as_bytes())?),
+            None => Some(total),
+        }
+    }
+}

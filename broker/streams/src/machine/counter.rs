@@ -1,0 +1,53 @@
+//! Verifying that the total in a [counter](crate::counter)'s message was computed from its predecessor.
+
+use mainstem_storage::StorageError;
+
+use super::context::Context;
+use super::publish::Place;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{Conditions, StreamId};
+use crate::counter::{Basis, STALE};
+use crate::error::Error;
+
+impl StreamState {
+    /// For a member of an atomic batch, `place` is that of the first member.
+    pub(super) fn check_basis(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        subject: &[u8],
+        conditions: &Conditions<'_>,
+    ) -> Result<Option<Error>, StorageError> {
+        let last = self
+            .subjects
+            .summary(&cx.rows, self.id, subject)?
+            .map(|(.., last)| last);
+        let is_current = match conditions.expected_last_subject_seq.and_then(Basis::decode) {
+            Some(Basis::Invalid(error)) => return Ok(Some(Error::Counter(error))),
+            Some(Basis::Seq(seq)) => last.map_or(0, |last| last.seq) == seq,
+            Some(Basis::Ordinal(ordinal)) => {
+                ordinal >= place.ordinal
+                    || last.is_some_and(|last| (last.index, last.ordinal) == (place.index, ordinal))
+            }
+            None => false,
+        };
+        if !is_current {
+            cx.stale_entry = Some(place.index);
+        }
+        // Later increments must not overtake one that is proposed again.
+        Ok((cx.stale_entry == Some(place.index)).then_some(STALE))
+    }
+}
+
+impl View {
+    /// False if no stream of the group is a counter stream.
+    pub(crate) fn may_have_counters(&self) -> bool {
+        self.cx.has_counters
+    }
+
+    pub(crate) fn is_counter(&self, id: StreamId) -> bool {
+        self.stream(id)
+            .is_some_and(|stream| stream.config.allow_msg_counter)
+    }
+}

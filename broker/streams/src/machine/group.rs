@@ -1,0 +1,190 @@
+//! Applying a [`Group`] of publishes.
+
+use foldhash::{HashMap, HashSet};
+use mainstem_record::EntryReader;
+use mainstem_storage::StorageError;
+
+use super::MAX_SEQ;
+use super::context::Context;
+use super::publish::{Message, Place};
+use super::remove::limit;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{Conditions, Decoded, Group, Outcome, Publish, Rollup, StreamId};
+use crate::config::Discard;
+use crate::error::{Error, StoreRefusal};
+
+type Member<'a> = (Place, Publish<'a>, Message<'a>);
+
+/// What the messages of an atomic batch that were checked so far would add.
+#[derive(Default)]
+struct Added<'a> {
+    msgs: u64,
+    bytes: u64,
+    subjects: HashMap<&'a [u8], u64>,
+    ids: HashSet<&'a [u8]>,
+}
+
+fn duplicate() -> Error {
+    Error::api(400, 10201, "atomic publish batch contains duplicate message id")
+}
+
+fn wrong_sequence() -> Error {
+    Error::api(400, 10164, "wrong last sequence")
+}
+
+impl View {
+    /// Appends the outcomes of the group at `place` and of its members.
+    pub(super) fn publish_group(
+        &mut self,
+        entry: &EntryReader<'_>,
+        place: Place,
+        (id, group): (StreamId, Group),
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), StorageError> {
+        let member = |ordinal: u32| match Decoded::decode(entry.command(ordinal as usize)?) {
+            Ok(Decoded::Publish(stream, publish)) if stream == id => {
+                Some((Place { ordinal, ..place }, publish, Message::of(&publish.record)?))
+            }
+            _ => None,
+        };
+        let members: Vec<_> = (place.ordinal + 1..)
+            .take(group.count as usize)
+            .map_while(member)
+            .collect();
+        let end = outcomes.len() + 1 + members.len();
+        let refusal = match self.here(id) {
+            Err(refused) => Some(refused),
+            Ok(_) if members.len() != group.count as usize => Some(Outcome::Refused(Error::BadRequest)),
+            Ok((stream, cx)) => {
+                outcomes.push(Outcome::Done { removed: 0 });
+                match group.is_atomic {
+                    true => stream.publish_all(cx, &members, outcomes)?,
+                    false => stream.publish_until_refused(cx, &members, outcomes)?,
+                }
+                .map(Outcome::Refused)
+            }
+        };
+        if let Some(refusal) = refusal {
+            outcomes.resize(end, refusal);
+        }
+        Ok(())
+    }
+}
+
+impl StreamState {
+    fn publish_until_refused(
+        &mut self,
+        cx: &mut Context,
+        members: &[Member<'_>],
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<Option<Error>, StorageError> {
+        for (place, publish, _) in members {
+            match self.publish(cx, *place, publish)? {
+                Outcome::Refused(error) => return Ok(Some(error)),
+                outcome => outcomes.push(outcome),
+            }
+        }
+        Ok(None)
+    }
+
+    /// All conditions refer to the stream as it was before the batch.
+    fn publish_all(
+        &mut self,
+        cx: &mut Context,
+        members: &[Member<'_>],
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<Option<Error>, StorageError> {
+        let mut added = Added::default();
+        let needs_subjects = self.config.discard_new_per_subject
+            || members
+                .iter()
+                .any(|(_, publish, _)| !publish.conditions.is_none());
+        for (_, publish, message) in members {
+            if let Some(error) = self.conflict(&mut added, message.subject, &publish.conditions) {
+                return Ok(Some(error));
+            }
+            match self.admit(cx, members[0].0, publish, message)? {
+                Some(Outcome::Refused(error)) => return Ok(Some(error)),
+                Some(_) => return Ok(Some(duplicate())),
+                None => {}
+            }
+            added.msgs += u64::from(message.count);
+            added.bytes += self.size_of(message);
+            if needs_subjects {
+                *added.subjects.entry(message.subject).or_default() += 1;
+            }
+            if let Some(refusal) = self.overflow(cx, &added, message.subject, publish.conditions.rollup)? {
+                return Ok(Some(Error::StoreFailed(refusal)));
+            }
+        }
+        for (place, publish, message) in members {
+            outcomes.push(self.commit(cx, *place, publish, message)?);
+        }
+        Ok(None)
+    }
+
+    /// Refuses conditions that an earlier message of the batch affects.
+    fn conflict<'a>(
+        &self,
+        added: &mut Added<'a>,
+        subject: &[u8],
+        conditions: &Conditions<'a>,
+    ) -> Option<Error> {
+        if !conditions.msg_id.is_empty() && !added.ids.insert(conditions.msg_id) {
+            return Some(duplicate());
+        }
+        if added.msgs == 0 || self.config.allow_msg_counter {
+            return None;
+        }
+        let last = self.last_seq + added.msgs;
+        match conditions.expected_last_seq {
+            Some(seq) if seq == last => return Some(wrong_sequence()),
+            Some(_) => return Some(Error::WrongLastSequence { last }),
+            None => {}
+        }
+        if conditions.expected_last_subject_seq.is_some()
+            && added
+                .subjects
+                .contains_key(conditions.expected_subject.unwrap_or(subject))
+        {
+            return Some(wrong_sequence());
+        }
+        match conditions.rollup {
+            _ if !self.config.allow_rollup => None,
+            Rollup::All => Some(Error::RollupFailed("batch rollup all invalid".into())),
+            Rollup::Subject if added.subjects.contains_key(subject) => {
+                Some(Error::RollupFailed("batch rollup sub invalid".into()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Checks limits against the sum of the messages, of which the last has this subject.
+    fn overflow(
+        &mut self,
+        cx: &Context,
+        added: &Added<'_>,
+        subject: &[u8],
+        rollup: Rollup,
+    ) -> Result<Option<StoreRefusal>, StorageError> {
+        if self.last_seq + added.msgs > MAX_SEQ {
+            return Ok(Some(StoreRefusal::MaxMsgs));
+        }
+        if self.config.discard != Discard::New {
+            return Ok(None);
+        }
+        if self.msgs + added.msgs > limit(self.config.max_msgs) {
+            return Ok(Some(StoreRefusal::MaxMsgs));
+        }
+        if self.bytes + added.bytes > limit(self.config.max_bytes) {
+            return Ok(Some(StoreRefusal::MaxBytes));
+        }
+        if !self.config.discard_new_per_subject || rollup != Rollup::None {
+            return Ok(None);
+        }
+        let stored = self.subjects.summary(&cx.rows, self.id, subject)?;
+        let count = stored.map_or(0, |(count, ..)| count) + added.subjects.get(subject).unwrap_or(&0);
+        Ok((count > limit(self.config.max_msgs_per_subject)).then_some(StoreRefusal::MaxMsgsPerSubject))
+    }
+}

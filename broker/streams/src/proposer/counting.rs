@@ -1,0 +1,119 @@
+//! Proposing an entry that has increments of [counters](crate::counter). No other entry follows it before it has landed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::{EntryBuilder, EntryReader};
+
+use super::way::{Failure, Landing, Way};
+use crate::command::share::unshared;
+use crate::command::{Group, Outcome, Storable, published_to};
+use crate::counter::{self, STALE};
+use crate::error::Error;
+use crate::machine::GroupMachine;
+use crate::readers::Readers;
+
+/// Proposals that settle nothing, after which the increments of one stream are refused so that the others can go on.
+const MAX_STALLS: usize = 3;
+
+/// A replica's access to the current totals.
+pub(crate) struct Counters {
+    pub(crate) machine: Arc<GroupMachine>,
+    pub(crate) readers: Readers,
+}
+
+impl Counters {
+    /// Proposes the entry, and then its stale increments again.
+    pub(super) async fn propose(self: Arc<Self>, way: Arc<Way>, term: u64, data: Bytes) -> Landing {
+        let entry = EntryReader::new(&data).map_err(|_| Failure::Refused(Error::BadRequest))?;
+        let mut outcomes = self.propose_once(&way, term, data.clone()).await?;
+        let streams = counter::streams_in(&self.machine, &data);
+        let stream_at = |ordinal: usize| entry.command(ordinal).and_then(published_to);
+        let mut open: Vec<usize> = (0..outcomes.len())
+            .filter(|ordinal| stream_at(*ordinal).is_some_and(|stream| streams.contains(&stream)))
+            .collect();
+        let mut stalls = 0;
+        for round in 1..timestamps(&data) {
+            let (before, mut is_any_stale) = (open.len(), false);
+            open.retain(|ordinal| match &outcomes[*ordinal] {
+                // A forwarded message is refused if its predecessor was.
+                Outcome::Refused(Error::WrongLastSequence { .. }) => is_any_stale,
+                outcome => {
+                    let is_stale = *outcome == Outcome::Refused(STALE);
+                    is_any_stale |= is_stale;
+                    is_stale
+                }
+            });
+            stalls = if open.len() < before { 0 } else { stalls + 1 };
+            if let (MAX_STALLS.., Some(&first)) = (stalls, open.first()) {
+                open.retain(|ordinal| stream_at(*ordinal) != stream_at(first));
+                stalls = 0;
+            }
+            if open.is_empty() {
+                break;
+            }
+            let (again, ordinals) = select(&entry, &open, entry.timestamp_ns() + round);
+            let landed = match self.propose_once(&way, term, again).await {
+                // What is left of a group cannot follow its stream, so it stays refused.
+                Ok(landed) => landed
+                    .into_iter()
+                    .map(|outcome| {
+                        if super::follow::is_moving(&outcome) {
+                            Outcome::Refused(STALE)
+                        } else {
+                            outcome
+                        }
+                    })
+                    .collect(),
+                Err(Failure::Unknown) => vec![Outcome::Refused(Error::OutcomeUnknown); ordinals.len()],
+                Err(Failure::NotLed | Failure::Refused(_)) => break,
+            };
+            for (ordinal, outcome) in ordinals.into_iter().zip(landed) {
+                outcomes[ordinal] = outcome;
+            }
+        }
+        Ok(outcomes)
+    }
+
+    async fn propose_once(&self, way: &Way, term: u64, data: Bytes) -> Landing {
+        let machine = Arc::clone(&self.machine);
+        let resolved = self.readers.ask(move || counter::resolve(&machine, &data)).await;
+        let resolved = resolved.map_err(Failure::Refused)?.map_err(Failure::Refused)?;
+        if way.has_peers() && way.term() != term {
+            return Err(Failure::NotLed);
+        }
+        let mut outcomes = way.propose(resolved.entry).0.await?;
+        for (ordinal, total) in resolved.totals {
+            if let Some(&Outcome::Stored { seq }) = outcomes.get(ordinal) {
+                outcomes[ordinal] = Outcome::Counted { seq, total };
+            }
+        }
+        Ok(outcomes)
+    }
+}
+
+/// The timestamps that are reserved for an entry and its repetitions, because no two entries may have the same.
+pub(super) fn timestamps(entry: &[u8]) -> u64 {
+    EntryReader::new(entry).map_or(0, |entry| (entry.count() * (MAX_STALLS + 1)) as u64)
+}
+
+/// An entry of the `open` commands and what is left of their groups, and the former ordinal of each command.
+fn select(entry: &EntryReader<'_>, open: &[usize], timestamp_ns: u64) -> (Bytes, Vec<usize>) {
+    let (mut out, mut ordinals) = (EntryBuilder::new(timestamp_ns), Vec::new());
+    for ordinal in 0..entry.count() {
+        if let Some((stream, group)) = entry.command(ordinal).and_then(Group::of) {
+            let up_to = |end: usize| open.partition_point(|at| *at <= end);
+            let count = (up_to(ordinal + group.count as usize) - up_to(ordinal)) as u32;
+            if count > 0 {
+                out.push_with(|out| Group { count, ..group }.encode_for(stream, out));
+                ordinals.push(ordinal);
+            }
+        } else if open.binary_search(&ordinal).is_ok()
+            && let Some(command) = unshared(ordinal, |at| entry.command(at))
+        {
+            out.push(&command);
+            ordinals.push(ordinal);
+        }
+    }
+    (out.finish(), ordinals)
+}

@@ -1,0 +1,12 @@
+//! JetStream features on three replicas: through a follower, and across failover, stream moves and crashes.
+
+mod advisories;
+mod backup;
+mod batches;
+mod compression;
+mod consumers;
+mod migrate;
+mod republish;
+mod sources;
+mod support;
+mod timed;
