@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::{Login, Publish};
+use mainstem_tests::operator::until;
 use mainstem_tests::watch;
 use serde_json::json;
 
@@ -12,7 +13,11 @@ use crate::cluster::{LISTEN, addresses};
 
 /// Three nodes, and their numbers with the leader of the message stream first.
 async fn start() -> Result<(Cluster, [usize; 3])> {
-    let cluster = Cluster::start_with(3, LISTEN).await?;
+    start_with(LISTEN).await
+}
+
+async fn start_with(config: &str) -> Result<(Cluster, [usize; 3])> {
+    let cluster = Cluster::start_with(3, config).await?;
     for node in addresses(&cluster)? {
         Login::v5("").connect(node).await?;
     }
@@ -169,4 +174,41 @@ async fn pipelined_messages_stay_in_order_when_the_leader_fails() -> Result<()> 
         highest = highest.max(number);
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clean_session_is_taken_over_and_fenced_while_the_store_is_full() -> Result<()> {
+    // Heartbeats alone exceed this limit.
+    let account =
+        "accounts { A { jetstream { max_file: 1 }, users: [{user: u, password: p}] } }\nno_auth_user: u";
+    let (cluster, [leader, paused, _]) = start_with(&format!("{LISTEN}\n{account}")).await?;
+    let nodes = addresses(&cluster)?;
+    assert_eq!(Login::v5("kept").keeping().refused(nodes[leader]).await?, 0x97);
+    let login = Login::v5("d").keep_alive(0);
+    let mut first = login.connect(nodes[leader]).await?;
+    first.subscribe("probe", 0).await?;
+    let mut prober = Login::v5("").connect(nodes[paused]).await?;
+    until("interest has reached the other node", async || {
+        prober.publish(&Publish::new("probe", "")).await?;
+        Ok(first.round_trip().await?.pop())
+    })
+    .await?;
+    let _second = login.connect(nodes[paused]).await?;
+    assert_eq!(first.end().await?, Some(0x8E));
+
+    cluster.node(paused).pause()?;
+    let _third = until("the session is taken over", async || {
+        login.connect(nodes[leader]).await.map(Some)
+    })
+    .await?;
+    until("the fence is stored", async || {
+        let last = json!({"last_by_subj": "$MQTT.rmsgs.$MQTT.fence.*"});
+        Api::open(cluster.node(leader))
+            .await?
+            .done("STREAM.MSG.GET.$MQTT_rmsgs", &last)
+            .await
+            .map(Some)
+    })
+    .await?;
+    cluster.resume(paused)
 }

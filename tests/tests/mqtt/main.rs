@@ -9,6 +9,7 @@ mod crash;
 mod failover;
 mod flow;
 mod imported_users;
+mod journal;
 mod limits;
 mod malformed;
 mod nats;

@@ -12,6 +12,7 @@ use wire_mqtt::ReasonCode;
 
 use crate::connection::{Local, WithClient};
 use crate::error::CloseReason;
+use crate::session::journal;
 use crate::session::record::Record;
 use crate::session::store::{SESSIONS, Store, session_subject};
 
@@ -62,7 +63,7 @@ pub(super) async fn forget(
     let mut first = None;
     loop {
         store.streams.settle(&account.name, SESSIONS.name).await;
-        let Some(stored) = sessions.get(&subject).await? else {
+        let Some(stored) = journal::get(sessions, &subject).await? else {
             return Ok(first.is_some());
         };
         let record = Record::decode(&stored.payload).unwrap_or_default();

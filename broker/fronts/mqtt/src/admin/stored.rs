@@ -6,7 +6,8 @@ use mainstem_core::account::Account;
 use mainstem_streams::error::Error;
 use mainstem_streams::{GetBatch, Place, StoredMessage};
 
-use crate::session::store::{Kept, Store};
+use crate::session::journal;
+use crate::session::store::{Kept, SESSIONS, Store};
 
 /// Messages that are looked at for one page, at most.
 const LOOKED_AT: usize = 10_000;
@@ -72,14 +73,21 @@ impl Walk<'_> {
                 let piece = batch.read().await?;
                 let Some(last) = piece.last() else { break };
                 let next_piece = last.seq + 1;
-                for stored in &piece {
-                    if !take(account, stored) {
+                looked_at += piece.len();
+                for mut stored in piece {
+                    if self.stream.name == SESSIONS.name {
+                        let sessions = self.store.table(&account.name, &SESSIONS);
+                        let Some(whole) = journal::resolve(sessions, stored.clone()).await? else {
+                            continue;
+                        };
+                        stored.payload = whole.payload;
+                    }
+                    if !take(account, &stored) {
                         mark.seq = stored.seq;
                         return Ok(Some(mark));
                     }
                 }
                 mark.seq = next_piece;
-                looked_at += piece.len();
                 if looked_at >= LOOKED_AT {
                     return Ok(Some(mark));
                 }

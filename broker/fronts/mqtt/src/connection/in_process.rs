@@ -16,6 +16,7 @@ use crate::connection::dispatch::Session;
 use crate::connection::{Connection, Local, WithClient};
 use crate::consume::message::is_of_log;
 use crate::front::Front;
+use crate::session::journal;
 use crate::session::persistence;
 use crate::session::record::Record;
 use crate::session::store::{SESSIONS, session_subject};
@@ -170,7 +171,7 @@ impl Front {
         }
         let store = self.store_for(account)?;
         let key = String::from_utf8_lossy(&session_subject(client_id)).into_owned();
-        let stored = store.table(account, &SESSIONS).get(&key).await;
+        let stored = journal::get(store.table(account, &SESSIONS), &key).await;
         Record::decode(&stored.ok()??.payload)
     }
 

@@ -81,6 +81,7 @@ impl Client {
         if self.version != Version::V5 {
             self.overlaps.insert(filter, options, &self.subscriptions);
         }
+        self.saved.mark_changed(filter);
         if self.subscriptions.insert(filter.into(), options).is_none() {
             self.filter_cost += filter_cost(filter);
         }
@@ -89,6 +90,7 @@ impl Client {
     pub(crate) fn remove_subscription(&mut self, filter: &str) -> Option<Options> {
         let options = self.subscriptions.remove(filter)?;
         self.filter_cost -= filter_cost(filter);
+        self.saved.mark_changed(filter);
         self.overlaps.remove(filter, options);
         Some(options)
     }

@@ -12,6 +12,7 @@ use crate::connection::Connection;
 use crate::publish::will::Authorized;
 use crate::session::client::Client;
 use crate::session::fence::Fence;
+use crate::session::journal;
 use crate::session::persistence;
 use crate::session::record::Record;
 use crate::session::store::{SESSIONS, Shelf, Store, session_subject};
@@ -80,7 +81,7 @@ impl Departure {
                 self.submitted = Some(outcome);
                 ticket
             };
-            if let Err(error) = persistence::put(connection, client, first, ticket) {
+            if let Err(error) = persistence::put(connection, client, &first.encode(), ticket) {
                 tracing::debug!("failed to write a session record; will retry: {error}");
             }
         }
@@ -140,10 +141,8 @@ impl Departure {
         let (store, account, subject) = (&self.store, &self.shelf.account.name, &self.key.1);
         if self.seq.is_none() {
             store.streams.settle(account, SESSIONS.name).await;
-            let row = store
-                .table(account, &SESSIONS)
-                .get(&String::from_utf8_lossy(subject))
-                .await?;
+            let row =
+                journal::get(store.table(account, &SESSIONS), &String::from_utf8_lossy(subject)).await?;
             let is_own = |record: Record| (record.attached, record.conn) == self.owner;
             self.seq = row
                 .filter(|row| Record::decode(&row.payload).is_some_and(is_own))

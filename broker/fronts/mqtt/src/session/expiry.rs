@@ -16,6 +16,7 @@ use mainstem_streams::{Place, StoredMessage, StreamRef};
 use crate::consume::message::now_ms;
 use crate::publish::will::Will;
 use crate::session::fence::Fence;
+use crate::session::journal;
 use crate::session::record::Record;
 use crate::session::retention::Waiting;
 use crate::session::store::{MESSAGES, SESSIONS, Shelf, Store};
@@ -118,7 +119,12 @@ impl Store {
             None => Waiting::default(),
         };
         let (mut sessions, mut away) = (self.sessions(account), 0);
+        let (table, mut journals) = (self.table(account, &SESSIONS), journal::Collector::default());
         while let Some(stored) = sessions.next().await? {
+            journals.add(&stored);
+            let Some(stored) = journal::resolve(table, stored).await? else {
+                continue;
+            };
             let Some(record) = Record::decode(&stored.payload) else {
                 continue;
             };
@@ -135,6 +141,12 @@ impl Store {
         }
         if has_sessions {
             shelf.away.store(away, Ordering::Relaxed);
+            if let Err(error) = journals.purge(table).await {
+                tracing::debug!(
+                    account,
+                    "failed to remove subscription journals; will retry: {error}"
+                );
+            }
         }
         if !has_messages {
             return Ok(());

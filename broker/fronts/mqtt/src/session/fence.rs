@@ -49,7 +49,7 @@ impl Fence {
             .await
         {
             Err(error) if is_transient(&error) => Err(Error::NotAvailable),
-            // A full stream refuses the old connection too.
+            // The stream's own limits refuse the old connection too.
             _ => Ok(()),
         }
     }

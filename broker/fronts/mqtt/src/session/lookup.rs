@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wire_mqtt::QoS;
 
 use crate::consume::message::{Message, OF_RETAINED, OF_SHARED};
+use crate::session::journal;
 use crate::session::record::{Open, Record};
 use crate::session::remote::{Question, index_of};
 use crate::session::store::{Kept, Known, MESSAGES, RETAINED, SESSIONS, Shelf, Store, session_subject};
@@ -35,7 +36,7 @@ impl Store {
         // What this node has just written for the client comes first.
         self.streams.settle(account, SESSIONS.name).await;
         let filter = String::from_utf8_lossy(&subject);
-        let Some(stored) = self.table(account, &SESSIONS).get(&filter).await? else {
+        let Some(stored) = journal::get(self.table(account, &SESSIONS), &filter).await? else {
             return Ok(None);
         };
         let Some(record) = Record::decode(&stored.payload) else {

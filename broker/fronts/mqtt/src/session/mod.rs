@@ -6,6 +6,7 @@ pub(crate) mod client;
 pub(crate) mod departure;
 pub(crate) mod expiry;
 pub(crate) mod fence;
+pub(crate) mod journal;
 pub(crate) mod lookup;
 pub(crate) mod persistence;
 pub(crate) mod record;

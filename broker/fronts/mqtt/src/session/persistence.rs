@@ -21,6 +21,7 @@ use crate::publish::outcomes::{Kind, Ticket};
 use crate::publish::storing::Accepted;
 use crate::publish::{retain, storing};
 use crate::session::client::Client;
+use crate::session::journal::{self, Journal};
 use crate::session::record::{Extension, Record};
 use crate::session::store::{self, MAX_ID_BYTES, session_subject};
 
@@ -40,6 +41,7 @@ pub(crate) struct Saved {
     pub(crate) deadline: Option<Instant>,
     /// When it was written last.
     written: Option<Instant>,
+    pub(crate) journal: Option<Box<Journal>>,
 }
 
 /// What happens when the session is safe as it is.
@@ -66,6 +68,13 @@ impl Saved {
             is_kept,
             seq,
             ..Self::default()
+        }
+    }
+
+    /// Notes that a subscription was added, replaced or removed.
+    pub(crate) fn mark_changed(&mut self, filter: &str) {
+        if let Some(journal) = &mut self.journal {
+            journal.mark_changed(filter);
         }
     }
 
@@ -160,41 +169,70 @@ fn refused(connection: &Connection, conn: &Rc<Conn>, error: &Error) {
 }
 
 fn send(connection: &Connection, conn: &Rc<Conn>) {
-    let start = connection.local.front.store().map_or(0, |store| store.start);
+    let store = connection.local.front.store();
+    let ticket = storing::ticket(connection, conn, Kind::Record, 0);
     let sent = connection.with_client(|client| {
-        if !client.saved.is_wanted || client.saved.in_flight.is_some() {
+        if client.saved.in_flight.is_some()
+            || put_segment(connection, client, ticket)
+            || !client.saved.is_wanted
+        {
             return Ok(());
         }
         client.saved.is_wanted = false;
         client.saved.is_stale = false;
         client.saved.written = Some(Instant::now());
         client.saved.in_flight = Some(std::mem::take(&mut client.saved.next));
-        let mut record = record(connection, client);
-        (record.attached, record.conn) = (start, conn.id());
-        if client.expiry_s == 0 {
-            record
-                .subscriptions
-                .retain(|(_, options)| options.qos != QoS::AtMostOnce);
-        }
-        let ticket = Ticket {
-            worker: connection.local.worker.index() as u16,
-            conn: conn.id(),
-            kind: Kind::Record,
-            number: 0,
-        };
-        put(connection, client, &record, || ticket)
+        let mut record = without_subscriptions(connection, client);
+        (record.attached, record.conn) = (store.as_ref().map_or(0, |store| store.start), conn.id());
+        let has_format_5 = store
+            .as_ref()
+            .is_some_and(|store| store.streams.try_level_5().is_some());
+        let row = journal::encode_row(client, record, has_format_5);
+        put(connection, client, &row, || ticket)
     });
     if let Some(Err(error)) = sent {
         refused(connection, conn, &error);
     }
 }
 
+/// Writes the journal's pending segment, if any. Returns whether one is now in flight.
+fn put_segment(connection: &Connection, client: &mut Client, ticket: Ticket) -> bool {
+    let saved = &mut client.saved;
+    let segment = saved
+        .journal
+        .as_mut()
+        .and_then(|journal| journal.take_segment(&client.id, saved.seq));
+    let (Some((subject, payload)), Some(shelf)) = (segment, &client.shelf) else {
+        return false;
+    };
+    let mut batch = connection.local.own.batch.borrow_mut();
+    let Ok(mut publishing) = batch.to(&shelf.sessions, 1, subject.len() + payload.len()) else {
+        saved.journal = None;
+        return false;
+    };
+    publishing.push(
+        &store::message(&subject, b"", &payload, Conditions::default()),
+        &ticket.encode(),
+    );
+    saved.in_flight = Some(Vec::new());
+    true
+}
+
 /// The session as it stands, without its client.
 pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
+    let subscriptions = client.subscriptions.iter();
+    Record {
+        subscriptions: subscriptions
+            .map(|(filter, options)| (filter.clone(), *options))
+            .collect(),
+        ..without_subscriptions(connection, client)
+    }
+}
+
+fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
     let interests = connection.local.own.interests.borrow();
     let interest = interests.get(&client.principal.account().id);
     let position = interest.map_or(0, |interest| interest.position);
-    let subscriptions = client.subscriptions.iter();
     let open = client.outbox.open.iter().copied();
     let store = connection.local.front.store();
     let level = store.and_then(|store| store.streams.try_level_5());
@@ -202,9 +240,6 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
         user: owner_name(&client.principal).unwrap_or_default().into(),
         expiry_s: client.expiry_s,
         cursor: client.outbox.resume_at(position),
-        subscriptions: subscriptions
-            .map(|(filter, options)| (filter.clone(), *options))
-            .collect(),
         open: open
             .filter(|open| !shared::is_groups(open.seq, open.qos))
             .collect(),
@@ -230,26 +265,33 @@ pub(crate) fn record(connection: &Connection, client: &Client) -> Record {
 pub(crate) fn put(
     connection: &Connection,
     client: &Client,
-    record: &Record,
+    payload: &[u8],
     ticket: impl FnOnce() -> Ticket,
 ) -> Result<(), Error> {
     let Some(shelf) = &client.shelf else { return Ok(()) };
     shelf.has_sessions.store(true, Ordering::Relaxed);
-    let (subject, payload) = (session_subject(&client.id), record.encode());
+    let subject = session_subject(&client.id);
     let conditions = Conditions {
         expected_last_subject_seq: Some(client.saved.seq),
         ..Conditions::default()
     };
     let bytes = subject.len() + payload.len();
     let mut batch = connection.local.own.batch.borrow_mut();
-    let mut publishing = store::begin(&mut batch, &shelf.sessions, bytes, &conditions)?;
-    let message = store::message(&subject, b"", &payload, conditions);
+    let mut publishing = match client.saved.is_kept {
+        true => store::begin(&mut batch, &shelf.sessions, &subject, bytes, &conditions)?,
+        // A full store takes a registration too: it is small, and is removed with its connection.
+        false => batch.to_make_room(&shelf.sessions, bytes),
+    };
+    let message = store::message(&subject, b"", payload, conditions);
     publishing.push(&message, &ticket().encode());
     Ok(())
 }
 
 /// The record is safe, or not.
 pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
+    if connection.with_client(|client| journal::written(client, result)) == Some(true) {
+        return complete(connection, conn);
+    }
     let seq = match result {
         Ok(seq) => *seq,
         Err(Error::WrongLastSequence { .. }) if connect::look_again(connection, conn) => return,

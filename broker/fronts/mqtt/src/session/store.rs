@@ -24,10 +24,10 @@ use crate::consume::message::{Message, now_ms};
 use crate::consume::{claims, feed, shared_groups};
 use crate::front::Front;
 use crate::publish::outcomes::Tickets;
-use crate::session::expiry;
 use crate::session::record::{Open, Record};
 use crate::session::route::SessionRoute;
 use crate::session::takeover::{self, LetGo};
+use crate::session::{expiry, fence};
 
 /// A stream of the front: its name, and what stands before the subjects of its messages.
 pub(crate) struct Kept {
@@ -136,12 +136,15 @@ pub struct Store {
 pub(crate) fn begin<'a>(
     batch: &'a mut PublishBatch,
     stream: &'a StreamRef,
+    subject: &[u8],
     bytes: usize,
     conditions: &Conditions<'_>,
 ) -> Result<Publishing<'a>, Error> {
     let is_new = conditions.expected_last_subject_seq == Some(0);
     let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES;
-    match is_progress || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
+    // The fenced connection may write after space is freed.
+    let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
+    match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
         true => Ok(batch.to_make_room(stream, bytes)),
         false => batch.to(stream, 1, bytes),
     }
@@ -295,7 +298,7 @@ impl Store {
         let outcome = {
             let mut batch = PublishBatch::of(FrontId::MQTT);
             let bytes = subject.len() + headers.len() + payload.len();
-            let mut publishing = begin(&mut batch, stream, bytes, &conditions)?;
+            let mut publishing = begin(&mut batch, stream, subject, bytes, &conditions)?;
             let message = message(subject, headers, payload, conditions);
             let (ticket, outcome) = self.tickets.take();
             publishing.push(&message, &ticket.encode());

@@ -7,6 +7,7 @@ use mainstem_streams::Error;
 use mainstem_streams::table::{Query, Table};
 
 use super::filters_of;
+use crate::session::journal;
 
 #[derive(Default)]
 pub(super) struct Index {
@@ -40,8 +41,7 @@ impl Index {
                 return Ok(false);
             };
             let (session, filter) = &subscription;
-            if sessions
-                .get(session)
+            if journal::get(sessions, session)
                 .await?
                 .is_some_and(|row| filters_of(&row).contains(filter))
             {
@@ -66,7 +66,7 @@ impl Index {
                 .await?;
             for row in &page.messages {
                 for filter in filters_of(row) {
-                    let subscription = (String::from_utf8_lossy(&row.subject).into_owned(), filter.clone());
+                    let subscription = (journal::session_of(row), filter.clone());
                     self.inserted += usize::from(self.trie.update(&filter, |all| all.0.insert(subscription)));
                 }
             }

@@ -20,7 +20,7 @@ use wire_mqtt::QoS;
 
 use self::announce::Announcement;
 use self::levels::{Level, Levels};
-use crate::session::record::Record;
+use crate::session::journal;
 use crate::session::store::{MESSAGES, SESSIONS, Store};
 
 const BATCH: usize = 1_024;
@@ -201,10 +201,8 @@ impl SessionRoute {
 
 /// The subject filters that a stored session subscribes to with QoS 1 or 2.
 fn filters_of(row: &StoredMessage) -> Vec<Vec<u8>> {
-    let subscriptions = Record::decode(&row.payload)
+    journal::subscriptions_in(&row.payload)
         .into_iter()
-        .flat_map(|record| record.subscriptions);
-    subscriptions
         .filter(|(_, options)| options.qos != QoS::AtMostOnce)
         .filter_map(|(filter, options)| options.subjects(&filter))
         .flat_map(|subjects| subjects.filters)

@@ -1,0 +1,123 @@
+//! Large sessions, whose subscriptions are stored incrementally.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
+use mainstem_tests::operator::until;
+use mainstem_tests::watch;
+use serde_json::json;
+
+use crate::cluster::{LISTEN, addresses};
+
+const COUNT: usize = 100;
+
+fn topic(number: usize) -> String {
+    format!("{}/{number:0>200}", number / 20)
+}
+
+/// Leaves the odd topics subscribed.
+async fn subscribe_to_odd(client: &mut Wire) -> Result<()> {
+    for number in 0..COUNT {
+        assert_eq!(client.subscribe(&topic(number), 1).await?, 1);
+    }
+    // Enough to restart the journal.
+    for number in (0..COUNT).step_by(2) {
+        client.unsubscribe(&topic(number)).await?;
+    }
+    client.unsubscribe(&topic(1)).await?;
+    client.subscribe(&topic(1), 1).await?;
+    Ok(())
+}
+
+async fn expect_odd(client: &mut Wire) -> Result<()> {
+    for number in (1..COUNT).step_by(2) {
+        assert_eq!(client.take().await?.said(), number.to_string());
+    }
+    Ok(())
+}
+
+async fn publish_all(client: &mut Wire) -> Result<()> {
+    for number in 0..COUNT {
+        client
+            .publish(&Publish::new(&topic(number), number.to_string()).qos(1))
+            .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_subscription_writes_a_bounded_amount() -> Result<()> {
+    let broker = Broker::start()?;
+    let mut client = Login::v5("p").keeping().connect(broker.address()?).await?;
+    let mut api = Api::open(&broker.server).await?;
+    for number in 0..COUNT {
+        client.subscribe(&topic(number), 1).await?;
+        let row = api
+            .done(
+                "STREAM.MSG.GET.$MQTT_sess",
+                &json!({"last_by_subj": "$MQTT.sess.p"}),
+            )
+            .await?;
+        let bytes = row["message"]["data"].as_str().context("no data")?.len();
+        ensure!(bytes < 8_000, "subscription {number} wrote {bytes} bytes");
+    }
+    let state = api.state("$MQTT_sess").await?;
+    ensure!(state["bytes"].as_u64() < Some(400 * COUNT as u64), "{state}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_journal_survives_a_crash_and_is_removed_after_its_connection() -> Result<()> {
+    let mut broker = Broker::start()?;
+    let login = Login::v5("p.1").keeping();
+    let mut client = login.connect(broker.address()?).await?;
+    subscribe_to_odd(&mut client).await?;
+    broker.crash()?;
+    publish_all(&mut Login::v5("").connect(broker.address()?).await?).await?;
+    watch::until(&broker.server, "/mqttz?client_id=p.1", |mqttz| {
+        mqttz["clients"][0]["subscriptions"] == COUNT / 2
+    })
+    .await?;
+    let mut client = login.connect(broker.address()?).await?;
+    expect_odd(&mut client).await?;
+    client.disconnect().await?;
+    until("the journals are removed", async || {
+        let mut api = Api::open(&broker.server).await?;
+        let info = api
+            .done(
+                "STREAM.INFO.$MQTT_sess",
+                &json!({"subjects_filter": "$MQTT.sess.journal.>"}),
+            )
+            .await?;
+        Ok(info["state"]["subjects"]
+            .as_object()
+            .is_none_or(serde_json::Map::is_empty)
+            .then_some(()))
+    })
+    .await?;
+    publish_all(&mut Login::v5("").connect(broker.address()?).await?).await?;
+    expect_odd(&mut login.connect(broker.address()?).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_node_resumes_from_the_journal() -> Result<()> {
+    let mut cluster = Cluster::start_with(3, LISTEN).await?;
+    let nodes = addresses(&cluster)?;
+    let login = Login::v5("p").keeping();
+    let mut client = login.connect(nodes[0]).await?;
+    subscribe_to_odd(&mut client).await?;
+    cluster.kill(0)?;
+    let mut client = until("the session resumes", async || {
+        login.connect(nodes[1]).await.map(Some)
+    })
+    .await?;
+    for number in 0..COUNT {
+        assert_eq!(
+            client.unsubscribe(&topic(number)).await?,
+            [0x11, 0][number % 2],
+            "{number}"
+        );
+    }
+    Ok(())
+}
