@@ -287,6 +287,13 @@ impl Conn {
             .then(|| run.entries.iter().map(strip).collect())
     }
 
+    pub(crate) fn may_send_headers(&self, guards: &Guards, headers: &[u8]) -> bool {
+        self.rights
+            .borrow()
+            .as_ref()
+            .is_none_or(|rights| guards.permit_headers(&rights.principal, headers))
+    }
+
     pub(crate) fn may_request(&self, guards: &Guards, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
         let rights = self.rights.borrow();
         rights

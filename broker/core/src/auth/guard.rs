@@ -13,6 +13,11 @@ pub(crate) const API_PREFIX: &[u8] = b"$JS.";
 pub trait Guard: Send + Sync + 'static {
     /// Whether the request may proceed; true for subjects that this guard does not know. Must not block.
     fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool;
+
+    /// Whether the principal may send these headers, which can name further subjects, in any message.
+    fn permits_headers(&self, _principal: &Principal, _headers: &[u8]) -> bool {
+        true
+    }
 }
 
 /// A node's guards.
@@ -23,6 +28,13 @@ impl Guards {
     pub fn add(&self, guard: Arc<dyn Guard>) {
         self.0
             .rcu(|guards| guards.iter().chain([&guard]).cloned().collect::<Vec<_>>());
+    }
+
+    pub(crate) fn permit_headers(&self, principal: &Principal, headers: &[u8]) -> bool {
+        self.0
+            .load()
+            .iter()
+            .all(|guard| guard.permits_headers(principal, headers))
     }
 
     pub(crate) fn permit(&self, principal: &Principal, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {

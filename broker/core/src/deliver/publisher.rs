@@ -89,7 +89,7 @@ impl<'a> Publisher<'a> {
         body: &[u8],
     ) -> Result<(), Forbidden> {
         self.bytes += body.len() as u64;
-        if self.needs_check(subject, reply) && !self.authorize(subject, reply, &body[header_len..]) {
+        if self.needs_check(subject, reply) && !self.authorize(subject, reply, body.split_at(header_len)) {
             self.conn.count_in(1, body.len() as u64);
             self.bytes -= body.len() as u64;
             return Err(Forbidden);
@@ -124,7 +124,7 @@ impl<'a> Publisher<'a> {
     ) -> Result<(), Forbidden> {
         self.end_run();
         self.conn.count_in(1, body.len() as u64);
-        if self.needs_check(subject, reply) && !self.authorize(subject, reply, &body[header_len..]) {
+        if self.needs_check(subject, reply) && !self.authorize(subject, reply, body.split_at(header_len)) {
             return Err(Forbidden);
         }
         let entry = Entry {
@@ -157,12 +157,13 @@ impl<'a> Publisher<'a> {
         self.restricted || subject.first() == Some(&b'$') || reply.first() == Some(&b'$')
     }
 
-    fn authorize(&self, subject: &[u8], reply: &[u8], payload: &[u8]) -> bool {
+    fn authorize(&self, subject: &[u8], reply: &[u8], (headers, payload): (&[u8], &[u8])) -> bool {
         if self.is_delegated {
             return !subject.starts_with(b"$") && !subject::is_reserved(reply);
         }
         !subject::is_reserved(subject)
             && !subject::is_reserved(reply)
+            && (headers.is_empty() || self.conn.may_send_headers(&self.worker.node.guards, headers))
             && self.conn.authorize_publish(subject, 1)
             && (!subject.starts_with(API_PREFIX)
                 || self

@@ -32,8 +32,10 @@ impl Engine {
         let (keys, aging, queues) = machine.with(|view| {
             let (mut keys, mut aging, mut queues) = (Vec::new(), Vec::new(), Vec::new());
             for stream in view.streams().filter(|stream| stream.is_here()) {
-                if stream.config.max_age_ns > 0 {
-                    aging.push(stream.id);
+                if stream.config.is_timed() {
+                    aging.push(Timer::Deadline(stream.id));
+                } else if stream.config.max_age_ns > 0 {
+                    aging.push(Timer::Expire(stream.id));
                 }
                 let of_stream = stream.consumers().filter(is_at_work);
                 keys.extend(of_stream.map(|consumer| (stream.id, consumer.id)));
@@ -46,8 +48,8 @@ impl Engine {
         for key in keys {
             self.activate(key);
         }
-        for stream in aging {
-            self.timers.no_later(Timer::Expire(stream), self.now_ns);
+        for timer in aging {
+            self.timers.no_later(timer, self.now_ns);
         }
         // They and their messages may go although nobody looks at them. There may be many.
         for (at, key) in queues.into_iter().enumerate() {
@@ -154,6 +156,9 @@ impl Engine {
             consumer.push = push_of(&consumer.handle, &config, self.now_ns);
             again = consumer.pending.sequences().collect();
         }
+        if config.pause_until_ns != consumer.config.pause_until_ns {
+            consumer.is_paused = config.pause_until_ns > self.parts.clock.wall_ns();
+        }
         consumer.configure(config);
         consumer.used_ns = self.now_ns;
         if is_other && let Err(error) = machine.with(|view| begin_anew(view, consumer)) {
@@ -178,6 +183,7 @@ pub(super) fn is_recent(created_ns: u64, wall_ns: u64) -> bool {
 pub(super) fn is_at_work(consumer: &&ConsumerState) -> bool {
     consumer.config.is_push()
         || consumer.config.inactive_threshold_ns > 0
+        || consumer.config.pause_until_ns > 0
         || !consumer.pending.is_empty()
         || consumer.reserved > consumer.delivered.stream
 }
@@ -198,6 +204,7 @@ pub(super) fn restore(
     };
     let handle = ConsumerRef::new(stream, Arc::clone(&state.name));
     let mut consumer = of_state(key, handle, state, held, now_ns);
+    consumer.is_paused = state.config.pause_until_ns > wall_ns;
     if consumer.owners.is_some() {
         consumer.ranks = Ranks::of_stream(outlet, &held.config);
     }
@@ -246,6 +253,9 @@ fn of_state(
         ranks: None,
         single: None,
         waiting: waiting::Queue::default(),
+        pin: None,
+        reset: None,
+        is_paused: false,
         pace: Pace::default(),
         news: News::default(),
         used_ns: now_ns,

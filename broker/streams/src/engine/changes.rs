@@ -43,6 +43,7 @@ struct Extent {
     ages: bool,
     /// It holds some that are.
     expires_more: bool,
+    deadline_ns: Option<u64>,
     /// What was removed behind its first message since the last time; `None`: too much to name.
     removed: Option<Vec<u64>>,
     /// Something came into a queue, which has this consumer.
@@ -55,7 +56,8 @@ impl Extent {
             is_here: stream.is_here(),
             first_seq: stream.first_seq,
             last_seq: stream.last_seq,
-            ages: stream.config.max_age_ns > 0 && stream.msgs > 0,
+            ages: stream.config.max_age_ns > 0 && stream.msgs > 0 && !stream.config.is_timed(),
+            deadline_ns: stream.next_deadline_ns(),
             expires_more: stream.expires_more,
             removed: stream
                 .removed_inside(change.removed_inside)
@@ -85,6 +87,7 @@ impl Engine {
     }
 
     fn stream_gone(&mut self, stream: StreamId) {
+        self.timers.set(Timer::Deadline(stream), None);
         for key in self.by_stream.get(&stream).cloned().unwrap_or_default() {
             self.consumer_gone(key);
         }
@@ -99,6 +102,9 @@ impl Engine {
         }
         if !change.consumers_configured.is_empty() {
             self.consumers_configured(id, &change.consumers_configured);
+        }
+        if let Some(due_ns) = extent.deadline_ns {
+            self.arm_deadline(id, due_ns);
         }
         if extent.ages {
             let wait_ns = if extent.expires_more { 0 } else { EXPIRE_NS };
@@ -302,9 +308,9 @@ impl Engine {
     pub(super) fn expire(&mut self, stream: StreamId) {
         let wall_ns = self.parts.clock.wall_ns();
         let oldest = self.parts.machine.with(|view| {
-            let state = view
-                .stream(stream)
-                .filter(|state| state.is_here() && state.config.max_age_ns > 0 && state.msgs > 0)?;
+            let state = view.stream(stream).filter(|state| {
+                state.is_here() && state.config.max_age_ns > 0 && state.msgs > 0 && !state.config.is_timed()
+            })?;
             let (first_seq, max_age_ns) = (state.first_seq, state.config.max_age_ns as u64);
             let first = view.position(stream, first_seq).ok().flatten()?;
             Some((first.timestamp_ns, max_age_ns))

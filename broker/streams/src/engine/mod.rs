@@ -10,12 +10,15 @@ mod awaited;
 mod changes;
 mod consumer;
 mod dead;
+mod deadlines;
 mod info;
 mod input;
 mod moves;
 mod owners;
 mod pending;
 mod picks;
+mod planner;
+mod priority;
 mod progress;
 mod pulls;
 mod purge;
@@ -23,6 +26,7 @@ mod push;
 mod ranks;
 mod reading;
 mod reap;
+mod reset;
 mod rest;
 mod selecting;
 mod serve;
@@ -85,6 +89,8 @@ enum Timer {
     Consumer(Key),
     /// Messages of a stream reach their age.
     Expire(StreamId),
+    /// Replaces `Expire` for a stream with per-message TTLs or schedules.
+    Deadline(StreamId),
     /// Progress that was not urgent is proposed.
     Progress,
 }
@@ -109,6 +115,7 @@ pub(crate) struct Engine {
     /// Those that may have something to deliver, in the order of their turns.
     ready: VecDeque<Key>,
     reading: Reading,
+    rounds: deadlines::Rounds,
     timers: Timers<Timer>,
     /// Those with news for the machine.
     dirty: BTreeSet<Key>,
@@ -132,6 +139,7 @@ impl Engine {
             leaving: HashSet::new(),
             ready: VecDeque::new(),
             reading: Reading::default(),
+            rounds: deadlines::Rounds::default(),
             timers: Timers::default(),
             dirty: BTreeSet::new(),
             last_proposed: None,
@@ -175,6 +183,7 @@ impl Engine {
         self.take_changes();
         let more = self.take_inputs(spoken);
         self.take_due();
+        self.poll_rounds(cx);
         self.serve_ready();
         self.poll_progress(cx);
         if self.parts.desk.queue().is_closed() {
@@ -203,7 +212,12 @@ impl Engine {
                     consumer,
                     ack,
                 } => self.ack(stream, &consumer, ack),
-                Input::FlowControl { stream, consumer, id } => self.flow_control(stream, &consumer, id),
+                Input::FlowControl {
+                    stream,
+                    consumer,
+                    id,
+                    stored_seq,
+                } => self.flow_control(stream, &consumer, id, stored_seq),
                 Input::Do(work) => work(self),
             }
         }

@@ -4,8 +4,9 @@ use super::consumer::Consumer;
 use super::input::Key;
 use super::{Engine, Timer};
 use crate::command::Command;
+use crate::config::AckPolicy;
 use crate::letters::Cause;
-use crate::outlet::{Advisory, Status};
+use crate::outlet::{Advisory, ConsumerEvent, Status};
 
 /// A consumer without a threshold of its own loses its runtime state when it was not used for so long.
 const IDLE_NS: u64 = 30_000_000_000;
@@ -34,12 +35,15 @@ impl Engine {
                     self.put_in_use(key, false);
                 }
                 Timer::Expire(stream) => self.expire(stream),
+                Timer::Deadline(stream) => self.check_deadlines(stream),
                 Timer::Progress => self.flush_progress(),
             }
         }
     }
 
     pub(super) fn tick(&mut self, key: Key) {
+        self.expire_pause(key);
+        self.expire_pin(key);
         self.redeliver_expired(key);
         self.look_for_owners(key);
         self.look_for_active(key);
@@ -76,7 +80,17 @@ impl Engine {
             .inactive_threshold_ns()
             .unwrap_or_else(|| rests_after_ns(consumer, in_use));
         let dead_ns = consumer.dead.as_ref().and_then(|dead| dead.next_time());
+        let resume_ns = consumer.is_paused.then(|| {
+            let left_ns = consumer
+                .config
+                .pause_until_ns
+                .saturating_sub(self.parts.clock.wall_ns());
+            self.now_ns.saturating_add(left_ns.max(SOON_NS))
+        });
+        let may_retire = !consumer.is_paused || consumer.inactive_threshold_ns().is_some();
         let times = [
+            resume_ns,
+            consumer.pin_deadline(),
             consumer.pending.next_deadline(),
             consumer.owners.as_ref().and_then(|owners| owners.next_look()),
             consumer.single.as_ref().and_then(|single| single.next_look()),
@@ -86,10 +100,24 @@ impl Engine {
             push.filter(|push| push.active)
                 .and_then(|push| push.next_heartbeat_ns),
             (not_before_ns > self.now_ns).then_some(not_before_ns),
-            Some(consumer.used_ns.saturating_add(idle_ns).max(self.now_ns + 1)),
+            may_retire.then_some(consumer.used_ns.saturating_add(idle_ns).max(self.now_ns + 1)),
         ];
         let at_ns = times.into_iter().flatten().min();
         self.timers.set(Timer::Consumer(key), at_ns);
+    }
+
+    fn expire_pause(&mut self, key: Key) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer.is_paused
+            && consumer.config.pause_until_ns <= self.parts.clock.wall_ns()
+        {
+            consumer.is_paused = false;
+            let event = ConsumerEvent::Pause {
+                is_paused: false,
+                until_ns: consumer.config.pause_until_ns,
+            };
+            event.announce(&*self.parts.outlet, &consumer.handle);
+        }
     }
 
     /// Queues what was not acknowledged in time, or gives it up.
@@ -250,6 +278,9 @@ impl Engine {
             }
             if push.authorize(&**outlet, handle, &consumer.config) {
                 outlet.status(&push.to, handle, &heartbeat);
+                if consumer.config.ack_policy == AckPolicy::FlowControl && !consumer.pending.is_empty() {
+                    push.request_flow_control(&**outlet, handle);
+                }
             }
             push.next_heartbeat_ns = Some(now_ns + consumer.config.idle_heartbeat_ns as u64);
         }
@@ -298,6 +329,8 @@ impl Engine {
                     .as_ref()
                     .is_some_and(|dead| dead.next_time().is_some());
                 let at_rest = !is_due
+                    && !consumer.is_paused
+                    && consumer.pin.is_none()
                     && consumer.pending.is_empty()
                     && consumer.last_per_subject.is_empty()
                     && !consumer.is_push()
@@ -338,7 +371,7 @@ impl Engine {
     }
 
     /// A consumer is not in use any more.
-    pub(super) fn drop_consumer(&mut self, key: Key) {
+    pub(crate) fn drop_consumer(&mut self, key: Key) {
         let Some(consumer) = self.consumers.remove(&key) else {
             return;
         };

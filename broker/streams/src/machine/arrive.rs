@@ -180,7 +180,8 @@ impl View {
             return Ok(BAD);
         }
         stream.note_state(cx);
-        stream.config = config.into();
+        let old = std::mem::replace(&mut stream.config, config.into());
+        stream.reconfigure_deadlines(cx, &old);
         stream.config_changed = true;
         stream.set_passage(cx, Passage::Arrived(number));
         Ok(DONE)

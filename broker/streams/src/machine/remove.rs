@@ -69,6 +69,7 @@ impl StreamState {
         subject: &[u8],
     ) -> Result<(), StorageError> {
         let seq = position.seq;
+        self.remove_deadlines(&mut cx.rows, seq)?;
         if seq == self.first_seq {
             self.start_at(seq + 1);
         }
@@ -146,6 +147,7 @@ impl StreamState {
     /// Removes all messages, without asking for their subjects.
     pub(super) fn remove_all(&mut self, cx: &mut Context, last_seq: u64) -> Result<u64, StorageError> {
         let removed = self.msgs;
+        self.clear_deadlines(&mut cx.rows);
         self.each_run(cx, |live, run, bytes| live.remove(run.index, bytes))?;
         self.begin_after(cx, last_seq);
         self.start_at(last_seq + 1);

@@ -9,6 +9,7 @@ use mainstem_storage::{Batch, StorageError};
 
 use super::consumer::ConsumerState;
 use super::context::{Change, Context};
+use super::deadlines::Cursors;
 use super::deleted::Deleted;
 use super::interest::Interest;
 use super::msg_ids::MsgIds;
@@ -48,6 +49,8 @@ pub struct StreamState {
     /// Each by itself: a node of the map has room for eleven, and a queue has one.
     pub(super) consumers: BTreeMap<ConsumerId, Box<ConsumerState>>,
     consumer_names: HashMap<Arc<str>, ConsumerId>,
+    /// How many of them hold messages for mirrors and sources.
+    pub(crate) holds: usize,
     /// What its consumers want.
     pub(super) interest: Interest,
     /// The subject of all messages, where that is known.
@@ -59,6 +62,7 @@ pub struct StreamState {
     pub(super) subjects: Subjects,
     pub(super) deleted: Deleted,
     pub(super) msg_ids: MsgIds,
+    pub(super) cursors: Option<Box<Cursors>>,
     /// `None`: neither writers nor compaction have come to it.
     pub(crate) ledger: Option<Box<Ledger>>,
     /// What changed since somebody asked.
@@ -113,6 +117,7 @@ impl StreamState {
             num_subjects: state.num_subjects,
             consumers: BTreeMap::new(),
             consumer_names: HashMap::default(),
+            holds: 0,
             interest: Interest::default(),
             sole_subject: state.sole_subject,
             last_msg_id: state.last_msg_id,
@@ -123,6 +128,7 @@ impl StreamState {
             msg_ids: MsgIds {
                 buckets: state.msg_ids,
             },
+            cursors: None,
             ledger: None,
             change: Change::default(),
             counted: (0, None),
@@ -240,7 +246,7 @@ impl StreamState {
     /// Notes that messages came or went. Where there are no consumers and messages stay, nobody asks.
     pub(super) fn note_messages(&mut self, cx: &mut Context, note: impl FnOnce(&mut Change)) {
         self.count_held(cx);
-        if !self.consumers.is_empty() || self.config.max_age_ns > 0 {
+        if !self.consumers.is_empty() || self.config.max_age_ns > 0 || self.config.is_timed() {
             self.note_change(cx, note);
         }
     }
@@ -280,12 +286,14 @@ impl StreamState {
         self.consumer_names
             .insert(Arc::clone(&consumer.name), consumer.id);
         self.interest.add(consumer.id, &consumer.filters);
+        self.holds += usize::from(consumer.config.holder().is_some());
         self.consumers.insert(consumer.id, Box::new(consumer));
     }
 
     pub(super) fn remove_consumer(&mut self, id: ConsumerId) -> Option<ConsumerState> {
         let consumer = self.consumers.remove(&id)?;
         self.consumer_names.remove(&consumer.name);
+        self.holds -= usize::from(consumer.config.holder().is_some());
         self.interest.remove(id, &consumer.filters);
         Some(*consumer)
     }

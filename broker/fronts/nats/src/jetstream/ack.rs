@@ -4,9 +4,9 @@
 //! carry. The newer form with a domain and an account's hash in front, and more tokens behind, is understood as well.
 
 use bytes::Bytes;
+use mainstem_streams::timed::duration;
 use mainstem_streams::{Ack, AckKind, ConsumerRef, Delivery};
 
-use super::duration;
 use super::json::request::Nak;
 use super::pull;
 
@@ -207,6 +207,7 @@ mod tests {
             pending: 4,
             ack: true,
             lead: mainstem_streams::Lead::default(),
+            pinned: None,
         };
         let mut replies = Replies::new("S", "c");
         assert_eq!(
@@ -239,6 +240,7 @@ mod tests {
             reply: reply.clone(),
             asker: Bytes::new(),
             window: Some(mainstem_streams::Window { seen: 8, room: 9 }),
+            ..PullRequest::default()
         };
         let reason = "bad data".to_owned();
         for said in [

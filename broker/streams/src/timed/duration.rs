@@ -12,7 +12,7 @@ const UNITS: [(&str, f64); 8] = [
 ];
 
 /// Nanoseconds of a duration; `None`: it is none, or negative.
-pub(crate) fn parse(text: &str) -> Option<u64> {
+pub fn parse(text: &str) -> Option<u64> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
         return Some(0);

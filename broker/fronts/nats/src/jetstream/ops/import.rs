@@ -1,0 +1,222 @@
+//! `STREAM.IMPORT`, by which a migration fills a stream that is marked as importing. Requests may be repeated.
+//!
+//! The body is a [`Head`] on one line, followed by messages: an [`Item`] on one line, and then its subject, headers and payload.
+
+use mainstem_core::subject::{is_reserved, is_valid_filter};
+use mainstem_record::{Native, Record};
+use mainstem_routing::sources::{imported_conditions, source_id};
+use mainstem_streams::command::{Conditions, Import, Link, SeqPair, SourceSeq};
+use mainstem_streams::config::{self, DeliverPolicy, StreamConfig};
+use mainstem_streams::{Error, Level5, StoreBatch, StreamRef};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::Context;
+use crate::jetstream::error::ApiError;
+use crate::jetstream::json::consumer::ConsumerConfig;
+use crate::jetstream::json::info::Success;
+use crate::jetstream::json::time::Time;
+use crate::jetstream::json::version;
+use crate::jetstream::now_ns;
+
+/// How far the origin's clock may be ahead. A stream's times must ascend, and a move passes them on to a whole group.
+const MAX_SKEW_NS: u64 = 60_000_000_000;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Head {
+    /// The sequence that the first message follows.
+    previous: u64,
+    /// Ranges of sequences to remove, both ends included.
+    deleted: Vec<(u64, u64)>,
+    sources: Vec<SourcePosition>,
+    consumer: Option<Consumer>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Item {
+    seq: u64,
+    time: Time,
+    /// Without them, only the last sequence is raised.
+    sizes: Option<[usize; 3]>,
+}
+
+/// The last message that a source has copied.
+#[derive(Deserialize)]
+struct SourcePosition {
+    index: usize,
+    seq: u64,
+    time: Time,
+}
+
+/// A durable consumer and its acknowledgement floor.
+#[derive(Deserialize)]
+struct Consumer {
+    config: ConsumerConfig,
+    created: Time,
+    stream_seq: u64,
+    consumer_seq: u64,
+}
+
+fn invalid(why: impl Into<String>) -> ApiError {
+    ApiError::new(400, 10003, why)
+}
+
+pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success, ApiError> {
+    let streams = context.streams;
+    let stream = streams.find(context.account, name)?;
+    let config = streams
+        .config(context.account, name)
+        .filter(|config| config.is_importing());
+    let config = config.ok_or_else(|| ApiError::invalid_stream("stream is not being migrated"))?;
+    let level = streams
+        .level_5()
+        .await?
+        .ok_or_else(|| ApiError::invalid_stream("all nodes must be upgraded before a migration"))?;
+    let mut body = context.body();
+    let head: Head = line(&mut body)?;
+    let batch = batch(&stream, &config, &head, body)?;
+    if let Some(refusal) = batch.store(level).await?.into_iter().next() {
+        return Err(refusal.into());
+    }
+    if !head.deleted.is_empty() {
+        let level = streams.level_2().await?.ok_or(Error::NotAvailable)?;
+        streams.compact(level, stream.id(), head.deleted, &[]).await?;
+    }
+    if let Some(consumer) = head.consumer {
+        import_consumer(context, level, &stream, consumer).await?;
+    }
+    Ok(Success::DONE)
+}
+
+fn line<T: DeserializeOwned>(body: &mut &[u8]) -> Result<T, ApiError> {
+    let end = memchr::memchr(b'\n', body).map_or(body.len(), |at| at + 1);
+    serde_json::from_slice(take(body, end)?).map_err(ApiError::invalid_json)
+}
+
+fn take<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiError> {
+    body.split_off(..bytes)
+        .ok_or_else(|| invalid("a message is truncated"))
+}
+
+fn batch(
+    stream: &StreamRef,
+    config: &StreamConfig,
+    head: &Head,
+    mut body: &[u8],
+) -> Result<StoreBatch, ApiError> {
+    let (mut batch, mut previous, latest_ns) =
+        (StoreBatch::new(stream), head.previous, now_ns() + MAX_SKEW_NS);
+    while !body.is_empty() {
+        let Item {
+            seq,
+            time: Time(timestamp_ns),
+            sizes,
+        } = line(&mut body)?;
+        if seq <= previous {
+            return Err(invalid("sequences must ascend"));
+        }
+        if timestamp_ns > latest_ns {
+            return Err(invalid(format!(
+                "message {seq} is from the future: check the clocks"
+            )));
+        }
+        let properties;
+        let mut import = Import {
+            previous,
+            seq,
+            timestamp_ns,
+            ..Import::default()
+        };
+        if let Some([subject, headers, payload]) = sizes {
+            let (subject, headers, payload) = (
+                take(&mut body, subject)?,
+                take(&mut body, headers)?,
+                take(&mut body, payload)?,
+            );
+            if !is_valid_filter(subject)
+                || is_reserved(subject)
+                || subject.iter().any(|byte| b" \t\r\n".contains(byte))
+            {
+                return Err(invalid(format!(
+                    "message {seq} has an invalid or reserved subject"
+                )));
+            }
+            import.conditions = imported_conditions(config, headers, timestamp_ns);
+            properties = mainstem_streams::timed::imported_properties(config, headers, now_ns());
+            import.record = Some(Record::Native(Native {
+                subject,
+                headers,
+                properties: &properties,
+                payload,
+                ..Native::default()
+            }));
+        }
+        batch.push(&import);
+        previous = seq;
+    }
+    for position in &head.sources {
+        let source = config
+            .sources
+            .get(position.index)
+            .ok_or_else(|| invalid("no such source"))?;
+        let seq = SourceSeq {
+            seq: position.seq,
+            stored_ns: position.time.0.min(latest_ns),
+        };
+        let link = Some(Link {
+            source: source_id(source),
+            previous: SourceSeq::default(),
+            seq,
+        });
+        batch.push(&Import {
+            previous,
+            conditions: Conditions {
+                link,
+                ..Conditions::default()
+            },
+            ..Import::default()
+        });
+    }
+    Ok(batch)
+}
+
+async fn import_consumer(
+    context: &Context<'_>,
+    level: Level5,
+    stream: &StreamRef,
+    consumer: Consumer,
+) -> Result<(), ApiError> {
+    let mut config = config::ConsumerConfig::from(consumer.config).with_owner(None);
+    if !config.is_durable()
+        || config
+            .durable
+            .contains(['/', '\\', '.', '*', '>', ' ', '\t', '\r', '\n'])
+    {
+        return Err(invalid("the consumer needs a valid durable name"));
+    }
+    if is_reserved(config.deliver_subject.as_bytes()) {
+        return Err(ApiError::consumer_create("the deliver subject is reserved"));
+    }
+    config.name = config.durable.clone();
+    version::mark_consumer(&mut config);
+    let at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
+    // A replicated consumer of nats-server shows no floor before its first acknowledgement.
+    let next_seq = match (consumer.stream_seq, config.deliver_policy) {
+        (0, DeliverPolicy::New) => at(consumer.created.0).await?,
+        (0, DeliverPolicy::ByStartTime) => {
+            at(config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs()).await?
+        }
+        (0, DeliverPolicy::ByStartSequence) => config.opt_start_seq.min(at(u64::MAX).await?),
+        (floor, _) => floor.saturating_add(1),
+    };
+    let position = SeqPair {
+        consumer: consumer.consumer_seq,
+        stream: next_seq.saturating_sub(1),
+    };
+    Ok(context
+        .streams
+        .import_consumer(level, stream, config, consumer.created.0, position)
+        .await?)
+}

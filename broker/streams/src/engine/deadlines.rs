@@ -1,0 +1,156 @@
+//! Waits for the earliest deadline of each stream with TTLs or schedules, and proposes what is due.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+
+use super::planner::Planner;
+use super::{Engine, Timer};
+use crate::command::{Outcome, StreamId};
+use crate::error::Error;
+use crate::proposer::Door;
+use crate::readers::Readers;
+use crate::timed::SECOND_NS;
+
+/// Streams of a group that read or propose at once.
+const CONCURRENCY: usize = 32;
+/// Between two rounds of a stream that keeps up, so that deadlines share log entries.
+const PAUSE_NS: u64 = 50_000_000;
+const RETRY_NS: u64 = SECOND_NS;
+/// Timers use the steady clock, so a step of the wall clock is noticed only when one ends.
+const MAX_WAIT_NS: u64 = 3600 * SECOND_NS;
+
+/// At most one round runs for each stream.
+pub(super) struct Rounds {
+    streams: HashSet<StreamId>,
+    running: FuturesUnordered<BoxFuture<'static, StreamId>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Default for Rounds {
+    fn default() -> Self {
+        Self {
+            streams: HashSet::new(),
+            running: FuturesUnordered::new(),
+            permits: Arc::new(Semaphore::new(CONCURRENCY)),
+        }
+    }
+}
+
+impl Engine {
+    pub(super) fn arm_deadline(&mut self, id: StreamId, due_ns: u64) {
+        let wait_ns = due_ns.saturating_sub(self.parts.clock.wall_ns()).min(MAX_WAIT_NS);
+        self.timers.no_later(Timer::Deadline(id), self.now_ns + wait_ns);
+    }
+
+    /// Starts a round if something is due, and otherwise sets the timer.
+    pub(super) fn check_deadlines(&mut self, id: StreamId) {
+        if self.rounds.streams.contains(&id) {
+            return;
+        }
+        let next = self.parts.machine.with(|view| {
+            view.stream(id)
+                .and_then(|state| Some((state.next_deadline_ns()?, Arc::clone(&state.config))))
+        });
+        let Some((due_ns, config)) = next else { return };
+        let now_ns = self.parts.clock.wall_ns();
+        let Some(stream) = self.stream(id) else {
+            // It is being created, restored or deleted.
+            return self.arm_deadline(id, due_ns.max(now_ns + RETRY_NS));
+        };
+        if due_ns > now_ns {
+            return self.arm_deadline(id, due_ns);
+        }
+        let parts = &self.parts;
+        let (machine, outlet, door, clock) = (
+            Arc::clone(&parts.machine),
+            Arc::clone(&parts.outlet),
+            Arc::clone(&parts.door),
+            Arc::clone(&parts.clock),
+        );
+        let (readers, term, permits) = (
+            parts.readers.clone(),
+            parts.term,
+            Arc::clone(&self.rounds.permits),
+        );
+        self.rounds.streams.insert(id);
+        self.rounds.running.push(Box::pin(async move {
+            let permit = permits.acquire().await;
+            let planner = Planner {
+                machine,
+                outlet,
+                stream,
+                config,
+                now_ns: clock.wall_ns(),
+                entry: None,
+            };
+            let pause_ns = round(planner, &readers, &door, term)
+                .await
+                .unwrap_or_else(|error| {
+                    tracing::debug!(stream = id.0, %error, "message deadlines are delayed");
+                    RETRY_NS
+                });
+            drop(permit);
+            if pause_ns > 0 {
+                clock.sleep_until(clock.steady_ns() + pause_ns).await;
+            }
+            id
+        }));
+    }
+
+    pub(super) fn poll_rounds(&mut self, cx: &mut Context<'_>) {
+        while !self.rounds.running.is_empty()
+            && let Poll::Ready(Some(id)) = self.rounds.running.poll_next_unpin(cx)
+        {
+            self.rounds.streams.remove(&id);
+            self.timers.no_later(Timer::Deadline(id), self.now_ns);
+        }
+    }
+}
+
+/// Returns the pause before the stream's next round.
+async fn round(planner: Planner, readers: &Readers, door: &Door, term: u64) -> Result<u64, Error> {
+    let stream = planner.stream.clone();
+    let plan = readers.ask(move || planner.plan()).await?;
+    let (expiry, firings) =
+        plan.inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))?;
+    // A full disk or account delays firings, but not expiry, which frees space.
+    let mut refusal = stream.is_over(0).filter(|_| !firings.commands.is_empty());
+    let mut answers = Vec::new();
+    if !expiry.commands.is_empty() {
+        answers.push((
+            expiry.has_more,
+            door.submit_encoded(expiry.commands.bytes, expiry.commands.ends, term),
+        ));
+    }
+    if !firings.commands.is_empty() && refusal.is_none() {
+        answers.push((
+            firings.has_more,
+            door.submit_stored(firings.commands.bytes, firings.commands.ends),
+        ));
+    }
+    let mut continues = answers.is_empty() && expiry.has_more;
+    for (has_more, answer) in answers {
+        let outcomes = answer
+            .await
+            .unwrap_or(Err(Error::OutcomeUnknown))
+            .unwrap_or_else(|error| vec![Outcome::Refused(error)]);
+        match outcomes
+            .into_iter()
+            .find(|outcome| matches!(outcome, Outcome::Refused(_)))
+        {
+            Some(Outcome::Refused(error)) => refusal = Some(error),
+            _ => continues |= has_more,
+        }
+    }
+    if continues {
+        Ok(0)
+    } else {
+        refusal.map_or(Ok(PAUSE_NS), Err)
+    }
+}

@@ -1,0 +1,203 @@
+//! Applying per-message TTLs, delete markers and schedules.
+
+use mainstem_record::{Record, headers};
+use mainstem_storage::StorageError;
+
+use super::context::{Context, record_at};
+use super::publish::{Message, Place};
+use super::remove::STEP;
+use super::stream::StreamState;
+use super::{MAX_SEQ, Position};
+use crate::command::{Conditions, Outcome, Publish, Rollup, Timed, TimedAction};
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::keys::deadline::{BLOCK_SEQS, Index};
+use crate::timed::{self, Directive, NEVER};
+
+const DONE: Outcome = Outcome::Done { removed: 0 };
+/// The message bytes that one command reads to index a backlog.
+const INDEX_BYTES: u64 = 4 << 20;
+
+impl StreamState {
+    /// Call it after appending a message to a stream with deadlines.
+    pub(super) fn index_appended(
+        &mut self,
+        cx: &mut Context,
+        position: &Position,
+        message: &Message<'_>,
+    ) -> Result<(), StorageError> {
+        let cursors = self.cursors();
+        cursors.aging_ns = cursors.aging_ns.min(position.timestamp_ns);
+        self.index_message(cx, position, message)?;
+        // A publish to a schedule's subject stops it. Because of its rollup, a schedule is the first message there.
+        if self.config.allow_msg_schedules
+            && let Some((2.., first, _)) = self.subjects.summary(&cx.rows, self.id, message.subject)?
+            && headers::value(message.headers, timed::SCHEDULER).is_none()
+            && self.firing_ns(&cx.rows, first)? != 0
+        {
+            self.reschedule(&mut cx.rows, first, NEVER)?;
+        }
+        Ok(())
+    }
+
+    fn index_message(
+        &mut self,
+        cx: &mut Context,
+        position: &Position,
+        message: &Message<'_>,
+    ) -> Result<(), StorageError> {
+        if let Some(due_ns) = self.config.expiry_ns(message.headers, position.timestamp_ns) {
+            self.set_deadline(&mut cx.rows, Index::Expiry, position.seq, due_ns)?;
+        }
+        if let Some(directive) = Directive::decode(message.properties)
+            && self.config.allow_msg_schedules
+            && self.firing_ns(&cx.rows, position.seq)? == 0
+        {
+            self.set_deadline(&mut cx.rows, Index::FirstFiring, position.seq, directive.due_ns)?;
+        }
+        Ok(())
+    }
+
+    /// Enabling deadlines also applies to the messages that are stored already.
+    pub(super) fn reconfigure_deadlines(&mut self, cx: &mut Context, old: &StreamConfig) {
+        let flags = |config: &StreamConfig| (config.allow_msg_ttl, config.allow_msg_schedules);
+        if flags(old) != flags(&self.config) {
+            self.set_backlog(&mut cx.rows, self.first_seq, self.last_seq + 1);
+        }
+    }
+
+    /// Takes in the progress of schedules from a move or an archive.
+    pub(super) fn take_schedules(
+        &mut self,
+        cx: &mut Context,
+        firings: &[(u64, u64)],
+    ) -> Result<Outcome, StorageError> {
+        for &(due_ns, seq) in firings.iter().take(BLOCK_SEQS as usize) {
+            if self.is_live(&cx.rows, seq)? {
+                self.reschedule(&mut cx.rows, seq, due_ns)?;
+            }
+        }
+        Ok(DONE)
+    }
+
+    /// The subject of the schedule that a message cancels.
+    #[inline]
+    pub(super) fn cancelled_by<'a>(&self, message: &Message<'a>) -> Option<&'a [u8]> {
+        let cancels = self.config.allow_msg_schedules && Directive::decode(message.properties)?.cancels;
+        cancels.then(|| headers::value(message.headers, timed::SCHEDULER))?
+    }
+
+    /// A cancellation must not purge ordinary messages.
+    pub(super) fn check_cancellation(
+        &mut self,
+        cx: &Context,
+        subject: &[u8],
+    ) -> Result<Option<Error>, StorageError> {
+        let Some((_, _, last)) = self.subjects.summary(&cx.rows, self.id, subject)? else {
+            return Ok(None);
+        };
+        Ok((self.firing_ns(&cx.rows, last.seq)? == 0).then(timed::invalid_scheduler))
+    }
+
+    pub(super) fn purge_schedule(&mut self, cx: &mut Context, subject: &[u8]) -> Result<(), StorageError> {
+        self.roll_up(
+            cx,
+            &Conditions {
+                rollup: Rollup::Subject,
+                ..Conditions::default()
+            },
+            subject,
+            0,
+        )
+    }
+
+    pub(super) fn apply_timed(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        timed: &Timed<'_>,
+    ) -> Result<Outcome, StorageError> {
+        if self.config.sealed {
+            return Ok(Outcome::Refused(Error::StreamSealed));
+        }
+        if timed.record.is_some()
+            && let Some(error) = self.check_writable().or(self.check_outbox(cx)?)
+        {
+            return Ok(Outcome::Refused(error));
+        }
+        let record = timed
+            .record
+            .filter(|_| self.last_seq < MAX_SEQ)
+            .and_then(|record| Some((record, Message::of(&record)?)));
+        match (timed.action, self.position(&cx.rows, timed.seq)?) {
+            (TimedAction::Index, _) => self.index_backlog(cx, timed.seq)?,
+            // A repair may have left deadlines without a message.
+            (_, None) => self.remove_deadlines(&mut cx.rows, timed.seq)?,
+            (TimedAction::Expire, Some(position)) => self.expire_message(cx, place, &position, record)?,
+            (TimedAction::Fire { due_ns, .. }, _) if self.firing_ns(&cx.rows, timed.seq)? != due_ns => {}
+            (
+                TimedAction::Fire {
+                    next_ns, rolls_up, ..
+                },
+                Some(position),
+            ) => {
+                self.reschedule(&mut cx.rows, timed.seq, next_ns)?;
+                if next_ns == 0 {
+                    let subject = self.subject_at(cx, &position)?;
+                    self.purge_schedule(cx, &subject)?;
+                }
+                if let Some((record, message)) = record {
+                    let rollup = if rolls_up { Rollup::Subject } else { Rollup::None };
+                    let conditions = Conditions {
+                        rollup,
+                        ..Conditions::default()
+                    };
+                    return self.commit(cx, place, &Publish { conditions, record }, &message);
+                }
+            }
+        }
+        Ok(DONE)
+    }
+
+    fn expire_message(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        position: &Position,
+        marker: Option<(Record<'_>, Message<'_>)>,
+    ) -> Result<(), StorageError> {
+        let subject = self.subject_at(cx, position)?;
+        let is_last = matches!(self.subjects.summary(&cx.rows, self.id, &subject)?, Some((1, ..)));
+        let Some((record, marker)) = marker.filter(|_| is_last && self.has_interest_in(&subject)) else {
+            return self.remove_known(cx, position, &subject);
+        };
+        self.enqueue_republish(cx, self.last_seq + 1, place.timestamp_ns, &record)?;
+        // Removing it first keeps the marker from evicting another message.
+        self.remove_known(cx, position, &subject)?;
+        let seq = self.store(cx, place, &marker)?;
+        self.note_id(cx, place, &Conditions::default(), seq);
+        Ok(())
+    }
+
+    fn index_backlog(&mut self, cx: &mut Context, mut from: u64) -> Result<(), StorageError> {
+        let Some((_, end)) = self.backlog(&cx.rows)?.filter(|(first, _)| *first == from) else {
+            return Ok(());
+        };
+        let (end, mut count, mut bytes) = (end.min(self.last_seq + 1), 0, 0);
+        while from < end && count < STEP && bytes < INDEX_BYTES {
+            let seq = self.next_live(&cx.rows, from)?.unwrap_or(end);
+            if let Some(position) = self.position(&cx.rows, seq)? {
+                let entry = cx.entry(position.index)?;
+                let message = record_at(&entry, &position)
+                    .as_ref()
+                    .and_then(Message::of)
+                    .ok_or_else(|| cx.no_record(&position))?;
+                self.index_message(cx, &position, &message)?;
+                bytes += u64::from(position.size);
+            }
+            (from, count) = (seq + 1, count + 1);
+        }
+        self.set_backlog(&mut cx.rows, from, end);
+        Ok(())
+    }
+}
