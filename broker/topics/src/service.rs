@@ -1,7 +1,7 @@
 //! A node's topic service and its background tasks.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -18,6 +18,8 @@ use crate::{groups, transactions};
 
 const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
 const MAINTENANCE_EVERY: Duration = Duration::from_secs(5);
+/// How far another node's clock is assumed to be ahead at most.
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -78,6 +80,8 @@ pub struct Topics {
     pub(crate) transactions: transactions::Coordinator,
     pub(crate) tickets: Tickets,
     pub(crate) turns: Turns,
+    /// Batches stored after this time were validated when they were produced.
+    pub(crate) validated_since_ms: OnceLock<i64>,
 }
 
 impl Topics {
@@ -97,7 +101,20 @@ impl Topics {
             transactions: transactions::Coordinator::default(),
             tickets: Tickets::default(),
             turns: Turns::default(),
+            validated_since_ms: OnceLock::new(),
         })
+    }
+
+    /// Notes that this node validates a produced batch. Once format 5 is active, all nodes do.
+    pub(crate) fn note_validation(&self, now_ms: i64) {
+        if self.validated_since_ms.get().is_none() && self.streams.load_level() >= 5 {
+            let skew_ms = if self.streams.is_clustered() {
+                CLOCK_SKEW_MS
+            } else {
+                0
+            };
+            self.validated_since_ms.get_or_init(|| now_ms + skew_ms);
+        }
     }
 
     /// Starts the background tasks on the current runtime. They run until the result is dropped.

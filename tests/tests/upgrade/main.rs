@@ -2,6 +2,7 @@
 //! and one of them goes back in between: what was acknowledged is there once and in order, and no consumer's floor went
 //! back. Run by `make upgrade`.
 
+mod batches;
 mod kept;
 mod lead;
 mod level;

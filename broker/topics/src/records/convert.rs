@@ -94,14 +94,15 @@ pub(crate) fn offset_of(seq: u64) -> i64 {
 }
 
 /// A batch as it is without those of its records that were removed, uncompressed. The offsets of the others stay. `gone` is sorted.
-/// `None`: it is longer than `max_bytes`. `limit` is as in [`read`]. Of a malformed batch, the records before the fault remain.
+/// It ends with the record that exceeds `max_bytes`. `limit` is as in [`read`].
+/// Of a malformed batch, the records before the fault remain.
 pub(crate) fn without(
     data: &[u8],
     first_seq: u64,
     gone: &[u64],
     max_bytes: usize,
     limit: usize,
-) -> Result<Option<Vec<u8>>, InvalidRecords> {
+) -> Result<Vec<u8>, InvalidRecords> {
     let mut builder = BatchBuilder::new(offset_of(first_seq));
     if let Err(error) = copy_records(&mut builder, data, first_seq, gone, max_bytes, limit) {
         if builder.is_empty() || (limit == INLINE_BYTES && matches!(error, InvalidRecords::TooLarge)) {
@@ -112,7 +113,7 @@ pub(crate) fn without(
             "skipping the rest of a batch: {error}"
         );
     }
-    Ok((builder.len() <= max_bytes).then(|| builder.finish()))
+    Ok(builder.finish())
 }
 
 /// As [`Outlet::thin`](mainstem_streams::Outlet::thin).
@@ -182,7 +183,9 @@ fn copy_records(
             false => ControlFlow::Continue(()),
         }
     });
-    builder.covers(offset_of(first_seq) + i64::from(batch.last_offset_delta()));
+    if builder.len() <= max_bytes {
+        builder.covers(offset_of(first_seq) + i64::from(batch.last_offset_delta()));
+    }
     copied
 }
 
@@ -282,7 +285,7 @@ mod tests {
         // The length of the third record becomes -1.
         data[batch(&["x", "y"]).len()] = 1;
         assert!(is_well_formed(&data, INLINE_BYTES).is_err());
-        let left = without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap().unwrap();
+        let left = without(&data, 1, &[], usize::MAX, INLINE_BYTES).unwrap();
         assert!(is_well_formed(&left, INLINE_BYTES).unwrap());
         let (left, _) = Batch::read(&left).unwrap();
         assert_eq!((left.count(), left.last_offset_delta()), (2, 2));
@@ -290,10 +293,25 @@ mod tests {
     }
 
     #[test]
+    fn a_claimed_length_does_not_evade_validation() {
+        let mut data = batch(&["x"]);
+        // One Snappy literal: a record length of 128 MiB, and nothing else.
+        data.truncate(61);
+        data.extend([5, 4 << 2, 0x80, 0x80, 0x80, 0x80, 1]);
+        (data[11], data[22]) = (data.len() as u8 - 12, Compression::Snappy as u8);
+        assert!(matches!(
+            is_well_formed(&data, STORED_BYTES),
+            Err(InvalidRecords::Record(_))
+        ));
+    }
+
+    #[test]
     fn what_was_removed_is_in_no_batch() {
         let data = batch(&["x", "y", "z"]);
-        let left = without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap().unwrap();
-        assert_eq!(without(&data, 8, &[], 100, STORED_BYTES).unwrap(), None);
+        let left = without(&data, 8, &[8, 10], 100, STORED_BYTES).unwrap();
+        let cut = without(&data, 8, &[], 100, STORED_BYTES).unwrap();
+        assert!(cut.len() > 100);
+        assert_eq!(Batch::read(&cut).unwrap().0.last_offset_delta(), 1);
         let (batch, _) = Batch::read(&left).unwrap();
         assert_eq!(
             (batch.base_offset(), batch.last_offset_delta(), batch.count()),

@@ -12,6 +12,8 @@ pub(crate) const INLINE_BYTES: usize = 4 << 20;
 pub(crate) const PRODUCED_BYTES: usize = 64 << 20;
 /// Decompressed size up to which a stored batch is read: earlier versions accepted any.
 pub(crate) const STORED_BYTES: usize = 256 << 20;
+/// Decompressed size up to which a stored batch is validated for Kafka clients, one record at a time.
+const VALIDATED_BYTES: u64 = 2 << 30;
 /// Longer records are not converted for other protocols.
 pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;
 /// A task yields after a batch that took this long.
@@ -38,17 +40,16 @@ pub(crate) async fn bounded<T: Send + 'static>(
     streams.decompress(move || decode(&data, STORED_BYTES)).await
 }
 
-/// Whether clients can read a stored batch as it is. Any error but [`InvalidRecords::TooLarge`] also means that they cannot.
+/// Whether clients can read a stored batch as it is. An error from [`bounded`] decoding also means that they cannot.
 pub(crate) fn is_well_formed(data: &[u8], limit: usize) -> Result<bool, InvalidRecords> {
     let (batch, _) = Batch::read(data)?;
-    let limit = match batch.compression()? {
-        Compression::None => usize::MAX,
-        _ => limit.min(PRODUCED_BYTES),
-    };
-    let mut records = Records::new(&batch, MAX_RECORD_BYTES)?.limited(limit);
+    let mut records = Records::new(&batch, STORED_BYTES)?.decompressing_up_to(VALIDATED_BYTES);
+    if limit == INLINE_BYTES && batch.compression()? != Compression::None {
+        records = records.limited(limit);
+    }
     let has_gaps = batch.count() <= batch.last_offset_delta();
     for number in 0..i64::from(batch.count()) {
-        if matches!(records.next()?, Some(Seen::Record(record)) if !has_gaps && record.offset_delta != number)
+        if !matches!(records.next()?, Some(Seen::Record(record)) if has_gaps || record.offset_delta == number)
         {
             return Ok(false);
         }

@@ -47,11 +47,12 @@ impl Epochs {
         epoch.filter(|_| epoch <= self.current).unwrap_or(-1)
     }
 
-    /// Whether the offset may have been written before format 5, without validation. Streams in memory have no epochs to tell by.
-    pub(super) fn predates_validation(&self, offset: i64) -> bool {
-        self.starts
-            .first()
-            .map_or(self.current.is_some(), |(_, start)| offset < *start)
+    /// Whether the offset may have been written before format 5, without validation. `None` without epochs, as in memory streams.
+    pub(super) fn predates_validation(&self, offset: i64) -> Option<bool> {
+        match self.starts.first() {
+            Some((_, start)) => Some(offset < *start),
+            None => self.current.map(|_| true),
+        }
     }
 
     /// The latest known epoch up to `epoch`, and the offset after its last record.
@@ -115,7 +116,11 @@ mod tests {
             [1, 2, 3, 5, 6, 7].map(|epoch| epochs.end_of(epoch)),
             [(1, 5), (2, 10), (2, 10), (4, 20), (6, 20), (-1, -1)]
         );
-        assert!(epochs.predates_validation(4) && !epochs.predates_validation(5));
+        assert_eq!(
+            [4, 5].map(|offset| epochs.predates_validation(offset)),
+            [Some(true), Some(false)]
+        );
+        assert_eq!(Epochs::default().predates_validation(0), None);
         // After a recovery.
         epochs.current = Some(3);
         assert_eq!((epochs.of(10), epochs.end_of(2)), (-1, (2, 20)));

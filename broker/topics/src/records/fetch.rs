@@ -5,7 +5,7 @@ use mainstem_core::auth::Reach;
 use mainstem_record::Origin;
 use mainstem_streams::{Ends, Error, Fetched, Kept, StreamRef, Streams};
 use wire_kafka::messages::FetchedPartition;
-use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode, InvalidRecords};
+use wire_kafka::{Batch, BatchBuilder, Entry, ErrorCode};
 
 use super::{Epochs, convert, decode};
 use crate::error::code;
@@ -14,6 +14,8 @@ use crate::topic::Topic;
 
 /// Messages of others are put together into batches of about that size.
 const PACKED_BYTES: usize = 256 << 10;
+/// A rebuilt batch is uncompressed. It is split at this size, because clients refuse very large responses.
+const REBUILT_BYTES: usize = 16 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
@@ -100,6 +102,7 @@ impl Fetch {
         let mut records = Records {
             room: self.room.unwrap_or(0).min(max_bytes),
             is_first: self.bytes == 0 && self.room.is_some(),
+            validated_since_ms: scope.store.validated_since_ms.get().copied(),
             ..Records::default()
         };
         if from as u64 <= last {
@@ -157,6 +160,7 @@ struct Records {
     /// Messages of others that are being put together.
     packed: Option<BatchBuilder>,
     epochs: Epochs,
+    validated_since_ms: Option<i64>,
 }
 
 impl Records {
@@ -184,7 +188,7 @@ impl Records {
             }
             for record in found {
                 if let Some(data) = self.add(&record) {
-                    Box::pin(self.add_parsed(streams, &record, data)).await?;
+                    Box::pin(self.add_parsed(streams, &record, data, from)).await?;
                 }
                 if self.is_full {
                     self.left_out = Some(record.first_seq);
@@ -229,7 +233,11 @@ impl Records {
                 }
                 if self.has_room(data.len(), false) {
                     let offset = convert::offset_of(record.first_seq);
-                    if self.epochs.predates_validation(offset) {
+                    let stored_ms = (record.timestamp_ns / 1_000_000) as i64;
+                    let is_old = self
+                        .validated_since_ms
+                        .is_none_or(|since_ms| stored_ms <= since_ms);
+                    if self.epochs.predates_validation(offset).unwrap_or(is_old) {
                         return Some(data);
                     }
                     self.push_stored(&batch, data, offset);
@@ -247,31 +255,44 @@ impl Records {
         self.push(data.slice(placed.len()..));
     }
 
-    async fn add_parsed(&mut self, streams: &Streams, record: &Fetched, data: &Bytes) -> Result<(), Error> {
+    async fn add_parsed(
+        &mut self,
+        streams: &Streams,
+        record: &Fetched,
+        data: &Bytes,
+        from: u64,
+    ) -> Result<(), Error> {
         let offset = convert::offset_of(record.first_seq);
         if let Ok((batch, _)) = Batch::read(data)
             && convert::is_without(&batch, &record.gone)
         {
             let checked = decode::bounded(streams, data, decode::is_well_formed).await?;
-            // One that is too large to check may be valid.
-            if matches!(checked, Ok(true) | Err(InvalidRecords::TooLarge)) {
+            if matches!(checked, Ok(true)) {
                 self.push_stored(&batch, data, offset);
                 return Ok(());
             }
         }
-        let max_bytes = if self.is_first && self.pieces.is_empty() {
-            usize::MAX
+        let is_first = self.is_first && self.pieces.is_empty();
+        let max_bytes = if is_first {
+            REBUILT_BYTES
         } else {
             self.room.saturating_sub(self.bytes)
         };
-        let (first_seq, gone) = (record.first_seq, record.gone.clone());
+        let first_seq = record.first_seq;
+        let gone: Vec<u64> = (first_seq..from)
+            .chain(record.gone.iter().copied().filter(|seq| *seq >= from))
+            .collect();
         match decode::bounded(streams, data, move |data, limit| {
             convert::without(data, first_seq, &gone, max_bytes, limit)
         })
         .await?
         {
-            Ok(Some(left)) => self.push_built(left),
-            Ok(None) => self.is_full = true,
+            Ok(left) => {
+                self.is_full = left.len() > max_bytes;
+                if is_first || !self.is_full {
+                    self.push_built(left);
+                }
+            }
             Err(error) => tracing::warn!(offset, "skipping an unreadable batch: {error}"),
         }
         Ok(())

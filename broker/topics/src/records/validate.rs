@@ -112,6 +112,7 @@ pub(crate) async fn take<'a>(
         ));
     }
     let now_ms = scope.store.now_ms();
+    scope.store.note_validation(now_ms);
     let rules = Rules {
         needs_key: Compaction::of(&topic.config).is_some(),
         max_payload: scope.principal.max_payload(),

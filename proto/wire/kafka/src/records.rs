@@ -98,6 +98,15 @@ impl<'a> Records<'a> {
         }
     }
 
+    /// Replaces the default cap on decompression, at which the data appears to end.
+    #[must_use]
+    pub fn decompressing_up_to(mut self, max_bytes: u64) -> Self {
+        if let Some(decoder) = &mut self.decoder {
+            decoder.set_limit(max_bytes);
+        }
+        self
+    }
+
     /// The next one; `None`: that was all.
     ///
     /// # Errors
