@@ -1,6 +1,13 @@
 //! Compiles the schemas with protox, so that a build needs no `protoc`.
 
-const SCHEMAS: &[&str] = &["cluster.proto", "http.proto", "registry.proto", "topics.proto"];
+const SCHEMAS: &[&str] = &[
+    "backup.proto",
+    "cluster.proto",
+    "http.proto",
+    "registry.proto",
+    "sources.proto",
+    "topics.proto",
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     for schema in SCHEMAS {

@@ -9,6 +9,16 @@ mod tests;
 pub use frame::{Body, Frame, MAX_BODY_BYTES};
 pub use prost::Message;
 
+/// Backup archives and calls: `proto/backup.proto`.
+pub mod backup {
+    tonic::include_proto!("mainstem.backup.v1");
+
+    impl crate::Call for Request {
+        const NUMBER: u8 = 224;
+        type Response = Response;
+    }
+}
+
 /// The transport between nodes: `proto/cluster.proto`.
 pub mod cluster {
     tonic::include_proto!("mainstem.cluster.v1");
@@ -41,6 +51,21 @@ pub mod http {
     impl crate::Call for OffsetRequest {
         const NUMBER: u8 = 178;
         type Response = OffsetResponse;
+    }
+}
+
+/// Calls of mirrors and sources: `proto/sources.proto`.
+pub mod sources {
+    tonic::include_proto!("mainstem.sources.v1");
+
+    impl crate::Call for PositionRequest {
+        const NUMBER: u8 = 160;
+        type Response = PositionResponse;
+    }
+
+    impl crate::Call for StatusRequest {
+        const NUMBER: u8 = 161;
+        type Response = Status;
     }
 }
 

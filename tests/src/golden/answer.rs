@@ -19,7 +19,10 @@ pub fn describe(bytes: &[u8]) -> Option<String> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let line = std::str::from_utf8(&bytes[..end]).ok()?;
     let body = bytes[end + 2..].strip_suffix(b"\r\n")?;
-    let mut words: Vec<String> = line.split(' ').map(|word| mask_tokens(word, '.')).collect();
+    let mut words: Vec<String> = line
+        .split_ascii_whitespace()
+        .map(|word| mask_tokens(word, '.'))
+        .collect();
     let sizes = match words.first()?.as_str() {
         "MSG" => 1,
         "HMSG" => 2,
@@ -50,9 +53,30 @@ pub fn describe(bytes: &[u8]) -> Option<String> {
 fn mask(value: &mut Value) {
     match value {
         Value::Object(fields) => {
+            // Copying starts in the background, so what a creation or an update shows of it is a matter of timing.
+            let is_change = fields
+                .get("type")
+                .and_then(Value::as_str)
+                .is_some_and(|kind| kind.ends_with("_create_response") || kind.ends_with("_update_response"));
+            if is_change
+                && fields
+                    .get("config")
+                    .is_some_and(|config| config["mirror"].is_object() || config["sources"].is_array())
+            {
+                fields.retain(|name, _| !matches!(name.as_str(), "mirror" | "sources" | "state"));
+            }
             for (name, value) in fields {
                 match value.as_str() {
-                    Some(text) if name == "id" && is_generated(text) => *value = "<id>".into(),
+                    Some(text)
+                        if matches!(name.as_str(), "id" | "pinned_id" | "pinned_client_id")
+                            && is_generated(text) =>
+                    {
+                        *value = "<id>".into()
+                    }
+                    None if matches!(name.as_str(), "active" | "pause_remaining") && value.is_u64() => {
+                        *value = "<ns>".into()
+                    }
+                    None if name == "lag" => *value = "<lag>".into(),
                     _ => mask(value),
                 }
             }
@@ -92,6 +116,7 @@ fn placeholder(text: &str) -> Option<&'static str> {
         _ if is_time => Some("<time>"),
         _ if text.starts_with("2.14.") => Some("<2.14.x>"),
         _ if is_ns(text) => Some("<ns>"),
+        _ if text.starts_with("$JS.SNAPSHOT.RESTORE.") => Some("$JS.SNAPSHOT.RESTORE.<id>"),
         _ if text.len() == 56 && text.starts_with('N') => Some("<server>"),
         _ => None,
     }
@@ -109,7 +134,13 @@ fn mask_tokens(text: &str, separator: char) -> String {
 
 /// Header values of a block that is escaped already.
 fn mask_headers(block: &str) -> String {
-    let lines: Vec<String> = block.split("\\r\\n").map(|line| mask_tokens(line, ' ')).collect();
+    let lines: Vec<String> = block
+        .split("\\r\\n")
+        .map(|line| match line.strip_prefix("Nats-Pin-Id: ") {
+            Some(id) if is_generated(id) => "Nats-Pin-Id: <id>".to_owned(),
+            _ => mask_tokens(line, ' '),
+        })
+        .collect();
     lines.join("\\r\\n")
 }
 

@@ -6,6 +6,7 @@ use super::consumer::ConsumerState;
 use super::context::Context;
 use super::stream::StreamState;
 use crate::command::{ConsumerId, Outcome, Progress};
+use crate::config::HOLD_IS_RESERVED;
 use crate::config::{AckPolicy, ConsumerConfig, DeliverPolicy, Retention, check_consumer_update};
 use crate::error::Error;
 use crate::keys::consumer;
@@ -19,19 +20,23 @@ const CONSUMER_BYTES: usize = 512;
 impl StreamState {
     /// Whether a consumer with this configuration may be created now.
     pub fn check_new_consumer(&self, config: &ConsumerConfig) -> Result<(), Error> {
-        if self.config.max_consumers > 0 && self.consumers.len() as i64 >= self.config.max_consumers {
+        if config.holder().is_some() {
+            return Ok(());
+        }
+        let consumers = self.consumers.len() - self.holds;
+        if self.config.max_consumers > 0 && consumers as i64 >= self.config.max_consumers {
             return Err(Error::MaximumConsumers);
         }
         if self.config.retention != Retention::WorkQueue {
             return Ok(());
         }
-        if config.ack_policy != AckPolicy::Explicit {
+        if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
             return Err(Error::WorkQueueRequiresExplicitAck);
         }
         if config.deliver_policy != DeliverPolicy::All {
             return Err(Error::WorkQueueConsumerNotDeliverAll);
         }
-        if self.consumers.is_empty() {
+        if consumers == 0 {
             return Ok(());
         }
         if config.filters().next().is_none() {
@@ -47,6 +52,9 @@ impl StreamState {
         new: &ConsumerConfig,
         bound: bool,
     ) -> Result<(), Error> {
+        if old.config.holder().or(new.holder()).is_some() {
+            return Err(HOLD_IS_RESERVED);
+        }
         if self.config.retention == Retention::WorkQueue {
             self.check_partition(new, Some(old.id))?;
         }
@@ -55,7 +63,10 @@ impl StreamState {
 
     /// No message of a work queue is for two consumers.
     fn check_partition(&self, config: &ConsumerConfig, but: Option<ConsumerId>) -> Result<(), Error> {
-        let others = self.consumers.values().filter(|other| Some(other.id) != but);
+        let others = self
+            .consumers
+            .values()
+            .filter(|other| Some(other.id) != but && other.config.holder().is_none());
         let collides = |other: &Filters| {
             config
                 .filters()
@@ -124,6 +135,26 @@ impl StreamState {
         Ok(Outcome::Done { removed })
     }
 
+    pub(super) fn reset_consumer(
+        &mut self,
+        cx: &mut Context,
+        id: ConsumerId,
+        start_seq: u64,
+    ) -> Result<Outcome, StorageError> {
+        let Some(consumer) = self.consumers.get_mut(&id) else {
+            return Ok(Outcome::Refused(Error::ConsumerNotFound));
+        };
+        let from = consumer.first_needed();
+        **consumer = ConsumerState::new(id, (*consumer.config).clone(), start_seq, consumer.created_ns);
+        cx.changed_bytes += CONSUMER_BYTES;
+        self.note_change(cx, |change| change.consumers = true);
+        let removed = match from < start_seq {
+            true => self.remove_unwanted(cx, from)?,
+            false => 0,
+        };
+        Ok(Outcome::Done { removed })
+    }
+
     pub(super) fn delete_consumer(
         &mut self,
         cx: &mut Context,
@@ -134,10 +165,38 @@ impl StreamState {
         };
         cx.rows.delete(consumer::key(cx.rows.group(), self.id, id));
         self.note_change(cx, |change| change.consumers = true);
-        let floor = consumer.ack_floor.stream + 1;
-        let from = consumer.given_up.first().map_or(floor, |seq| floor.min(*seq));
-        let removed = self.remove_unwanted(cx, from)?;
+        let from = consumer.first_needed();
+        let removed = match self.config.retention {
+            Retention::WorkQueue if consumer.config.holder().is_some() => {
+                self.remove_worked(cx, from, &consumer.filters)?
+            }
+            _ => self.remove_unwanted(cx, from)?,
+        };
         Ok(Outcome::Done { removed })
+    }
+
+    /// Removes the messages of a work queue that were acknowledged, and stayed only for a hold with these filters.
+    fn remove_worked(
+        &mut self,
+        cx: &mut Context,
+        mut seq: u64,
+        filters: &Filters,
+    ) -> Result<u64, StorageError> {
+        let (mut removed, last) = (
+            0,
+            self.consumers().map(|consumer| consumer.delivered.stream).max(),
+        );
+        while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| Some(*live) <= last) {
+            seq = live + 1;
+            let Some(position) = self.position(&cx.rows, live)? else {
+                continue;
+            };
+            let subject = self.subject_at(cx, &position)?;
+            if filters.matches(&subject) && self.interest.is_any(&subject, |_| true) {
+                removed += u64::from(self.remove_if_unwanted(cx, live)?);
+            }
+        }
+        Ok(removed)
     }
 
     /// Where messages stay for as long as somebody wants them: removes those at or after `from` that nobody does.
@@ -185,7 +244,10 @@ impl StreamState {
             cx.changed_bytes += consumer.row_bytes();
         }
         let before = consumer.delivered.stream;
-        consumer.advance(progress, retention == Retention::Interest);
+        consumer.advance(
+            progress,
+            retention == Retention::Interest || (retention == Retention::WorkQueue && self.holds > 0),
+        );
         let after = consumer.delivered.stream;
         let is_unacked = consumer.config.ack_policy == AckPolicy::None;
         self.note_change(cx, |change| change.consumers = true);
@@ -209,7 +271,7 @@ impl StreamState {
         let mut seq = first;
         while let Some(live) = self.next_live(&cx.rows, seq)?.filter(|live| *live <= last) {
             seq = live + 1;
-            if self.config.retention == Retention::Interest {
+            if self.config.retention == Retention::Interest || self.holds > 0 {
                 removed += u64::from(self.remove_if_unwanted(cx, live)?);
                 continue;
             }

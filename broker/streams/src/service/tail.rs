@@ -29,6 +29,7 @@ pub struct Tail {
     meta: Weak<MetaMachine>,
     stream: StreamId,
     height: watch::Receiver<Height>,
+    filters: Arc<Filters>,
     next_seq: u64,
     /// The last sequence of the stream at the last look. A transaction that is waited for ends with a later one.
     seen_seq: u64,
@@ -47,6 +48,7 @@ impl Streams {
             meta: Arc::downgrade(&self.meta),
             stream: placed.id,
             height,
+            filters: Arc::default(),
             next_seq: seq.max(1),
             seen_seq: 0,
         })
@@ -54,6 +56,32 @@ impl Streams {
 }
 
 impl Tail {
+    /// Leaves out the messages that do not match.
+    #[must_use]
+    pub fn matching(self, filters: Arc<Filters>) -> Self {
+        Self { filters, ..self }
+    }
+
+    /// Whether a message can be read now.
+    pub async fn has_next(&mut self) -> Result<bool, Error> {
+        let lane = self.lane()?;
+        Ok(!self.find(&lane, 1).await?.is_empty())
+    }
+
+    /// Waits for a message without loading it. Cancel safe.
+    #[crate::boxed]
+    pub async fn readable(&mut self) -> Result<(), Error> {
+        while !self.has_next().await? {
+            self.grown().await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`next`](Tail::next), but returns no messages instead of waiting.
+    pub async fn try_next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(most, 0).await
+    }
+
     /// The next messages, at least one, at most `most` and about 512 KiB, in order; waits until there are some. Removed ones are
     /// left out. Cancel safe.
     ///
@@ -128,13 +156,13 @@ impl Tail {
 
     /// Where the next messages are; none: there are no more yet.
     async fn find(&mut self, lane: &Lane, most: usize) -> Result<Vec<Position>, Error> {
-        let (stream, from, all) = (self.stream, self.next_seq, Filters::all());
+        let (stream, from, filters) = (self.stream, self.next_seq, &*self.filters);
         let look = |view: &mut View| {
             let Some(last_seq) = view.stream(stream).map(|stream| stream.last_seq) else {
                 return Ok(None);
             };
             let mut found = Vec::new();
-            view.next_matches(stream, &all, from, most, &mut found)?;
+            view.next_matches(stream, filters, from, most, &mut found)?;
             let stable_seq = view.stable_seq(stream);
             found.retain(|position| position.seq <= stable_seq);
             Ok(Some((found, stable_seq, last_seq)))

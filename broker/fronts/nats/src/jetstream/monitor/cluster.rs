@@ -71,6 +71,11 @@ fn replicas(jetstream: &JetStream, group: &GroupInfo, own: u64) -> Vec<Replica> 
 }
 
 impl JetStream {
+    /// Empty unless this node leads the metadata group.
+    pub(crate) fn metadata_replicas(&self) -> Vec<Replica> {
+        meta(self).map(|meta| meta.replicas).unwrap_or_default()
+    }
+
     /// Since when nothing was heard of each other node.
     pub(crate) fn silences(&self) -> Silences {
         let cluster = self.front.cluster_snapshot();

@@ -201,13 +201,13 @@ async fn stream_details(
 ) -> Vec<StreamDetail> {
     let silences = jetstream.silences();
     let mut details = Vec::with_capacity(here.len());
-    for info in here {
-        let name = info.config.name.to_string();
+    let names: Vec<_> = here.iter().map(|info| info.config.name.to_string()).collect();
+    for (name, info) in names.into_iter().zip(jetstream.describe_all(account, here).await) {
         let consumer_detail = match options.consumers {
             true => all_consumers(streams, account, &name).await,
             false => Vec::new(),
         };
-        let mut info = StreamInfo::new(info, Shown::Listed, 0).into_detail(options.config);
+        let mut info = info.into_detail(options.config);
         info.cluster = Some(match info.cluster {
             Some(cluster) => cluster.with_silences(&silences),
             None => ClusterInfo::alone(&jetstream.front.server_name()),

@@ -58,6 +58,11 @@ fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
             "JetStream API requests queued or in progress.",
         )
         .with(&[], stats.inflight),
+        Family::counter(
+            "mainstem_stream_source_skipped_total",
+            "Messages that a mirror or source skipped because its stream can never store them.",
+        )
+        .with(&[], jetstream.sources.skipped()),
     ]
 }
 

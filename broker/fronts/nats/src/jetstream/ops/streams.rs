@@ -5,9 +5,8 @@ use serde::Serialize;
 
 use super::{Context, LIST_LIMIT, NAMES_LIMIT};
 use crate::jetstream::error::ApiError;
-use crate::jetstream::json::info::{ClusterInfo, Paged, Shown, StreamInfo, Success};
+use crate::jetstream::json::info::{ClusterInfo, Paged, StreamInfo, Success};
 use crate::jetstream::json::request::{self, List};
-use crate::jetstream::now_ns;
 
 /// Subjects in an answer at most.
 const SUBJECTS_LIMIT: usize = 100_000;
@@ -59,19 +58,17 @@ pub(super) async fn list(context: &Context<'_>) -> Result<Streams, ApiError> {
     };
     let missing = page.items.iter().filter(is_missing);
     let missing = missing.map(|info| info.config.name.to_string()).collect();
-    let now_ns = now_ns();
-    let show = |info| {
-        let mut info = StreamInfo::new(info, Shown::Listed, now_ns);
+    let mut streams = context.jetstream.describe_all(context.account, page.items).await;
+    for info in &mut streams {
         info.domain = context.domain();
-        info
-    };
+    }
     Ok(Streams {
         paged: Paged {
             total: page.total,
             offset: page.offset,
             limit: LIST_LIMIT,
         },
-        streams: page.items.into_iter().map(show).collect(),
+        streams,
         missing,
     })
 }
@@ -100,7 +97,7 @@ pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<Info, Ap
         },
         _ => Paged::default(),
     };
-    let mut info = StreamInfo::new(info, Shown::Versions, now_ns());
+    let mut info = context.jetstream.describe(context.account, info).await;
     info.domain = context.domain();
     info.cluster = Some(match info.cluster {
         Some(cluster) => cluster.with_silences(&context.jetstream.silences()),

@@ -1,0 +1,167 @@
+//! Mirrors and sources in the API: their status, the streams that cannot take part, and `mirror_direct`.
+
+use mainstem_routing::sources::{Problem, Status};
+use mainstem_streams::config::{Retention, StreamConfig, StreamSource};
+use mainstem_streams::{CAPTURES_KEY, Error, Place, StreamRef, Streams};
+use serde::Serialize;
+
+use super::JetStream;
+use super::error::ApiError;
+use super::guard::is_managed;
+use super::json::info::{Shown, StreamInfo};
+use super::json::stream::{External, Transform};
+use super::subject::Op;
+
+/// The part of a stream's info that describes its origins.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Origins {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<SourceInfo>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sources: Vec<SourceInfo>,
+}
+
+#[derive(Debug, Serialize)]
+struct SourceInfo {
+    name: Box<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external: Option<External>,
+    lag: u64,
+    /// Nanoseconds since it last worked; -1: never.
+    active: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ApiError>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    filter_subject: Box<str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subject_transforms: Vec<Transform>,
+}
+
+impl SourceInfo {
+    fn new(source: StreamSource, status: Status, is_mirror: bool) -> Self {
+        let (kind, failed, ack_policy) = if is_mirror {
+            ("mirror", 10029, 10214)
+        } else {
+            ("source", 10045, 10217)
+        };
+        Self {
+            name: source.name,
+            external: source.external.map(Into::into),
+            lag: status.lag,
+            // Clients take 0 for "never".
+            active: status.inactive_ns.map_or(-1, |ns| ns.max(1) as i64),
+            error: match status.problem() {
+                Problem::None => None,
+                Problem::StreamNotFound => Some(Error::StreamNotFound.into()),
+                Problem::ConsumerNotFound => Some(Error::ConsumerNotFound.into()),
+                Problem::AckPolicy => Some(ApiError::new(
+                    400,
+                    ack_policy,
+                    format!("stream {kind} {}", status.description),
+                )),
+                Problem::Other => Some(ApiError::new(500, failed, status.description)),
+            },
+            filter_subject: source.filter_subject,
+            subject_transforms: source.subject_transforms.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+fn describe(info: mainstem_streams::StreamInfo, statuses: Vec<Status>, shown: Shown) -> StreamInfo {
+    let is_mirror = info.config.mirror.is_some();
+    let origins = info.config.origins().zip(statuses);
+    let mut sources: Vec<_> = origins
+        .map(|(source, status)| SourceInfo::new(source.clone(), status, is_mirror))
+        .collect();
+    let mut info = StreamInfo::new(info, shown, super::now_ns());
+    info.origins = Origins {
+        mirror: sources.pop_if(|_| is_mirror),
+        sources,
+    };
+    info
+}
+
+impl JetStream {
+    /// A stream's info with the status of its origins.
+    pub(super) async fn describe(&self, account: &str, info: mainstem_streams::StreamInfo) -> StreamInfo {
+        let statuses = self.sources.statuses(account, &[&info.config]).await.pop();
+        describe(info, statuses.unwrap_or_default(), Shown::Versions)
+    }
+
+    /// The same after a creation or an update.
+    pub(super) async fn describe_changed(
+        &self,
+        account: &str,
+        info: mainstem_streams::StreamInfo,
+    ) -> StreamInfo {
+        if info.config.retention != Retention::Limits {
+            self.sources.await_feeds(account, &info.config.name).await;
+        }
+        self.describe(account, info).await
+    }
+
+    pub(super) async fn describe_all(
+        &self,
+        account: &str,
+        infos: Vec<mainstem_streams::StreamInfo>,
+    ) -> Vec<StreamInfo> {
+        let configs: Vec<_> = infos.iter().map(|info| &info.config).collect();
+        let statuses = self.sources.statuses(account, &configs).await;
+        infos
+            .into_iter()
+            .zip(statuses)
+            .map(|(info, statuses)| describe(info, statuses, Shown::Listed))
+            .collect()
+    }
+
+    /// The same direct get for a mirror, if the stream is gone or has lost its quorum. Until then reads are never stale.
+    pub(super) fn redirect_to_mirror(&self, account: &str, op: &Op<'_>) -> Option<String> {
+        let (name, dot, subject) = match *op {
+            Op::DirectGet { stream } => (stream, "", ""),
+            Op::DirectGetLast { stream, subject } => (stream, ".", subject),
+            _ => return None,
+        };
+        let streams = self.streams.load();
+        let streams = streams.as_deref()?;
+        if streams
+            .find(account, name)
+            .is_ok_and(|stream| has_quorum(streams, &stream) || !streams.allows_direct(account, name))
+        {
+            return None;
+        }
+        let mirror = self
+            .sources
+            .direct_mirrors(account, name)
+            .into_iter()
+            .find(|mirror| has_quorum(streams, mirror))?;
+        Some(format!("DIRECT.GET.{}{dot}{subject}", mirror.name()))
+    }
+}
+
+fn has_quorum(streams: &Streams, stream: &StreamRef) -> bool {
+    match streams.place_of(stream) {
+        Place::Here => true,
+        Place::There(_) if streams.has_replica(stream.account(), stream.name()) => true,
+        _ => {
+            let (all, reachable) = streams.replicas_of(stream);
+            2 * reachable.len() > all.len()
+        }
+    }
+}
+
+/// Other frontends rely on being the only writers of their streams, and the only consumers of queues.
+pub(super) fn check(config: &StreamConfig) -> Result<(), ApiError> {
+    if let Some(source) = config.origins().find(|source| is_managed(&source.name)) {
+        return Err(ApiError::invalid_stream(format!(
+            "stream {:?} is internal and can not be mirrored or sourced",
+            source.name
+        )));
+    }
+    let is_fed = config.origins().next().is_some() || config.is_importing();
+    match is_fed && (is_managed(&config.name) || config.metadata.contains_key(CAPTURES_KEY)) {
+        true => Err(ApiError::invalid_stream(
+            "queues, topics and internal streams can not be filled from other streams",
+        )),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,392 @@
+//! Copying from one origin to one destination.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesOrdered;
+use mainstem_core::auth::Principal;
+use mainstem_record::{Native, Record};
+use mainstem_streams::command::{Conditions, Import, Link, Publish, SourceSeq};
+use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
+use mainstem_streams::matching::Filters;
+use mainstem_streams::{Error, Lead, Level5, StoreBatch, StoredMessage, StreamRef, Streams};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+use super::{Service, rules};
+
+/// Batches start small, because a nearly full destination refuses most of a large one after logging it.
+const MIN_BATCH: usize = 4;
+const MAX_BATCH: usize = 1024;
+const MAX_IN_FLIGHT: usize = 8;
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// At least what a stream counts for a message besides its subject, headers and payload.
+const MESSAGE_OVERHEAD: usize = 34;
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the user who configured it may not read the origin")]
+    Forbidden,
+    #[error("{0}")]
+    Paused(&'static str),
+    #[error("consumer requires flow control ack policy")]
+    AckPolicy,
+    #[error("message {0} of the origin is too large for this stream")]
+    TooLarge(u64),
+    #[error(transparent)]
+    Streams(#[from] Error),
+}
+
+#[derive(Clone, Default)]
+pub(super) struct State {
+    /// What is still to be copied: the filters, and the next sequence.
+    pub(super) backlog: Option<(Arc<Filters>, u64)>,
+    /// Why it is stalled, and since when.
+    pub(super) fault: Option<(Fault, Instant)>,
+}
+
+pub(super) struct Feed {
+    pub(super) destination: StreamRef,
+    pub(super) config: Arc<StreamConfig>,
+    pub(super) source: StreamSource,
+    pub(super) origin: StreamRef,
+    pub(super) origin_config: Arc<StreamConfig>,
+    pub(super) lead: Option<Lead>,
+    pub(super) state: watch::Sender<State>,
+    pub(super) restart: Notify,
+}
+
+/// Lasts until the first error. The next one starts from what the destination has.
+struct Session {
+    level: Level5,
+    owner: Option<Principal>,
+    filters: Arc<Filters>,
+    /// The origin's consumer for which copied messages are acknowledged.
+    consumer: Option<String>,
+    start_seq: u64,
+    /// The last message that was submitted.
+    previous: SourceSeq,
+}
+
+impl Feed {
+    pub(super) async fn run(self: Arc<Self>, service: Arc<Service>) {
+        let mut reloads = service.sources.access.reloads();
+        loop {
+            tokio::select! {
+                biased;
+                _ = reloads.changed() => {}
+                () = self.restart.notified() => {}
+                () = self.keep_copying(&service) => {}
+            }
+        }
+    }
+
+    async fn keep_copying(&self, service: &Service) {
+        let (mut backoff, mut logged, mut position) = (MIN_BACKOFF, None::<Instant>, None);
+        loop {
+            let Err(fault) = self.copy(service).await;
+            self.state.send_modify(|state| {
+                let before = std::mem::replace(&mut position, state.backlog.as_ref().map(|(_, seq)| *seq));
+                let since = state
+                    .fault
+                    .take()
+                    .filter(|_| before == position)
+                    .map(|(_, since)| since);
+                backoff = since.map_or(MIN_BACKOFF, |_| MAX_BACKOFF.min(2 * backoff));
+                state.fault = Some((fault.clone(), since.unwrap_or_else(Instant::now)));
+            });
+            if (backoff == MAX_BACKOFF || matches!(fault, Fault::Forbidden))
+                && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+            {
+                logged = Some(Instant::now());
+                let (account, stream, origin) =
+                    (&**self.origin.account(), &*self.config.name, &*self.source.name);
+                tracing::warn!(account, stream, origin, "mirror or source is stalled: {fault}");
+            }
+            match fault {
+                // A reload restarts this task, and an update of either stream replaces it.
+                Fault::Forbidden | Fault::Paused(_) => std::future::pending().await,
+                _ => sleep(backoff).await,
+            }
+        }
+    }
+
+    async fn copy(&self, service: &Service) -> Result<Infallible, Fault> {
+        let (streams, origin) = (&*service.streams, &self.origin);
+        let mut session = self.begin(service).await?;
+        let mut tail = streams
+            .tail(origin.account(), origin.name(), session.start_seq)?
+            .matching(Arc::clone(&session.filters));
+        self.check_current(streams)?;
+        if !tail.has_next().await? {
+            self.state.send_modify(|state| state.fault = None);
+        }
+        let (mut in_flight, mut most) = (FuturesOrdered::new(), MIN_BATCH);
+        let mut stop: Option<Fault> = None;
+        loop {
+            if let Some(fault) = stop.take_if(|_| in_flight.is_empty()) {
+                return Err(fault);
+            }
+            let has_room =
+                stop.is_none() && in_flight.len() < if most == MAX_BATCH { MAX_IN_FLIGHT } else { 1 };
+            let readable = async {
+                tail.readable().await?;
+                service
+                    .sources
+                    .batches
+                    .acquire()
+                    .await
+                    .map_err(|_| Error::NotAvailable)
+            };
+            tokio::select! {
+                biased;
+                Some((refusals, last_seq, _)) = in_flight.next() => {
+                    self.complete(service, &session, refusals, last_seq).await?;
+                    most = MAX_BATCH.min(4 * most);
+                }
+                permit = readable, if has_room => {
+                    let (permit, messages) = (permit?, tail.try_next(most).await?);
+                    self.check_current(streams)?;
+                    let (mut batch, before) = (StoreBatch::new(&self.destination), session.previous);
+                    stop = self.encode(&mut session, &messages, &mut batch).err();
+                    if session.previous != before {
+                        let (stored, last_seq) = (batch.store(session.level), session.previous.seq);
+                        in_flight.push_back(async move { (stored.await, last_seq, permit) });
+                    }
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+
+    /// Whether both streams are as they were. The supervisor replaces the feed a moment after a change.
+    pub(super) fn check_current(&self, streams: &Streams) -> Result<(), Error> {
+        let is_same = |stream: &StreamRef, config: &Arc<StreamConfig>| {
+            streams.by_id(stream.id()).is_some()
+                && streams.config(stream.account(), stream.name()).as_ref() == Some(config)
+        };
+        match is_same(&self.destination, &self.config) && is_same(&self.origin, &self.origin_config) {
+            true => Ok(()),
+            false => Err(Error::NotAvailable),
+        }
+    }
+
+    fn consumes(&self) -> bool {
+        self.origin_config.retention != Retention::Limits
+    }
+
+    fn owner(&self, service: &Service) -> Result<Option<Principal>, Fault> {
+        let Some(user) = self.config.owner() else {
+            return Ok(None);
+        };
+        let account = service.sources.node.accounts.get_or_create(self.origin.account());
+        let owner = service.sources.access.owner(user, &account, None);
+        owner
+            .filter(|owner| rules::may_request(owner, &self.source, self.consumes()))
+            .map(Some)
+            .ok_or(Fault::Forbidden)
+    }
+
+    async fn begin(&self, service: &Service) -> Result<Session, Fault> {
+        let (streams, origin) = (&*service.streams, &self.origin);
+        if self.config.sealed {
+            return Err(Fault::Paused("the stream is sealed"));
+        }
+        if self.config.is_importing() || self.origin_config.is_importing() {
+            return Err(Fault::Paused("a migration is in progress"));
+        }
+        let (owner, level) = (
+            self.owner(service)?,
+            streams.level_5().await?.ok_or(Error::NotAvailable)?,
+        );
+        let source = self
+            .config
+            .mirror
+            .is_none()
+            .then(|| rules::source_id(&self.source));
+        let previous = service.position(&self.destination, source).await?;
+        streams.catch_up(origin.account(), origin.name()).await?;
+        let (mut start_seq, mut consumer) = (self.start_seq(streams, previous).await?, None);
+        let mut filters = Filters::new(rules::filters(&self.source));
+        self.check_current(streams)?;
+        if let Some(named) = &self.source.consumer {
+            let (config, floor) = streams.ack_floor(origin, &named.name)?;
+            if config.ack_policy != AckPolicy::FlowControl {
+                return Err(Fault::AckPolicy);
+            }
+            (start_seq, filters) = (start_seq.max(floor + 1), Filters::new(config.filters()));
+            consumer = Some(named.name.to_string());
+        } else if self.consumes() {
+            let name = consumer.insert(rules::hold_name(&self.config, &self.source));
+            let hold = ConsumerConfig::hold(
+                name,
+                &self.config.name,
+                rules::filters(&self.source).into_iter().map(Box::from).collect(),
+            );
+            streams.create_hold(level, origin, hold, start_seq).await?;
+        }
+        if let Some(consumer) = &consumer {
+            streams
+                .release(origin, consumer, &filters, previous.seq.min(start_seq - 1))
+                .await?;
+        }
+        if source.is_none()
+            && (previous.seq + 1..=streams.ends(origin.account(), origin.name())?.last_seq)
+                .contains(&(start_seq - 1))
+        {
+            let mut gap = StoreBatch::new(&self.destination);
+            gap.push(&Import {
+                is_mirror: true,
+                previous: previous.seq,
+                seq: start_seq - 1,
+                ..Import::default()
+            });
+            gap.store(level).await?.pop().map_or(Ok(()), Err)?;
+        }
+        let filters = Arc::new(filters);
+        self.state
+            .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
+        Ok(Session {
+            level,
+            owner,
+            filters,
+            consumer,
+            start_seq,
+            previous,
+        })
+    }
+
+    async fn start_seq(&self, streams: &Streams, previous: SourceSeq) -> Result<u64, Error> {
+        let (account, name) = (self.origin.account(), self.origin.name());
+        let at = |ns: u64| streams.seq_at(account, name, ns);
+        let start_seq = match self.source.opt_start_time_ns {
+            _ if previous.seq == 0 && self.source.opt_start_seq > 0 => self.source.opt_start_seq,
+            Some(ns) if previous.seq == 0 => at(ns.max(0).unsigned_abs()).await?,
+            _ if previous.seq == 0 || self.config.mirror.is_some() => previous.seq + 1,
+            // An origin that was recreated or repaired has newer messages at lower sequences.
+            _ => at(previous.stored_ns.saturating_add(1))
+                .await?
+                .min(previous.seq.saturating_add(1)),
+        };
+        Ok(start_seq.max(streams.ends(account, name)?.start_seq).max(1))
+    }
+
+    /// Stops at the first message that must not be copied.
+    fn encode(
+        &self,
+        session: &mut Session,
+        messages: &[StoredMessage],
+        batch: &mut StoreBatch,
+    ) -> Result<(), Fault> {
+        let (source, selection) = (rules::source_id(&self.source), rules::selection(&self.source));
+        let is_mirror = self.config.mirror.is_some();
+        for message in messages {
+            if session
+                .owner
+                .as_ref()
+                .is_some_and(|owner| !owner.may_read_stored(&message.subject))
+            {
+                return Err(Fault::Forbidden);
+            }
+            let (seq, stored_ns, previous) = (message.seq, message.timestamp_ns, session.previous);
+            let origin = (!is_mirror).then(|| {
+                [
+                    format!("{} {seq} {selection} ", self.source.name).as_bytes(),
+                    &message.subject[..],
+                ]
+                .concat()
+            });
+            let (subject, headers) = (
+                rules::subject(&self.config, &self.source, &message.subject),
+                rules::headers(&message.headers, origin.as_deref()),
+            );
+            let properties = if headers.len() > usize::from(u16::MAX) {
+                Native::LONG_HEADERS
+            } else {
+                &[]
+            };
+            let native = Native {
+                subject: &subject,
+                headers: &headers,
+                properties,
+                payload: &message.payload,
+                ..Native::default()
+            };
+            // Skipping it would remove the only copy.
+            if self.consumes() && !self.fits(&native) {
+                return Err(Fault::TooLarge(seq));
+            }
+            let (conditions, record) = (
+                rules::conditions(&self.config, &message.headers),
+                Record::Native(native),
+            );
+            session.previous = SourceSeq { seq, stored_ns };
+            if is_mirror {
+                batch.push(&Import {
+                    is_mirror,
+                    previous: previous.seq,
+                    seq,
+                    timestamp_ns: stored_ns,
+                    conditions,
+                    record: Some(record),
+                });
+            } else {
+                let link = Some(Link {
+                    source,
+                    previous,
+                    seq: session.previous,
+                });
+                batch.push(&Publish {
+                    conditions: Conditions { link, ..conditions },
+                    record,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn fits(&self, message: &Native<'_>) -> bool {
+        let is_within = |bytes: usize, limit: i64| limit <= 0 || bytes as i64 <= limit;
+        let bytes = message.headers.len() + message.payload.len();
+        is_within(bytes, self.config.max_msg_size.into())
+            && is_within(
+                bytes + message.subject.len() + MESSAGE_OVERHEAD,
+                self.config.max_bytes,
+            )
+    }
+
+    async fn complete(
+        &self,
+        service: &Service,
+        session: &Session,
+        refusals: Result<Vec<Error>, Error>,
+        last_seq: u64,
+    ) -> Result<(), Error> {
+        for refusal in refusals? {
+            if !refusal.is_skipped_by_links() {
+                return Err(refusal);
+            }
+            service
+                .sources
+                .skipped
+                .record(self.destination.account(), Some(&self.config.name), &refusal);
+        }
+        self.state.send_replace(State {
+            backlog: Some((Arc::clone(&session.filters), last_seq + 1)),
+            fault: None,
+        });
+        match &session.consumer {
+            Some(consumer) => {
+                service
+                    .streams
+                    .release(&self.origin, consumer, &session.filters, last_seq)
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Mirrors and sources. As for `mainstem.to`, a task on the origin's leader (a *feed*) forwards committed messages, each linked to its
+//! predecessor. The only position is the destination's own mark or last sequence, so it is harmless if two nodes forward at once.
+
+mod feed;
+mod rules;
+mod status;
+mod supervisor;
+
+use std::sync::{Arc, Mutex};
+
+use foldhash::HashMap;
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
+pub use mainstem_rpc::sources::{Problem, Status};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::{Retention, StreamConfig};
+use mainstem_streams::{StreamRef, Streams};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::AbortHandle;
+
+use self::feed::Feed;
+pub use self::rules::{filters, imported_conditions, may_request, source_id};
+use crate::failures::Failures;
+use crate::lock;
+
+/// Batches in flight on a node, of about 512 KiB each.
+const NODE_BATCHES: usize = 128;
+
+type Destination = (StreamRef, Arc<StreamConfig>);
+/// By destination and [`source_id`].
+type Feeds = HashMap<(StreamId, StreamId), Arc<Feed>>;
+
+/// A node's mirrors and sources. It is created before the stream service starts, to learn of the existing ones.
+pub struct Sources {
+    node: Arc<Node>,
+    access: Arc<Access>,
+    destinations: Mutex<HashMap<StreamId, Destination>>,
+    changed: Notify,
+    holds_changed: Notify,
+    feeds: watch::Sender<Feeds>,
+    batches: Semaphore,
+    skipped: Failures,
+    running: Mutex<Option<(Arc<Service>, AbortHandle)>>,
+}
+
+/// Exists while the stream service runs.
+struct Service {
+    sources: Arc<Sources>,
+    streams: Arc<Streams>,
+}
+
+impl Sources {
+    pub fn new(node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            access: Arc::clone(access),
+            destinations: Mutex::default(),
+            changed: Notify::new(),
+            holds_changed: Notify::new(),
+            feeds: watch::Sender::default(),
+            batches: Semaphore::new(NODE_BATCHES),
+            skipped: Failures::default(),
+            running: Mutex::default(),
+        })
+    }
+
+    pub fn open(self: &Arc<Self>, streams: &Arc<Streams>, runtime: &Handle) {
+        let service = Arc::new(Service {
+            sources: Arc::clone(self),
+            streams: Arc::clone(streams),
+        });
+        streams.serve_call(&service, Service::answer_position);
+        streams.serve_call(&service, Service::answer_status);
+        let task = runtime.spawn(Arc::clone(&service).run());
+        *lock(&self.running) = Some((service, task.abort_handle()));
+    }
+
+    pub fn close(&self) {
+        if let Some((_, task)) = lock(&self.running).take() {
+            task.abort();
+        }
+        // A stream's handle keeps the outlet alive, which owns this.
+        lock(&self.destinations).clear();
+        self.feeds.send_replace(Feeds::default());
+    }
+
+    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        let mut destinations = lock(&self.destinations);
+        let before = match config.filter(|config| config.origins().next().is_some()) {
+            Some(config) => destinations.insert(stream.id(), (stream.clone(), Arc::clone(config))),
+            None => destinations.remove(&stream.id()),
+        };
+        if before.is_some() || !destinations.is_empty() {
+            self.changed.notify_one();
+        }
+        // A restored stream may bring holds with it. Queues have none.
+        let may_have_holds = config
+            .is_some_and(|config| config.retention != Retention::Limits && !config.name.starts_with('$'));
+        if before.is_some() || may_have_holds {
+            self.holds_changed.notify_one();
+        }
+    }
+
+    /// The mirrors that may answer direct gets for a stream, those with all of its subjects first.
+    pub fn direct_mirrors(&self, account: &str, origin: &str) -> Vec<StreamRef> {
+        let candidate = |(stream, config): &Destination| {
+            let mirror = config
+                .mirror
+                .as_deref()
+                .filter(|mirror| *mirror.name == *origin && mirror.external.is_none())?;
+            (config.mirror_direct && **stream.account() == *account)
+                .then(|| (!filters(mirror).is_empty(), stream.clone()))
+        };
+        let mut mirrors: Vec<_> = lock(&self.destinations).values().filter_map(candidate).collect();
+        mirrors.sort_by_key(|(is_partial, stream)| (*is_partial, stream.id()));
+        mirrors.into_iter().map(|(_, stream)| stream).collect()
+    }
+
+    /// Messages that could never be stored in their destination, since the start.
+    pub fn skipped(&self) -> u64 {
+        self.skipped.counts().map(|(_, count)| count).sum()
+    }
+}

@@ -1,0 +1,163 @@
+//! What a source selects, what happens to its messages on the way, and who may set it up.
+
+use std::borrow::Cow;
+
+use mainstem_core::auth::Principal;
+use mainstem_record::headers::{self, Builder};
+use mainstem_streams::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
+use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
+
+const SOURCE_HEADER: &str = "Nats-Stream-Source";
+const EMPTY_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
+
+/// The filters on the origin; none selects everything.
+pub fn filters(source: &StreamSource) -> Vec<&str> {
+    let all = source
+        .subject_transforms
+        .iter()
+        .map(SubjectTransform::filter)
+        .chain([&*source.filter_subject]);
+    all.filter(|filter| !filter.is_empty()).collect()
+}
+
+/// Identifies a source in its destination's marks. It depends only on names, so it survives a backup and a migration.
+pub fn source_id(source: &StreamSource) -> StreamId {
+    let consumer = source.consumer.as_ref().map_or("", |consumer| &*consumer.name);
+    // No stream has an ID this high.
+    StreamId(hash(&[&source.name, &selection(source), consumer]) | (1 << 63))
+}
+
+/// The name of the consumer that holds the origin's messages.
+pub(super) fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
+    let kind = if config.mirror.is_some() { "MIRROR" } else { "SRC" };
+    format!("JS_{kind}_{:016x}", hash(&[&config.name, &selection(source)]))
+}
+
+/// FNV-1a. The result is stored, so it must not change.
+fn hash(parts: &[&str]) -> u64 {
+    let bytes = parts.iter().flat_map(|part| part.bytes().chain([b' ']));
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    })
+}
+
+/// The filters and their destinations, as the source header shows them.
+pub(super) fn selection(source: &StreamSource) -> String {
+    let list = |parts: Vec<&str>| match parts.is_empty() {
+        true => ">".to_owned(),
+        false => parts.join("\x0c"),
+    };
+    let destinations = source
+        .subject_transforms
+        .iter()
+        .map(|transform| match transform.dest() {
+            "" => ">",
+            destination => destination,
+        });
+    format!("{} {}", list(filters(source)), list(destinations.collect()))
+}
+
+/// Whether the user could fetch the same messages through the JetStream API. Removing them from the origin takes a consumer.
+pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool) -> bool {
+    let may = |request: String| principal.may_publish(format!("$JS.API.{request}").as_bytes());
+    let (origin, filters) = (&source.name, filters(source));
+    if let Some(consumer) = &source.consumer {
+        return may(format!("CONSUMER.CREATE.{origin}.{}", consumer.name));
+    }
+    may(format!("CONSUMER.CREATE.{origin}"))
+        || may(format!("CONSUMER.CREATE.{origin}.JS_SRC"))
+        || (!filters.is_empty()
+            && filters
+                .iter()
+                .all(|filter| may(format!("CONSUMER.CREATE.{origin}.JS_SRC.{filter}"))))
+        || (!consumes && may(format!("STREAM.MSG.GET.{origin}")))
+}
+
+/// The subject after the source's first matching transform, and then the stream's own.
+pub(super) fn subject<'a>(config: &StreamConfig, source: &StreamSource, subject: &'a [u8]) -> Cow<'a, [u8]> {
+    let mapped = source
+        .subject_transforms
+        .iter()
+        .find_map(|transform| transform.apply(subject));
+    let subject = mapped.map_or(Cow::Borrowed(subject), Cow::Owned);
+    let mapped = config
+        .subject_transform
+        .as_ref()
+        .and_then(|transform| transform.apply(&subject));
+    mapped.map_or(subject, Cow::Owned)
+}
+
+/// Drops the headers that only concerned the origin, and replaces the source header if there is a new value.
+pub(super) fn headers<'a>(block: &'a [u8], source: Option<&[u8]>) -> Cow<'a, [u8]> {
+    let is_kept = |line: &&[u8]| {
+        let is_replaced = source.is_some() && line.starts_with(b"Nats-Stream-Source:");
+        !(is_replaced || line.starts_with(b"Nats-Expected-") || line.starts_with(b"Nats-Batch-"))
+    };
+    let lines = || block.split_inclusive(|byte| *byte == b'\n');
+    let mut kept = Cow::Borrowed(block);
+    if !lines().all(|line| is_kept(&line)) {
+        let rest: Vec<u8> = lines().filter(is_kept).flatten().copied().collect();
+        kept = Cow::Owned(if rest == EMPTY_HEADERS { Vec::new() } else { rest });
+    }
+    match source {
+        Some(value) => Builder::from(&kept).line(SOURCE_HEADER, value).finish().into(),
+        None => kept,
+    }
+}
+
+pub(super) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditions<'a> {
+    Conditions {
+        msg_id: headers::value(block, "Nats-Msg-Id").unwrap_or_default(),
+        rollup: match headers::value(block, "Nats-Rollup") {
+            _ if !config.allow_rollup || config.deny_purge => Rollup::None,
+            Some(value) if value.eq_ignore_ascii_case(b"sub") => Rollup::Subject,
+            Some(value) if value.eq_ignore_ascii_case(b"all") => Rollup::All,
+            _ => Rollup::None,
+        },
+        ..Conditions::default()
+    }
+}
+
+/// What a stream must remember of a migrated message: its ID, and that it need not be sourced again.
+pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns: u64) -> Conditions<'a> {
+    let link = headers::value(block, SOURCE_HEADER).and_then(|value| {
+        let mut fields = std::str::from_utf8(value).ok()?.split(' ');
+        let (name, seq) = (fields.next()?, fields.next()?.parse().ok()?);
+        // Before version 2.10, the header ended here.
+        let selected = fields.take(2).collect::<Vec<_>>().join(" ");
+        let is_it = |source: &&StreamSource| {
+            name.split(":C=").next() == Some(&*source.name)
+                && (selected.is_empty() || selected == selection(source))
+        };
+        let source = source_id(config.sources.iter().find(is_it)?);
+        Some(Link {
+            source,
+            previous: SourceSeq::default(),
+            seq: SourceSeq { seq, stored_ns },
+        })
+    });
+    Conditions {
+        link,
+        rollup: Rollup::None,
+        ..conditions(config, block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_of_the_origin_are_dropped() {
+        assert!(headers(b"NATS/1.0\r\nNats-Expected-Stream: a\r\n\r\n", None).is_empty());
+        let block = b"NATS/1.0\r\nNats-Stream-Source: old\r\nNats-Batch-Id: 1\r\nA:b\r\n\r\n";
+        assert_eq!(
+            &headers(block, None)[..],
+            b"NATS/1.0\r\nNats-Stream-Source: old\r\nA:b\r\n\r\n"
+        );
+        assert_eq!(
+            &headers(block, Some(b"new"))[..],
+            b"NATS/1.0\r\nA:b\r\nNats-Stream-Source: new\r\n\r\n"
+        );
+    }
+}

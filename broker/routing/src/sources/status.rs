@@ -1,0 +1,215 @@
+//! What the leaders of an origin and a destination ask each other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_rpc::Call;
+use mainstem_rpc::sources::{PositionRequest, PositionResponse, Problem, Status, StatusRequest};
+use mainstem_streams::command::{SourceSeq, StreamId};
+use mainstem_streams::config::{StreamConfig, StreamSource};
+use mainstem_streams::{Error, Place, StreamRef};
+use tokio::time::timeout;
+
+use super::feed::{Fault, Feed};
+use super::{Destination, Feeds, Service, Sources, source_id};
+use crate::lock;
+
+/// Leaves time to answer before a client's default timeout.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Sources {
+    /// The status of each origin of each stream. It waits for feeds that are starting, so that an interest stream keeps what is
+    /// published after its mirror's creation was confirmed.
+    pub async fn statuses(&self, account: &str, configs: &[&StreamConfig]) -> Vec<Vec<Status>> {
+        let mut streams = Vec::new();
+        for config in configs {
+            let mut origins = Vec::new();
+            for source in config.origins() {
+                origins.push(self.status(account, &config.name, source));
+            }
+            streams.push(join_all(origins));
+        }
+        join_all(streams).await
+    }
+
+    /// Waits for the feeds of a new or changed origin, for the same reason.
+    pub async fn await_feeds(&self, account: &str, origin: &str) {
+        let is_fed = |(stream, config): &&Destination| {
+            **stream.account() == *account && config.origins().any(|source| *source.name == *origin)
+        };
+        let fed: Vec<_> = lock(&self.destinations)
+            .values()
+            .filter(is_fed)
+            .cloned()
+            .collect();
+        let configs: Vec<_> = fed.iter().map(|(_, config)| &**config).collect();
+        self.statuses(account, &configs).await;
+    }
+
+    async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
+        if source.external.is_some() {
+            return failed(&Fault::Paused(
+                "origins in other accounts or domains are not supported",
+            ));
+        }
+        let service = lock(&self.running)
+            .as_ref()
+            .map(|(service, _)| Arc::clone(service));
+        let ask = async {
+            let service = service.ok_or(Error::NotAvailable)?;
+            let destination = service.streams.find(account, stream)?;
+            service.status(&destination, source, false).await
+        };
+        let status = timeout(STATUS_TIMEOUT, ask)
+            .await
+            .unwrap_or(Err(Error::NotAvailable));
+        status.unwrap_or_else(|error| failed(&error.into()))
+    }
+}
+
+fn failed(fault: &Fault) -> Status {
+    let problem = match fault {
+        Fault::Streams(Error::StreamNotFound) => Problem::StreamNotFound,
+        Fault::Streams(Error::ConsumerNotFound) => Problem::ConsumerNotFound,
+        Fault::AckPolicy => Problem::AckPolicy,
+        _ => Problem::Other,
+    };
+    Status {
+        problem: problem.into(),
+        description: fault.to_string(),
+        ..Status::default()
+    }
+}
+
+impl Service {
+    /// `None`: this node is the leader.
+    async fn ask_leader<C: Call>(
+        &self,
+        stream: &StreamRef,
+        request: &C,
+    ) -> Result<Option<C::Response>, Error> {
+        match self.streams.place_when_led(stream).await {
+            Place::Here => Ok(None),
+            Place::Nowhere => Err(Error::NotAvailable),
+            Place::There(node) => {
+                let level = self.streams.level_4().await?.ok_or(Error::NotAvailable)?;
+                let response = self.streams.call(level, node, request).await;
+                response
+                    .map(Some)
+                    .inspect_err(|_| self.streams.forget_leader(stream.account(), stream.name(), node))
+            }
+        }
+    }
+
+    pub(super) async fn position(
+        &self,
+        destination: &StreamRef,
+        source: Option<StreamId>,
+    ) -> Result<SourceSeq, Error> {
+        let request = PositionRequest {
+            destination: destination.id().0,
+            source: source.map(|id| id.0),
+        };
+        match self.ask_leader(destination, &request).await? {
+            Some(PositionResponse { seq, stored_ns }) => Ok(SourceSeq { seq, stored_ns }),
+            None => self.streams.source_position(destination, source).await,
+        }
+    }
+
+    pub(super) async fn answer_position(
+        self: Arc<Self>,
+        request: PositionRequest,
+    ) -> Option<PositionResponse> {
+        let stream = self.streams.by_id(StreamId(request.destination))?;
+        let SourceSeq { seq, stored_ns } = self
+            .streams
+            .source_position(&stream, request.source.map(StreamId))
+            .await
+            .ok()?;
+        Some(PositionResponse { seq, stored_ns })
+    }
+
+    pub(super) async fn status(
+        self: &Arc<Self>,
+        destination: &StreamRef,
+        source: &StreamSource,
+        restart: bool,
+    ) -> Result<Status, Error> {
+        let origin = self.streams.find(destination.account(), &source.name)?;
+        let request = StatusRequest {
+            destination: destination.id().0,
+            source: source_id(source).0,
+            restart,
+        };
+        match self.ask_leader(&origin, &request).await? {
+            Some(status) => Ok(status),
+            None => Arc::clone(self)
+                .answer_status(request)
+                .await
+                .ok_or(Error::NotAvailable),
+        }
+    }
+
+    pub(super) async fn answer_status(self: Arc<Self>, request: StatusRequest) -> Option<Status> {
+        let (key, mut feeds) = (
+            (StreamId(request.destination), StreamId(request.source)),
+            self.sources.feeds.subscribe(),
+        );
+        let answer = async {
+            let is_running = |feeds: &Feeds| {
+                feeds
+                    .get(&key)
+                    .is_some_and(|feed| feed.check_current(&self.streams).is_ok())
+            };
+            let feed = Arc::clone(feeds.wait_for(is_running).await.ok()?.get(&key)?);
+            if request.restart {
+                feed.restart.notify_one();
+            }
+            self.describe(&feed).await
+        };
+        timeout(STATUS_TIMEOUT, answer).await.ok()?
+    }
+
+    async fn describe(&self, feed: &Feed) -> Option<Status> {
+        let mut state = feed.state.subscribe();
+        let state = state
+            .wait_for(|state| {
+                let is_final =
+                    |fault: &Fault| !matches!(fault, Fault::Streams(error) if crate::is_transient(error));
+                state.backlog.is_some() || state.fault.as_ref().is_some_and(|(fault, _)| is_final(fault))
+            })
+            .await
+            .ok()?
+            .clone();
+        let mut status = state
+            .fault
+            .as_ref()
+            .map(|(fault, _)| failed(fault))
+            .unwrap_or_default();
+        let Some((filters, next_seq)) = &state.backlog else {
+            return Some(status);
+        };
+        let last_seq = self
+            .streams
+            .ends(feed.origin.account(), feed.origin.name())
+            .ok()?
+            .last_seq;
+        if feed.config.mirror.is_some() && *next_seq > feed.source.opt_start_seq.max(last_seq + 1) {
+            status = failed(&Fault::Paused(
+                "the origin was recreated, and has not reached the mirror's last sequence",
+            ));
+        }
+        status.lag = self
+            .streams
+            .count_from(&feed.origin, filters, *next_seq)
+            .await
+            .ok()?;
+        status.inactive_ns = Some(
+            state
+                .fault
+                .map_or(0, |(_, since)| since.elapsed().as_nanos() as u64),
+        );
+        Some(status)
+    }
+}

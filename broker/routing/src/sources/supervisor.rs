@@ -1,0 +1,179 @@
+//! Keeps a feed running for each origin that this node leads, and removes the holds that no feed needs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::{ConsumerConfig, PersistMode, Storage, StreamSource};
+use mainstem_streams::{Error, Place, StreamRef};
+use tokio::sync::{Notify, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
+
+use super::feed::Feed;
+use super::{Destination, Feeds, Service, rules};
+use crate::lock;
+
+/// Changes come in bursts.
+const DEBOUNCE: Duration = Duration::from_millis(10);
+const RETRY: Duration = Duration::from_secs(1);
+const SWEEP_DELAY: Duration = Duration::from_millis(250);
+
+impl Service {
+    pub(super) async fn run(self: Arc<Self>) {
+        tokio::join!(self.supervise(), self.keep_sweeping());
+    }
+
+    async fn supervise(self: &Arc<Self>) {
+        let (mut leads, mut tasks) = (self.streams.lead_changes(), JoinSet::new());
+        let mut running: HashMap<_, (Arc<Feed>, AbortHandle)> = HashMap::default();
+        let mut volatile = HashMap::default();
+        loop {
+            let (mut obsolete, led) = (std::mem::take(&mut running), std::mem::take(&mut volatile));
+            let destinations: Vec<_> = lock(&self.sources.destinations).values().cloned().collect();
+            for destination in &destinations {
+                let (stream, config) = destination;
+                let is_volatile =
+                    config.storage == Storage::Memory || config.persist_mode == PersistMode::Async;
+                let lead = self
+                    .streams
+                    .lead_of(stream)
+                    .filter(|_| is_volatile && self.streams.is_clustered());
+                volatile.extend(lead.map(|lead| (stream.id(), lead)));
+                for source in config.origins().filter(|source| source.external.is_none()) {
+                    if lead.is_some() && led.get(&stream.id()) != lead.as_ref() {
+                        tasks.spawn(Arc::clone(self).restart_feed(stream.clone(), source.clone()));
+                    }
+                    let key = (stream.id(), rules::source_id(source));
+                    if obsolete
+                        .get(&key)
+                        .is_some_and(|(feed, task)| !task.is_finished() && self.is_current(feed))
+                    {
+                        running.extend(obsolete.remove_entry(&key));
+                    } else if let Some(feed) = self
+                        .feed(destination, source)
+                        .filter(|_| !running.contains_key(&key))
+                    {
+                        let task = tasks.spawn(Arc::clone(&feed).run(Arc::clone(self)));
+                        running.insert(key, (feed, task));
+                    }
+                }
+            }
+            obsolete.into_values().for_each(|(_, task)| task.abort());
+            let feeds: Feeds = running
+                .iter()
+                .map(|(key, (feed, _))| (*key, Arc::clone(feed)))
+                .collect();
+            self.sources.feeds.send_replace(feeds);
+            sleep(DEBOUNCE).await;
+            tokio::select! {
+                () = self.sources.changed.notified() => {}
+                _ = leads.changed() => self.sources.holds_changed.notify_one(),
+                Some(_) = tasks.join_next() => while tasks.try_join_next().is_some() {},
+            }
+        }
+    }
+
+    fn is_current(&self, feed: &Feed) -> bool {
+        let streams = &self.streams;
+        streams.place_of(&feed.origin) == Place::Here
+            && streams.lead_of(&feed.origin) == feed.lead
+            && feed.check_current(streams).is_ok()
+    }
+
+    /// `None` unless this node leads the origin.
+    fn feed(&self, (stream, config): &Destination, source: &StreamSource) -> Option<Arc<Feed>> {
+        let origin = self
+            .streams
+            .find(stream.account(), &source.name)
+            .ok()
+            .filter(|origin| self.streams.place_of(origin) == Place::Here)?;
+        Some(Arc::new(Feed {
+            destination: stream.clone(),
+            config: Arc::clone(config),
+            source: source.clone(),
+            origin_config: self.streams.config(stream.account(), &source.name)?,
+            lead: self.streams.lead_of(&origin),
+            origin,
+            state: watch::Sender::default(),
+            restart: Notify::new(),
+        }))
+    }
+
+    /// A stream that is not synced to disk may have lost messages, which an idle feed would not notice.
+    async fn restart_feed(self: Arc<Self>, stream: StreamRef, source: StreamSource) {
+        let is_needed = || {
+            let config = self
+                .streams
+                .by_id(stream.id())
+                .and(self.streams.config(stream.account(), stream.name()));
+            self.streams.lead_of(&stream).is_some()
+                && config.is_some_and(|config| config.origins().any(|now| *now == source))
+        };
+        while is_needed()
+            && self
+                .status(&stream, &source, true)
+                .await
+                .is_err_and(|error| error != Error::StreamNotFound)
+        {
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn keep_sweeping(&self) {
+        loop {
+            // A feed that was stopped may still have been creating its hold.
+            for delay in [SWEEP_DELAY, 4 * RETRY] {
+                tokio::select! {
+                    () = sleep(delay) => {}
+                    () = self.sources.holds_changed.notified(), if delay != SWEEP_DELAY => self.sources.holds_changed.notify_one(),
+                }
+                while self.sweep().await.is_err() {
+                    sleep(RETRY).await;
+                }
+            }
+            self.sources.holds_changed.notified().await;
+        }
+    }
+
+    async fn sweep(&self) -> Result<(), Error> {
+        for (origin, hold) in self.streams.holds() {
+            if self.is_held_for_a_stream(origin, &hold) {
+                continue;
+            }
+            self.streams.refresh().await?;
+            if let Some(origin) = self
+                .streams
+                .by_id(origin)
+                .filter(|_| !self.is_held_for_a_stream(origin, &hold))
+            {
+                match self
+                    .streams
+                    .delete_consumer(origin.account(), origin.name(), &hold.name)
+                    .await
+                {
+                    Err(error) if crate::is_transient(&error) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn is_held_for_a_stream(&self, origin: StreamId, hold: &ConsumerConfig) -> bool {
+        let Some((origin, holder)) = self.streams.by_id(origin).zip(hold.holder()) else {
+            return false;
+        };
+        self.streams
+            .config(origin.account(), holder)
+            .is_some_and(|config| {
+                let is_its = |source: &StreamSource| {
+                    *source.name == **origin.name()
+                        && source.consumer.is_none()
+                        && *rules::hold_name(&config, source) == *hold.name
+                };
+                !config.sealed && config.origins().any(is_its)
+            })
+    }
+}

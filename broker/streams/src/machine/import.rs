@@ -1,0 +1,159 @@
+//! Storing messages and consumers as they are elsewhere: for mirrors and migrations.
+
+use mainstem_storage::StorageError;
+
+use super::MAX_SEQ;
+use super::consumer::ConsumerState;
+use super::context::Context;
+use super::publish::{Message, Place};
+use super::stream::StreamState;
+use crate::command::{ConsumerId, Import, Outcome, Rollup};
+use crate::config::Discard;
+use crate::error::Error;
+use crate::keys::consumer::{self, ConsumerRow};
+
+/// The widest gap between two messages. Every 4,096 sequences of it cost a row.
+const MAX_GAP: u64 = 1 << 31;
+
+fn invalid(why: &'static str) -> Error {
+    Error::InvalidStream(why.into())
+}
+
+impl StreamState {
+    /// Why the stream takes no publishes: its sequences are assigned elsewhere.
+    #[inline]
+    pub(super) fn check_writable(&self) -> Option<Error> {
+        if self.config.mirror.is_some() {
+            return Some(invalid("stream is a mirror"));
+        }
+        self.config
+            .is_importing()
+            .then(|| invalid("stream is being migrated"))
+    }
+
+    pub(super) fn import(
+        &mut self,
+        cx: &mut Context,
+        now: Place,
+        import: &Import<'_>,
+    ) -> Result<Outcome, StorageError> {
+        if let Some(error) = self.check_import(import) {
+            return Ok(Outcome::Refused(error));
+        }
+        let outcome = match import.record.as_ref().map(Message::of) {
+            _ if import.seq <= self.last_seq => Outcome::Duplicate { seq: import.seq },
+            None => self.import_gap(cx, import)?,
+            Some(Some(message)) if message.count == 1 => self.import_message(cx, now, import, &message)?,
+            Some(_) => return Ok(Outcome::Refused(Error::BadRequest)),
+        };
+        if let Some(link) = import.conditions.link
+            && !self.mark_of(&cx.rows, link.source)?.covers(link.seq)
+        {
+            self.set_mark(cx, link.source, link.seq);
+        }
+        Ok(outcome)
+    }
+
+    fn check_import(&self, import: &Import<'_>) -> Option<Error> {
+        Some(match import.is_mirror {
+            true if self.config.mirror.is_none() => invalid("stream is not a mirror"),
+            false if !self.config.is_importing() => invalid("stream is not being migrated"),
+            _ if self.config.sealed => Error::StreamSealed,
+            _ if import.seq > MAX_SEQ => Error::BadRequest,
+            _ if import.previous > self.last_seq => Error::WrongLastSequence { last: self.last_seq },
+            _ if self.msgs > 0 && import.seq > self.last_seq + MAX_GAP => {
+                invalid("the gap after the stream's last message is too wide")
+            }
+            _ => return None,
+        })
+    }
+
+    fn import_gap(&mut self, cx: &mut Context, import: &Import<'_>) -> Result<Outcome, StorageError> {
+        self.skip(cx, import.seq)?;
+        self.last_ns = self.last_ns.max(import.timestamp_ns);
+        Ok(Outcome::Stored { seq: import.seq })
+    }
+
+    fn import_message(
+        &mut self,
+        cx: &mut Context,
+        now: Place,
+        import: &Import<'_>,
+        message: &Message<'_>,
+    ) -> Result<Outcome, StorageError> {
+        let conditions = &import.conditions;
+        if import.is_mirror {
+            if self.check_size(message).is_some() || self.size_of(message) > self.byte_limit() {
+                // A message that can never fit must not block those behind it.
+                self.import_gap(cx, import)?;
+                return Ok(Outcome::Refused(Error::MessageTooLarge));
+            }
+            if !self.has_interest_in(message.subject) {
+                return self.import_gap(cx, import);
+            }
+            if self.config.discard == Discard::New
+                && let Some(refusal) = self.check_room(cx, now, message, conditions)?
+            {
+                return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
+            }
+        }
+        if let Some(error) = self.check_outbox(cx)? {
+            return Ok(Outcome::Refused(error));
+        }
+        if let Some(record) = &import.record {
+            self.enqueue_republish(cx, import.seq, import.timestamp_ns, record)?;
+        }
+        if conditions.rollup == Rollup::All {
+            self.remove_all(cx, self.last_seq)?;
+        }
+        self.skip(cx, import.seq - 1)?;
+        let timestamp_ns = import.timestamp_ns;
+        let seq = self.store(cx, Place { timestamp_ns, ..now }, message)?;
+        // The index of IDs needs ascending times, so it gets the time of the entry.
+        match now.timestamp_ns.saturating_sub(timestamp_ns) < self.window_ns() {
+            true => self.note_id(cx, now, conditions, seq),
+            false => self.last_msg_id = conditions.msg_id.into(),
+        }
+        self.roll_up(cx, conditions, message.subject, 1)?;
+        Ok(Outcome::Stored { seq })
+    }
+
+    /// Replaces the consumer of the same name, if there is one, without removing messages.
+    pub(super) fn import_consumer(&mut self, cx: &mut Context, id: ConsumerId, row: &[u8]) -> Outcome {
+        if !self.config.is_importing() {
+            return Outcome::Refused(invalid("stream is not being migrated"));
+        }
+        let row = ConsumerRow::decode(row).ok();
+        let Some(row) =
+            row.filter(|row| row.delivered.stream <= self.last_seq && row.delivered.consumer <= MAX_SEQ)
+        else {
+            return Outcome::Refused(invalid(
+                "the consumer's position is beyond the stream's last sequence",
+            ));
+        };
+        if self.consumer(id).is_some() {
+            return Outcome::Refused(Error::NotAvailable);
+        }
+        let new = ConsumerState::taken(id, row);
+        let old = self
+            .consumer_named(&new.name)
+            .map(|old| old.id)
+            .and_then(|old| self.remove_consumer(old));
+        if let Err(error) = self.check_new_consumer(&new.config) {
+            if let Some(old) = old {
+                self.add_consumer(old);
+            }
+            return Outcome::Refused(error);
+        }
+        if let Some(old) = old {
+            cx.rows.delete(consumer::key(cx.rows.group(), self.id, old.id));
+        }
+        cx.changed_bytes += new.row_bytes();
+        self.add_consumer(new);
+        self.note_change(cx, |change| {
+            change.consumers = true;
+            change.consumers_configured.push(id);
+        });
+        Outcome::Done { removed: 0 }
+    }
+}

@@ -1,0 +1,285 @@
+//! Mirrors and sources.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::jetstream::{self, Api, numbers};
+use mainstem_tests::server::{Server, Signal};
+use serde_json::{Value, json};
+
+use crate::support::{self, Disruption};
+
+pub async fn configure(api: &mut Api, verb: &str, name: &str, mut config: Value) -> Result<Value> {
+    config["name"] = name.into();
+    api.done(&format!("STREAM.{verb}.{name}"), &config).await
+}
+
+pub async fn until(api: &mut Api, stream: &str, pointer: &str, value: impl Into<Value>) -> Result<Value> {
+    let value = value.into();
+    support::retry(&format!("{stream} has {pointer} = {value}"), async || {
+        let info = api.done(&format!("STREAM.INFO.{stream}"), &Value::Null).await?;
+        ensure!(info.pointer(pointer) == Some(&value), "{info}");
+        Ok(info)
+    })
+    .await
+}
+
+pub async fn get(api: &mut Api, stream: &str, seq: u64) -> Result<Value> {
+    Ok(
+        support::request(api, &format!("STREAM.MSG.GET.{stream}"), &json!({"seq": seq})).await?["message"]
+            .take(),
+    )
+}
+
+async fn worker(api: &mut Api, stream: &str) -> Result<Value> {
+    api.consumer(
+        stream,
+        "c",
+        json!({"durable_name": "c", "ack_policy": "explicit"}),
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
+    Cluster::run(3, async |cluster| {
+        support::create(cluster, "o", json!({"duplicate_window": 3_600_000_000_000_u64})).await?;
+        support::create(cluster, "m", json!({"mirror": {"name": "o"}})).await?;
+        support::create(
+            cluster,
+            "q",
+            json!({"sources": [{"name": "m"}], "retention": "workqueue"}),
+        )
+        .await?;
+        let mut api = support::create(cluster, "s", json!({"sources": [{"name": "q"}]})).await?;
+        let mut count = 0_u64;
+        let steps = [
+            (Disruption::Failover, "m"),
+            (Disruption::Move, "m"),
+            (Disruption::Move, "q"),
+            (Disruption::Crash, "s"),
+        ];
+        for step in steps.into_iter().map(Some).chain([None]) {
+            for _ in 0..5 {
+                count += 1;
+                let id = count.to_string();
+                support::retry("the publish", async || {
+                    let ack = api.put("o", &[("Nats-Msg-Id", &id)], &id).await?;
+                    ensure!(ack["seq"] == count, "{ack}");
+                    Ok(())
+                })
+                .await?;
+            }
+            if let Some((disruption, stream)) = step {
+                api = disruption.apply(cluster, stream).await?;
+            }
+        }
+        until(&mut api, "s", "/state/last_seq", count).await?;
+        until(&mut api, "q", "/state/messages", 0).await?;
+        until(&mut api, "m", "/mirror/active", 1).await?;
+        for seq in 1..=count {
+            let original = get(&mut api, "o", seq).await?;
+            assert_eq!(get(&mut api, "m", seq).await?, original);
+            assert_eq!(get(&mut api, "s", seq).await?["data"], original["data"]);
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
+    let mut server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    let info = configure(api, "CREATE", "s", json!({"sources": [{"name": "o"}]})).await?;
+    assert_eq!(info["sources"][0]["error"]["err_code"], 10059);
+    assert_eq!(info["sources"][0]["active"], -1);
+    api.stream("o", json!({"allow_direct": true})).await?;
+    configure(
+        api,
+        "CREATE",
+        "m",
+        json!({"mirror": {"name": "o"}, "storage": "memory"}),
+    )
+    .await?;
+    api.fill("o.a", 5).await?;
+    until(api, "s", "/state/messages", 5).await?;
+    until(api, "m", "/state/messages", 5).await?;
+    api.done("STREAM.DELETE.o", &Value::Null).await?;
+    let last = api.request("$JS.API.DIRECT.GET.o.o.a", &[], b"").await?;
+    assert_eq!((last.header("Nats-Stream"), &*last.text()), (Some("m"), "5"));
+
+    api.stream("o", json!({})).await?;
+    api.fill("o.a", 2).await?;
+    until(api, "s", "/state/messages", 7).await?;
+    until(api, "m", "/mirror/error/err_code", 10029).await?;
+    // The position does not depend on the copied messages.
+    api.done("STREAM.PURGE.s", &Value::Null).await?;
+    server.restart(Signal::KILL)?;
+    let api = &mut Api::open(&server).await?;
+    api.stored("o.a", "last").await?;
+    assert_eq!(get(api, "s", 8).await?["data"], get(api, "o", 3).await?["data"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_origin_keeps_messages_until_a_full_destination_takes_them() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    for origin in ["workqueue", "interest"] {
+        api.stream(origin, json!({"retention": origin, "max_consumers": 1}))
+            .await?;
+        let config =
+            json!({"sources": [{"name": origin}], "retention": "workqueue", "discard": "new", "max_msgs": 3});
+        configure(api, "CREATE", "s", config).await?;
+        worker(api, origin).await?;
+        api.fill(&format!("{origin}.a"), 12).await?;
+        assert_eq!(api.consume(origin, "c", 12).await?, numbers(1..=12));
+        until(api, origin, "/state/messages", 9).await?;
+        until(api, "s", "/sources/0/lag", 9).await?;
+        until(
+            api,
+            "s",
+            "/sources/0/error/description",
+            "maximum messages exceeded",
+        )
+        .await?;
+        worker(api, "s").await?;
+        assert_eq!(api.consume("s", "c", 3).await?, numbers(1..=3));
+        assert_eq!(api.consume("s", "c", 3).await?, numbers(4..=6));
+        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        assert_eq!(
+            until(api, origin, "/state/consumer_count", 1).await?["state"]["messages"],
+            0
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_source_acknowledges_for_a_named_consumer() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    api.stream("o", json!({"retention": "workqueue"})).await?;
+    let info = configure(
+        api,
+        "CREATE",
+        "s",
+        json!({"sources": [{"name": "o", "consumer": {"name": "c", "deliver_subject": "d"}}]}),
+    )
+    .await?;
+    assert_eq!(info["sources"][0]["error"]["err_code"], 10014);
+    api.consumer("o", "c", json!({"durable_name": "c", "deliver_subject": "d", "ack_policy": "flow_control", "filter_subject": "o.a"})).await?;
+    for subject in ["o.a", "o.b", "o.a"] {
+        api.stored(subject, "").await?;
+    }
+    until(api, "s", "/state/messages", 2).await?;
+    assert_eq!(
+        until(api, "o", "/state/messages", 1).await?["state"]["first_seq"],
+        2
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_message_that_never_fits_is_skipped_unless_that_would_lose_it() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    for origin in ["limits", "workqueue"] {
+        api.stream(origin, json!({"retention": origin})).await?;
+        for size in [1, 500, 1] {
+            api.stored(&format!("{origin}.a"), "x".repeat(size)).await?;
+        }
+        configure(
+            api,
+            "CREATE",
+            &origin[..1],
+            json!({"mirror": {"name": origin}, "max_msg_size": 100}),
+        )
+        .await?;
+    }
+    assert_eq!(
+        until(api, "l", "/state/last_seq", 3).await?["state"]["messages"],
+        2
+    );
+    assert_eq!(
+        until(api, "w", "/mirror/error/err_code", 10029).await?["mirror"]["lag"],
+        2
+    );
+    configure(api, "UPDATE", "w", json!({"mirror": {"name": "workqueue"}})).await?;
+    until(api, "w", "/state/messages", 3).await.map(drop)
+}
+
+async fn login(server: &Server, user: &str) -> Result<Api> {
+    Api::login(server, &format!(r#""user":"{user}","pass":"p""#)).await
+}
+
+#[tokio::test]
+async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
+    let server = jetstream::start(
+        r#"authorization { users: [
+        {user: admin, password: p},
+        {user: ann, password: p, permissions: {subscribe: {deny: ["o.secret"]}}},
+        {user: bob, password: p, permissions: {publish: {allow: ["$JS.API.*.*.mine"]}}}
+    ] }"#,
+    )?;
+    let api = &mut login(&server, "admin").await?;
+    api.stream("o", json!({})).await?;
+    configure(api, "CREATE", "all", json!({"mirror": {"name": "o"}})).await?;
+    api.refused(
+        10052,
+        "STREAM.CREATE.x",
+        &json!({"name": "x", "mirror": {"name": "$MQTT_msgs"}}),
+    )
+    .await?;
+    let renamed = json!({"name": "o", "subject_transforms": [{"src": "o.*", "dest": "x.$1"}]});
+    for (user, route, body) in [
+        (
+            "ann",
+            "STREAM.CREATE.mine",
+            json!({"name": "mine", "sources": [renamed]}),
+        ),
+        (
+            "ann",
+            "STREAM.CREATE.mine",
+            json!({"name": "mine", "mirror": {"name": "all"}}),
+        ),
+        ("ann", "STREAM.MSG.GET.all", json!({"seq": 1})),
+        ("ann", "STREAM.UPDATE.all", json!({"name": "all"})),
+        ("ann", "STREAM.IMPORT.all", json!({})),
+        (
+            "bob",
+            "STREAM.CREATE.mine",
+            json!({"name": "mine", "mirror": {"name": "o"}}),
+        ),
+    ] {
+        let result = login(&server, user).await?.call(route, &body).await;
+        assert!(
+            format!("{result:?}").contains("Permissions Violation"),
+            "{user} {route}: {result:?}"
+        );
+    }
+
+    let reload = |from: &str, to: &str| {
+        let file = server.folder().join("server.conf");
+        std::fs::write(&file, std::fs::read_to_string(&file)?.replace(from, to))?;
+        server.signal(Signal::HUP)
+    };
+    configure(
+        &mut login(&server, "ann").await?,
+        "CREATE",
+        "mine",
+        json!({"sources": [{"name": "o", "filter_subject": "o.open"}]}),
+    )
+    .await?;
+    api.stored("o.open", "1").await?;
+    until(api, "mine", "/state/messages", 1).await?;
+    reload("o.secret", "o.open")?;
+    server.await_log("Reloaded")?;
+    api.stored("o.open", "2").await?;
+    assert_eq!(
+        until(api, "mine", "/sources/0/error/err_code", 10045).await?["state"]["messages"],
+        1
+    );
+    reload("o.open", "o.secret")?;
+    until(api, "mine", "/state/messages", 2).await.map(drop)
+}

@@ -1,0 +1,66 @@
+//! Copies of the consumer's stream: a mirror, and a stream that sources it through a work queue. Both must equal the original.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use mainstem_tests::jetstream::Api;
+use serde_json::json;
+
+use crate::nodes::Nodes;
+use crate::work::{self, Job};
+use crate::world::{Findings, Wrong, login, within};
+
+const MIRROR: &str = "jobs-mirror";
+const QUEUE: &str = "jobs-queue";
+const SOURCED: &str = "jobs-sourced";
+pub const COPIES: [&str; 2] = [MIRROR, SOURCED];
+const CATCH_UP: Duration = Duration::from_secs(60);
+
+pub async fn create(api: &mut Api, replicas: usize) -> Result<()> {
+    for (name, mut config) in [
+        (MIRROR, json!({"mirror": {"name": work::STREAM}})),
+        (
+            QUEUE,
+            json!({"sources": [{"name": work::STREAM}], "retention": "workqueue"}),
+        ),
+        (SOURCED, json!({"sources": [{"name": QUEUE}]})),
+    ] {
+        // A repeated attempt would differ in `mirror_direct`, which is inherited once the origin exists.
+        if api.state(name).await.is_err() {
+            config["subjects"] = json!([]);
+            config["num_replicas"] = replicas.into();
+            config["allow_direct"] = true.into();
+            api.stream(name, config).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives up silently: [`check`] reports what is missing.
+pub async fn await_copy(nodes: &Nodes, copy: &str, last: u64) {
+    let begun = Instant::now();
+    while begun.elapsed() < CATCH_UP {
+        let state = within(CATCH_UP, async {
+            login(nodes.address(0)).await?.state(copy).await
+        })
+        .await;
+        if state.is_ok_and(|state| state["last_seq"].as_u64() >= Some(last)) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+pub fn check(name: &str, original: &[Job], copy: &[Job], findings: &Findings) {
+    let differs = original.iter().zip(copy).find(|(one, other)| one != other);
+    let what = || {
+        format!(
+            "{name} has {} of {} messages; first difference: {differs:?}",
+            copy.len(),
+            original.len()
+        )
+    };
+    findings.check(copy.len() >= original.len(), Wrong::Lost, what);
+    findings.check(copy.len() <= original.len(), Wrong::Twice, what);
+    findings.check(differs.is_none(), Wrong::Diverged, what);
+}
