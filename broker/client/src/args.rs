@@ -47,6 +47,15 @@ pub struct Client {
     /// CA certificates for verifying the server (PEM)
     #[arg(long, global = true, value_name = "file", env = "NATS_CA")]
     pub tls_ca: Option<PathBuf>,
+    /// Client certificate (PEM)
+    #[arg(long, global = true, value_name = "file", requires = "tls_key")]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key of the client certificate (PEM)
+    #[arg(long, global = true, value_name = "file", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
+    /// File with an NKey seed
+    #[arg(long, global = true, value_name = "file")]
+    pub nkey: Option<PathBuf>,
     /// JetStream domain
     #[arg(long, global = true, value_name = "name")]
     pub domain: Option<String>,

@@ -5,6 +5,7 @@
 
 pub mod amqp;
 pub mod args;
+pub mod backup;
 mod bridge;
 mod cluster;
 mod desk;
@@ -12,6 +13,7 @@ pub mod exit;
 pub mod import;
 pub mod kafka;
 mod kv;
+pub mod migrate;
 pub mod mqtt;
 mod nodes;
 mod print;
@@ -36,8 +38,10 @@ use serde_json::Value;
 
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
 use args::{Bridge, BridgeVerb, Client, Cluster, ClusterVerb, Kv, Stream};
+use backup::{Backup, Restore};
 use exit::{Exit, Failure};
 use kafka::Kafka;
+use migrate::Migrate;
 use mqtt::args::Mqtt;
 use pubsub::{Pub, Sub};
 use topic::Topic;
@@ -59,6 +63,9 @@ pub enum Command {
     Pub(Pub),
     Sub(Sub),
     Topic(Topic),
+    Backup(Backup),
+    Restore(Restore),
+    Migrate(Migrate),
 }
 
 /// Leaves the order to go on alone in a node's data folder.
@@ -79,6 +86,14 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
     }) = &command
     {
         return bridge::convert::run(files);
+    }
+    if let Command::Restore(args) = &command
+        && args.check
+    {
+        return args
+            .check()
+            .map(|()| Exit::Ok)
+            .map_err(|error| Failure::new(Exit::General, describe(&error)));
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -109,6 +124,9 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
         | Command::Pub(Pub { client, .. })
         | Command::Sub(Sub { client, .. })
         | Command::Topic(Topic { client, .. })
+        | Command::Backup(Backup { client, .. })
+        | Command::Restore(Restore { client, .. })
+        | Command::Migrate(Migrate { client, .. })
         | Command::Bridge(Bridge { client, .. })) = &command;
         let server = connect(client)
             .await
@@ -126,6 +144,9 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
             Command::Pub(args) => server.publish(args).await,
             Command::Sub(args) => server.subscribe(args).await,
             Command::Topic(topic) => server.unless_refused(server.topic(topic.verb)).await,
+            Command::Migrate(migrate) => server.migrate(migrate).await,
+            Command::Backup(args) => server.unless_refused(server.backup(args)).await,
+            Command::Restore(args) => server.unless_refused(server.restore(args)).await,
             Command::Bridge(_) => server.list_bridges().await,
         };
         match done {
@@ -140,6 +161,8 @@ pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Fail
 struct Server {
     client: async_nats::Client,
     context: Context,
+    /// `$JS.API`, or that of the domain.
+    api_prefix: String,
     timeout: Duration,
     as_json: bool,
     /// The last error that the server sent, or empty.
@@ -210,6 +233,13 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
     if let Some(file) = &client.tls_ca {
         options = options.add_root_certificates(file.clone());
     }
+    if let Some((certificate, key)) = client.tls_cert.clone().zip(client.tls_key.clone()) {
+        options = options.add_client_certificate(certificate, key);
+    }
+    if let Some(file) = &client.nkey {
+        let seed = text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        options = options.nkey(seed.trim().to_owned());
+    }
     let connected = options
         .connect(&url.address)
         .await
@@ -221,6 +251,10 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
     context.set_timeout(client.timeout());
     Ok(Server {
         client: connected,
+        api_prefix: client
+            .domain
+            .as_ref()
+            .map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API")),
         context,
         timeout: client.timeout(),
         as_json: client.json,

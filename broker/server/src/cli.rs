@@ -69,6 +69,8 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("stream", matches)) => of_client(matches, client::Command::Stream),
         Some(("kv", matches)) => of_client(matches, client::Command::Kv),
         Some(("cluster", matches)) => of_client(matches, client::Command::Cluster),
+        Some(("backup", matches)) => of_client(matches, client::Command::Backup),
+        Some(("restore", matches)) => of_client(matches, client::Command::Restore),
         Some(("mqtt", matches)) => of_client(matches, client::Command::Mqtt),
         Some(("trace", matches)) => of_client(matches, |args: Trace| client::Command::Mqtt(args.into())),
         Some(("queue", matches)) => of_client(matches, client::Command::Queue),
@@ -79,6 +81,7 @@ pub fn parse(args: &[OsString]) -> Result<Action, Failure> {
         Some(("kafka", matches)) => of_client(matches, client::Command::Kafka),
         Some(("pub", matches)) => of_client(matches, client::Command::Pub),
         Some(("sub", matches)) => of_client(matches, client::Command::Sub),
+        Some(("migrate", matches)) => of_client(matches, client::Command::Migrate),
         Some(("topic", matches)) => of_client(matches, client::Command::Topic),
         Some(("fixtures", matches)) => read(matches).map(Action::Fixtures),
         Some(("doctor", matches)) => read(matches).map(Action::Doctor),
@@ -132,6 +135,10 @@ pub fn command() -> Command {
             "topic",
             "Manage Kafka topics, and produce and consume records",
         ))
+        .subcommand(explained::<client::migrate::Migrate>(
+            "migrate",
+            "Copy the data of another broker into this one",
+        ))
         .subcommand(explained::<Fixtures>(
             "fixtures",
             "Check or preview fixture files, without a broker",
@@ -148,6 +155,14 @@ pub fn command() -> Command {
         .subcommand(explained::<client::args::Cluster>(
             "cluster",
             "Show cluster status, and add, drain or remove nodes",
+        ))
+        .subcommand(explained::<client::backup::Backup>(
+            "backup",
+            "Back up a running node or cluster to a file",
+        ))
+        .subcommand(explained::<client::backup::Restore>(
+            "restore",
+            "Restore a backup into an empty node or cluster",
         ))
         .subcommand(explained::<client::mqtt::args::Mqtt>(
             "mqtt",

@@ -1,0 +1,174 @@
+//! `mainstem migrate nats`: copies streams and consumer positions from a running nats-server, which it only reads.
+//!
+//! A copy is marked as importing until it is complete. All progress is in the copy itself, so a later run resumes there.
+
+mod api;
+mod messages;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use self::api::{items, list};
+use self::stream::Migration;
+use crate::args::Client;
+use crate::{Server, connect, describe, secret};
+
+/// `mainstem migrate`.
+#[derive(Clone, Debug, Args)]
+pub struct Migrate {
+    #[command(flatten)]
+    pub client: Client,
+    #[command(subcommand)]
+    pub verb: MigrateVerb,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub enum MigrateVerb {
+    /// Copy streams, buckets and consumer positions from a running nats-server; run it again to resume
+    Nats(Box<Nats>),
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Nats {
+    /// Comma-separated URLs of the nats-server: nats://[user:password@|token@]host[:port] or tls://...
+    #[arg(value_name = "url")]
+    url: String,
+    /// Copy only this stream; repeatable. Buckets are the streams KV_name and OBJ_name
+    #[arg(long, value_name = "name")]
+    stream: Vec<String>,
+    /// Leave the copies read-only, so that a later run can add what has changed
+    #[arg(long)]
+    keep_open: bool,
+    /// Replicas of the copies, instead of the original number
+    #[arg(long, value_name = "count", value_parser = clap::value_parser!(u8).range(1..=5))]
+    replicas: Option<u8>,
+    /// User name for the nats-server
+    #[arg(long, value_name = "name", env = "NATS_FROM_USER", value_parser = secret::argument)]
+    from_user: Option<String>,
+    /// Password for the nats-server, or a token if --from-user is not set
+    #[arg(long, value_name = "text", env = "NATS_FROM_PASSWORD", hide_env_values = true, value_parser = secret::argument)]
+    from_password: Option<String>,
+    /// Credentials file for the nats-server
+    #[arg(long, value_name = "file")]
+    from_creds: Option<PathBuf>,
+    /// File with an NKey seed for the nats-server
+    #[arg(long, value_name = "file")]
+    from_nkey: Option<PathBuf>,
+    /// CA certificates for verifying the nats-server (PEM)
+    #[arg(long, value_name = "file")]
+    from_tls_ca: Option<PathBuf>,
+    /// Client certificate for the nats-server (PEM)
+    #[arg(long, value_name = "file", requires = "from_tls_key")]
+    from_tls_cert: Option<PathBuf>,
+    /// Private key of that certificate (PEM)
+    #[arg(long, value_name = "file", requires = "from_tls_cert")]
+    from_tls_key: Option<PathBuf>,
+    /// JetStream domain of the nats-server
+    #[arg(long, value_name = "name")]
+    from_domain: Option<String>,
+}
+
+impl Nats {
+    /// The target's credentials are never sent to the origin.
+    fn client(self, timeout: u64) -> Client {
+        Client {
+            server: self.url,
+            user: self.from_user,
+            password: self.from_password,
+            creds: self.from_creds,
+            nkey: self.from_nkey,
+            tls_ca: self.from_tls_ca,
+            tls_cert: self.from_tls_cert,
+            tls_key: self.from_tls_key,
+            domain: self.from_domain,
+            timeout,
+            json: false,
+        }
+    }
+}
+
+impl Server {
+    pub(crate) async fn migrate(&self, migrate: Migrate) -> Result<()> {
+        let MigrateVerb::Nats(args) = migrate.verb;
+        let origin = connect(&args.clone().client(migrate.client.timeout))
+            .await
+            .context("origin")?;
+        let id = |server: &Server| server.client.server_info().server_id;
+        ensure!(
+            id(&origin) != id(self),
+            "the origin is also the target: name the Mainstem broker with --server"
+        );
+        let mut migration = Migration {
+            origin: &origin,
+            target: self,
+            args: &args,
+            copied: BTreeMap::new(),
+        };
+        let (names, mut failures) = (plan(&origin, &args.stream).await?, 0);
+        for (number, name) in (1..).zip(&names) {
+            let label = format!("[{number}/{}] {}", names.len(), name.escape_debug());
+            match migration.copy(name, &label).await {
+                Ok(summary) if self.as_json => println!("{}", json!(summary)),
+                Ok(summary) => println!("{summary}"),
+                Err(error) => {
+                    failures += 1;
+                    eprintln!("{label}: {}", describe(&error).replace(char::is_control, " "));
+                }
+            }
+        }
+        ensure!(
+            failures == 0,
+            "{failures} of {} streams were not copied; run the command again to resume",
+            names.len()
+        );
+        if args.keep_open {
+            eprintln!("the copies take no publishes until a run without --keep-open");
+        }
+        Ok(())
+    }
+}
+
+/// The streams to copy, each after those that it mirrors or sources.
+async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
+    let mut waiting = BTreeMap::new();
+    let mut infos = Vec::new();
+    for name in wanted {
+        let info = api::call(origin, &format!("STREAM.INFO.{name}"), &json!({})).await;
+        infos.push(info.with_context(|| format!("cannot read stream {name:?} of the origin"))?);
+    }
+    if wanted.is_empty() {
+        infos = list(origin, "STREAM.LIST", "streams")
+            .await
+            .context("cannot list the origin's streams")?;
+    }
+    for config in infos.iter().map(|info| &info["config"]) {
+        let name = config["name"].as_str().context("a stream has no name")?;
+        if name.starts_with("$MQTT_") {
+            eprintln!("{}: skipped: MQTT state is not migrated", name.escape_debug());
+            continue;
+        }
+        let sources = items(&config["sources"]).iter().chain([&config["mirror"]]);
+        waiting.insert(
+            name,
+            sources
+                .filter_map(|source: &Value| source["name"].as_str())
+                .collect::<Vec<_>>(),
+        );
+    }
+    let mut names = Vec::new();
+    // Streams may source each other under different filters. Then any of them goes first.
+    while let Some(&first) = waiting.keys().next() {
+        let ready = waiting
+            .iter()
+            .find(|(_, origins)| !origins.iter().any(|name| waiting.contains_key(name)));
+        let name = ready.map_or(first, |(name, _)| *name);
+        waiting.remove(name);
+        names.push(name.to_owned());
+    }
+    Ok(names)
+}
