@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::{Stream, TryStreamExt};
-use mainstem_storage::{Batch, GroupId, Kept, StateStore, StorageError};
+use mainstem_storage::{Batch, GroupId, Kept, Pin, StateStore, StorageError};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
 
@@ -35,6 +35,14 @@ pub struct Applier {
     /// Bytes applied since the last snapshot was asked for.
     since_snapshot: u64,
     snapshot: Arc<Mutex<Option<SnapshotMeta>>>,
+}
+
+/// A group's rows at one log index. The entries that they refer to stay readable until it is dropped.
+pub struct Export {
+    /// The index of the first entry that is not in the rows.
+    pub applied: u64,
+    pub state: Arc<dyn StateStore>,
+    _pin: Pin,
 }
 
 /// What an [`Applier`] is made of.
@@ -184,6 +192,18 @@ impl Applier {
         self.checkpoint().await?;
         let (log, state) = (self.log.store(), self.state.clone());
         snapshot::view(log, state, self.group, self.applied.clone()).await
+    }
+
+    pub async fn export(&mut self) -> Result<Export, StorageError> {
+        self.checkpoint().await?;
+        let (log, group) = (self.log.store(), self.group);
+        #[allow(clippy::disallowed_methods, reason = "one at a time for each of a few groups")]
+        let pin = tokio::task::spawn_blocking(move || log.pin(group)).await;
+        Ok(Export {
+            _pin: pin.map_err(|_| StorageError::Io("pinning the log failed".into()))??,
+            applied: self.applied.last.next_index(),
+            state: Arc::clone(&self.state).snapshot()?,
+        })
     }
 
     /// Replaces the state by what was received and put aside.

@@ -16,7 +16,7 @@ use openraft::metrics::WaitError;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{oneshot, watch};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Export};
 use crate::error::ProposeError;
 use crate::floor;
 use crate::full::CURRENT_BYTES;
@@ -307,6 +307,17 @@ impl Group {
     #[crate::boxed]
     pub async fn checkpoint(&self) -> Result<(), StorageError> {
         self.with_applier(|applier| Box::pin(applier.checkpoint())).await
+    }
+
+    /// What this replica has applied, for a backup. It copies nothing.
+    #[crate::boxed]
+    pub async fn export(&self) -> Result<Export, StorageError> {
+        let (send, exported) = oneshot::channel();
+        self.with_applier(|applier| {
+            Box::pin(async move { applier.export().await.map(|export| drop(send.send(export))) })
+        })
+        .await?;
+        exported.await.map_err(|_| self.stopped())
     }
 
     /// Makes all that is applied durable in the state store, and purges what of it all replicas have from the log.

@@ -46,6 +46,7 @@ mod wire;
 
 use async_recursion::async_recursion as boxed;
 
+pub use apply::Export;
 pub use codec::{ROOM, payload, replace_payload};
 pub use error::{ProposeError, StartError};
 pub use group::{Group, GroupMetrics};

@@ -1,6 +1,7 @@
 //! Rows that are worked out from the log.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -79,6 +80,11 @@ pub trait StateStore: Send + Sync + 'static {
     fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         self.rows(keys)
     }
+    /// A read-only store with the rows as they are now. Their space is not reclaimed until it is dropped.
+    fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
+        Err(StorageError::Io("this store does not support snapshots".into()))
+    }
+
     /// Makes all that was written durable. Blocking.
     fn flush(&self) -> Result<(), StorageError>;
 

@@ -147,6 +147,19 @@ impl Account {
         self.interest.has_named_subscribers(subject)
     }
 
+    /// Whether a subscriber or a tap would get a message on this subject.
+    pub fn has_receivers(&self, subject: &[u8]) -> bool {
+        let mut is_tapped = false;
+        self.interest
+            .visit(subject, |interest| is_tapped |= !interest.taps.is_empty());
+        is_tapped || self.has_interest(subject)
+    }
+
+    /// Whether a subscription without wildcards has this subject.
+    pub fn has_exact_interest(&self, subject: &[u8]) -> bool {
+        self.interest.has_exact_subscribers(subject)
+    }
+
     /// Subscriptions of one connection, where the account has a limit of its own.
     pub fn max_subscriptions_per_connection(&self) -> Option<u32> {
         self.limits.load().max_subscriptions_per_connection

@@ -1,5 +1,7 @@
 //! Rows on RocksDB.
 
+mod snapshot;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -208,6 +210,10 @@ impl StateStore for RocksState {
 
     fn held_rows(&self, keys: Range<&[u8]>) -> Box<dyn Rows + '_> {
         self.iterate(bounded(in_ram(), keys))
+    }
+
+    fn snapshot(self: Arc<Self>) -> Result<Arc<dyn StateStore>, StorageError> {
+        Ok(Arc::new(snapshot::StateSnapshot::of(self)))
     }
 
     fn stage(&self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {

@@ -205,6 +205,12 @@ impl NodeInterest {
         found
     }
 
+    pub(crate) fn has_exact_subscribers(&self, subject: &[u8]) -> bool {
+        let trie = self.shards[shard_of(subject)].trie.load();
+        trie.get(subject)
+            .is_some_and(|interest| interest.plain != 0 || !interest.queues.is_empty())
+    }
+
     fn update<R>(&self, filter: &[u8], change: impl FnOnce(&mut Interest) -> R) -> R {
         let shard = &self.shards[shard_of(filter)];
         let mut turn = shard.turn();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mainstem_record::{Reader, Writer};
 
+use super::RestoreCommand;
 use super::members::{GroupRecord, NodeRecord, NodeState, Start};
 use super::names::Placed;
 use super::rows::{self, Invalid, name};
@@ -26,6 +27,7 @@ const REMOVE_GROUP: u8 = 34;
 const STARTED: u8 = 35;
 const USE_LEVEL: u8 = 36;
 const UPDATE_IF: u8 = 37;
+const RESTORE: u8 = 40;
 
 /// What changes names. Time and limits stand in it, put there by the leader.
 #[derive(Clone, Debug, PartialEq)]
@@ -87,6 +89,8 @@ pub(crate) enum MetaCommand {
     },
     /// Formats of this level are written from now on. Nothing, if those of a later one are.
     UseLevel(u32),
+    /// Requires format 5.
+    Restore(RestoreCommand),
 }
 
 /// What changed, or why nothing did.
@@ -182,6 +186,10 @@ impl MetaCommand {
                 out.put_varint(*node);
                 start.encode(&mut out);
             }
+            Self::Restore(command) => {
+                out.put_u8(RESTORE);
+                command.encode(&mut out);
+            }
             Self::UseLevel(level) => {
                 out.put_u8(USE_LEVEL);
                 out.put_u32(*level);
@@ -250,6 +258,7 @@ impl MetaCommand {
                 node: bytes.varint()?,
                 start: Start::decode(&mut bytes)?,
             }),
+            RESTORE => RestoreCommand::decode(&mut bytes).map(Self::Restore),
             USE_LEVEL => Ok(Self::UseLevel(bytes.u32()?)),
             REMOVE_GROUP => Ok(Self::RemoveGroup {
                 group: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,

@@ -1,5 +1,7 @@
 //! The machine of the meta group: its rows and its apply.
 
+pub(super) mod restore;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -37,6 +39,7 @@ struct State {
 #[derive(Default)]
 struct Dirty {
     streams: BTreeSet<u64>,
+    staged: BTreeSet<StreamId>,
     nodes: BTreeSet<u64>,
     groups: BTreeSet<u32>,
     bytes: usize,
@@ -55,6 +58,11 @@ impl MetaMachine {
     /// Looks at the names.
     pub(crate) fn with<R>(&self, look: impl FnOnce(&Names) -> R) -> R {
         look(&self.lock().names)
+    }
+
+    /// No stream has had this ID, or a higher one.
+    pub(crate) fn next_id(&self) -> u64 {
+        self.lock().next_id
     }
 
     /// Looks at nodes and groups.
@@ -102,6 +110,8 @@ impl State {
                     state.members.set_state(node.id, is);
                     state.members.put_node(node);
                 }
+                rows::Row::Staged(staged) => state.names.stage(staged),
+                rows::Row::LastRestore(number) => state.names.last_restore = number,
                 rows::Row::Level(level) => state.members.level = level,
                 rows::Row::Group(group) => state.members.put_group(group),
                 rows::Row::Stream(placed) => {
@@ -142,12 +152,7 @@ impl State {
                 if group >= FIRST_GROUP && self.members.group(group).is_none() {
                     return Err(Error::NotAvailable);
                 }
-                if max_streams >= 0 && self.names.count(&account) as i64 >= max_streams {
-                    return Err(Error::MaximumStreams);
-                }
-                if self.names.overlaps(&account, &config.subjects, None) {
-                    return Err(Error::SubjectsOverlap);
-                }
+                self.names.check_new(&account, &config, max_streams)?;
                 let placed = Arc::new(Placed {
                     id: StreamId(self.next_id),
                     account: Arc::from(&*account),
@@ -232,7 +237,7 @@ impl State {
             }
             MetaCommand::RemoveGroup { group } => {
                 let holds = |placed: &Arc<Placed>| placed.group == group || placed.moves.to == Some(group);
-                if self.names.all().any(holds) {
+                if self.names.all().any(holds) || self.names.staged().any(|staged| holds(&staged.placed)) {
                     return Err(Error::NotAvailable);
                 }
                 self.dirty.groups.insert(group);
@@ -245,6 +250,7 @@ impl State {
                 self.dirty.bytes += 16;
                 Ok(Changed::Members)
             }
+            MetaCommand::Restore(command) => self.restore(command),
             MetaCommand::BeginMove { id, to } => self.begin_move(id, to),
             MetaCommand::EndMove { id, number, moved } => self.end_move(id, number, moved),
         }
@@ -337,6 +343,16 @@ impl Machine for MetaMachine {
                 Some(group) => batch.put(key, rows::encode_group(group)),
                 None => batch.delete(key),
             }
+        }
+        for &id in &state.dirty.staged {
+            match state.names.get_staged(id) {
+                Some(staged) => batch.put(rows::staged_key(self.group, id), rows::encode_staged(staged)),
+                None => batch.delete(rows::staged_key(self.group, id)),
+            }
+        }
+        if state.names.last_restore > 0 {
+            let (key, row) = rows::last_restore_row(self.group, state.names.last_restore);
+            batch.put(key, row);
         }
         if state.members.level > 1 {
             let (key, row) = rows::level_row(self.group, state.members.level);

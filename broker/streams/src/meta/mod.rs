@@ -13,10 +13,9 @@ pub(crate) mod totals;
 
 pub(crate) use command::{Changed, MetaCommand, MetaOutcome};
 pub(crate) use machine::MetaMachine;
+pub(crate) use machine::restore::{OperationId, RestoreCommand, Staged};
 pub(crate) use members::{GroupRecord, Members, NodeRecord};
 pub use members::{NodeState, Start};
 pub(crate) use mend::mend;
-#[cfg(test)]
-pub(crate) use names::Moves;
-pub(crate) use names::{Names, Placed};
+pub(crate) use names::{Moves, Names, Placed};
 pub(crate) use rows::Invalid;

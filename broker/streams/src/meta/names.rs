@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::Staged;
 use super::totals::Totals;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
+use crate::error::Error;
 use crate::matching;
 
 /// A stream's place.
@@ -48,6 +50,10 @@ pub(crate) struct Names {
     accounts: HashMap<Arc<str>, Account>,
     totals: Totals,
     groups: BTreeMap<u32, Totals>,
+    /// Streams being restored. They count only toward the load of their groups.
+    staged: BTreeMap<StreamId, Staged>,
+    /// The move number of the last cluster restore that began.
+    pub(crate) last_restore: u64,
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +138,52 @@ impl Names {
             return false;
         };
         subjects.iter().any(|subject| account.overlaps(subject, but))
+    }
+
+    /// Whether a stream can be added. A negative `max_streams` is no limit.
+    pub(crate) fn check_new(
+        &self,
+        account: &str,
+        config: &StreamConfig,
+        max_streams: i64,
+    ) -> Result<(), Error> {
+        if self.staged().any(|staged| staged.keeps_id) {
+            // The cluster stays empty until its restore ends.
+            Err(Error::NotAvailable)
+        } else if self.find(account, &config.name).is_some() {
+            Err(Error::StreamNameInUse)
+        } else if max_streams >= 0 && self.count(account) as i64 >= max_streams {
+            Err(Error::MaximumStreams)
+        } else if self.overlaps(account, &config.subjects, None) {
+            Err(Error::SubjectsOverlap)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn staged(&self) -> impl Iterator<Item = &Staged> {
+        self.staged.values()
+    }
+
+    pub(crate) fn get_staged(&self, id: StreamId) -> Option<&Staged> {
+        self.staged.get(&id)
+    }
+
+    pub(super) fn stage(&mut self, staged: Staged) {
+        self.groups
+            .entry(staged.placed.group)
+            .or_default()
+            .count(&staged.placed.config, 1);
+        self.staged.insert(staged.placed.id, staged);
+    }
+
+    pub(super) fn unstage(&mut self, id: StreamId) {
+        if let Some(Staged { placed, .. }) = self.staged.remove(&id) {
+            self.groups
+                .entry(placed.group)
+                .or_default()
+                .count(&placed.config, -1);
+        }
     }
 
     pub(crate) fn insert(&mut self, placed: Arc<Placed>) {

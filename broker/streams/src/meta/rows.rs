@@ -1,6 +1,7 @@
 //! Rows of the meta group: `[group u32][1][stream id u64]` for a stream, `[group u32][2]` for the next id,
 //! `[group u32][3][node id u64]` for a node, `[group u32][4][group u32]` for a data group, `[group u32][5]` for the level
-//! in use, unless that is the first. Keys are big-endian; values begin with their version.
+//! in use, unless that is the first, `[group u32][6][stream id u64]` for a staged stream, `[group u32][7]` for the
+//! number of the last cluster restore. Keys are big-endian; values begin with their version.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_storage::{GroupId, StorageError};
 
+use super::Staged;
 use super::members::{FIRST_GROUP, GroupRecord, NodeRecord, NodeState, Start};
 use super::names::{Moves, Placed};
 use crate::command::StreamId;
@@ -25,6 +27,8 @@ const NEXT_ID: u8 = 2;
 const NODE: u8 = 3;
 const GROUP: u8 = 4;
 const LEVEL: u8 = 5;
+const STAGED: u8 = 6;
+const LAST_RESTORE: u8 = 7;
 
 /// A row as it is read.
 #[derive(Debug, PartialEq)]
@@ -35,6 +39,8 @@ pub(super) enum Row {
     Node(NodeRecord, NodeState, Start),
     Group(GroupRecord),
     Level(u32),
+    Staged(Staged),
+    LastRestore(u64),
 }
 
 /// Why something of the meta group can not be read.
@@ -101,6 +107,22 @@ pub(super) fn level_row(group: GroupId, level: u32) -> (Vec<u8>, Vec<u8>) {
     let mut value = vec![VERSION];
     value.put_u32(level);
     (key(group, LEVEL), value)
+}
+
+pub(super) fn staged_key(group: GroupId, id: StreamId) -> Vec<u8> {
+    [&key(group, STAGED)[..], &id.0.to_be_bytes()[..]].concat()
+}
+
+pub(super) fn encode_staged(staged: &Staged) -> Vec<u8> {
+    let mut value = vec![VERSION];
+    staged.encode(&mut value);
+    value
+}
+
+pub(super) fn last_restore_row(group: GroupId, number: u64) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_varint(number);
+    (key(group, LAST_RESTORE), value)
 }
 
 pub(super) fn encode_next(stream: u64, group: u32) -> Vec<u8> {
@@ -205,6 +227,8 @@ pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, Invalid> {
             })
         }
         LEVEL => Ok(Row::Level(value.u32()?)),
+        STAGED => Staged::decode(&mut value).map(Row::Staged),
+        LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
         GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
         GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
         other => Err(Invalid::Kind(other)),
@@ -243,6 +267,12 @@ mod tests {
                 moves: Moves { begun, to, came_by },
             };
             let key = stream_key(GroupId(0), placed.id);
+            let owner = crate::meta::OperationId { node: 1, token: id };
+            let staged = Staged { owner, keeps_id: true, placed: Arc::new(placed.clone()) };
+            let row = decode(&staged_key(GroupId(0), placed.id), &encode_staged(&staged)).unwrap();
+            prop_assert_eq!(row, Row::Staged(staged));
+            let last = last_restore_row(GroupId(0), id);
+            prop_assert_eq!(decode(&last.0, &last.1).unwrap(), Row::LastRestore(id));
             prop_assert_eq!(decode(&key, &encode(&placed)).unwrap(), Row::Stream(placed));
             let next = decode(&next_id_key(GroupId(0)), &encode_next(id, group)).unwrap();
             prop_assert_eq!(next, Row::Next(id, group));

@@ -136,7 +136,7 @@ impl Streams {
     /// [`Error::StreamNotFound`]; [`Error::NotAvailable`] where nobody can say.
     pub async fn look_up(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
         match self.find(account, stream) {
-            Err(Error::StreamNotFound) if self.peers.is_some() => {
+            Err(Error::StreamNotFound) => {
                 self.barrier().await?;
                 self.find(account, stream)
             }
@@ -158,6 +158,9 @@ impl Streams {
             let read = self.meta_group.read_barrier().await;
             read.map_err(|_| Error::NotAvailable)?;
             self.follow_names();
+        } else {
+            // A restore may be registering its streams.
+            self.follow_all(Default::default);
         }
         Ok(())
     }

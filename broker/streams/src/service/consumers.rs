@@ -38,6 +38,9 @@ impl Streams {
         let mut config = config;
         let is_as_before = self.is_comparable(&config, &placed.config);
         config.validate(&placed.config, &self.consumer_limits(account), pedantic)?;
+        if config.needs_format_5() {
+            self.require_consumer_features().await?;
+        }
         if !config.durable.is_empty() {
             config.name = config.durable.clone();
         }
@@ -58,6 +61,12 @@ impl Streams {
             Some((id, before)) => {
                 self.update_consumer(&lane, &placed, (id, &before), config, action)
                     .await?;
+                if before.pause_until_ns > self.clock.wall_ns() {
+                    self.announce_pause(placed.id, &name, before.pause_until_ns);
+                }
+                if before.sourcing {
+                    return Ok(self.reset_at(&lane, (placed.id, id), None).await?.1);
+                }
                 (placed.id, id)
             }
             None if action == Action::Update => return Err(Error::ConsumerDoesNotExist),
@@ -94,6 +103,9 @@ impl Streams {
         placed: &Placed,
         config: ConsumerConfig,
     ) -> Result<(StreamId, ConsumerId), Error> {
+        if config.holder().is_some() {
+            return Err(crate::config::HOLD_IS_RESERVED);
+        }
         self.check_count(account, lane, placed)?;
         let handle = self.registry.by_id(placed.id).ok_or(Error::StreamNotFound)?;
         let look = |view: &mut View| {
@@ -106,6 +118,7 @@ impl Streams {
         // Other nodes that led the group gave numbers as well: to consumers that are gone, or are not known here yet.
         let consumer = handle.new_consumer_id(highest.max(self.clock.wall_ns() / 1000));
         let name: Arc<str> = Arc::from(&*config.name);
+        let pause_until_ns = config.pause_until_ns;
         let command = Command::CreateConsumer {
             stream: placed.id,
             consumer,
@@ -118,9 +131,13 @@ impl Streams {
             account,
             Advisory::ConsumerCreated {
                 stream,
-                consumer: name,
+                consumer: Arc::clone(&name),
             },
         );
+        self.announce_first_leader(account, handle.name(), Some(&name));
+        if pause_until_ns > self.clock.wall_ns() {
+            self.announce_pause(placed.id, &name, pause_until_ns);
+        }
         Ok((placed.id, consumer))
     }
 
@@ -133,6 +150,8 @@ impl Streams {
         action: Action,
     ) -> Result<(), Error> {
         config.is_unnamed = before.is_unnamed;
+        // Only a pause request changes this.
+        config.pause_until_ns = before.pause_until_ns;
         // Repeating a request changes nothing, whichever user does it.
         if *before == config.clone().with_owner(before.owner()) {
             return Ok(());
@@ -200,7 +219,7 @@ impl Streams {
         })
     }
 
-    fn consumer_limits(&self, account: &str) -> ConsumerLimits {
+    pub(super) fn consumer_limits(&self, account: &str) -> ConsumerLimits {
         ConsumerLimits {
             max_request_batch: self.options.max_request_batch,
             max_ack_pending: self.options.max_ack_pending,
@@ -208,7 +227,7 @@ impl Streams {
         }
     }
 
-    fn check_count(&self, account: &str, lane: &Lane, placed: &Placed) -> Result<(), Error> {
+    pub(super) fn check_count(&self, account: &str, lane: &Lane, placed: &Placed) -> Result<(), Error> {
         let of_stream = placed.config.max_consumers;
         let of_account = self.registry.usage(account).limits().max_consumers;
         let limit = match (of_stream > 0, of_account > 0) {
@@ -219,7 +238,7 @@ impl Streams {
         };
         let count = lane.machine.with(|view| {
             view.stream(placed.id)
-                .map_or(0, |stream| stream.consumers().len())
+                .map_or(0, |stream| stream.consumers().len() - stream.holds)
         });
         match count as i64 >= limit {
             true => Err(Error::MaximumConsumers),

@@ -1,6 +1,7 @@
 //! The service: what fronts call, and what they are told.
 
 mod again;
+mod availability;
 pub mod backup;
 pub mod calls;
 mod cleaner;
@@ -8,7 +9,6 @@ mod cluster;
 mod consumer_control;
 mod consumers;
 mod create;
-mod elections;
 pub mod enforce;
 mod epoch;
 pub mod fetch;

@@ -80,6 +80,20 @@ pub(super) fn set_wanted(config: &mut StreamConfig, count: i32) {
     }
 }
 
+/// Whether the stream is a queue, a topic's partition or internal.
+pub(super) fn is_managed(config: &StreamConfig) -> bool {
+    MANAGED.iter().any(|prefix| config.name.starts_with(prefix)) || config.metadata.contains_key(TOPIC_KEY)
+}
+
+/// Sets the replica count for a cluster of this size. A managed stream grows again when nodes join.
+pub(super) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
+    let wanted = wanted(config);
+    config.num_replicas = if wanted <= nodes { wanted } else { (nodes - 1) | 1 };
+    if is_managed(config) {
+        set_wanted(config, wanted.min(REPLICAS).max(config.num_replicas));
+    }
+}
+
 impl Streams {
     /// Prepares an operator's update: a changed replica count becomes the wanted one, and any other update keeps the wanted count.
     pub fn keep_wanted_replicas(&self, account: &str, config: &mut StreamConfig) {

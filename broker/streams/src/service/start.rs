@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::Streams;
+use super::availability::Alarms;
 use super::cleaner::{self, Cleaner};
 use super::heights::Heights;
 use super::lane::{self, Entrance, Lane};
@@ -24,7 +25,7 @@ use crate::clock::Clock;
 use crate::engine::Desk;
 use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, Start};
-use crate::outlet::{ClusterEvent, Outlet};
+use crate::outlet::Outlet;
 use crate::peers::Peers;
 use crate::proposer::{Door, Way};
 use crate::readers::Readers;
@@ -271,16 +272,16 @@ impl Streams {
 
     fn start_cleaner(self: &Arc<Self>) -> std::io::Result<Cleaner> {
         let streams = Arc::downgrade(self);
-        let was_full = AtomicBool::new(false);
+        let alarms = Mutex::new(Alarms::default());
         let groups = move || {
             let Some(streams) = streams.upgrade() else {
                 return Vec::new();
             };
             // Checked with each cleaning, so that it needs no timer of its own.
-            let is_full = streams.is_disk_full();
-            if !was_full.swap(is_full, Ordering::Relaxed) && is_full {
-                streams.outlet.cluster_event(ClusterEvent::DiskFull);
-            }
+            alarms
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .check(&streams);
             streams.groups_here()
         };
         let parts = cleaner::Parts {

@@ -203,6 +203,8 @@ impl Partition {
             return Ok(position);
         }
         let (streams, stream) = (&self.store.streams, &self.stream);
+        // After a restore, destinations may still be registering.
+        streams.refresh_account(stream.account()).await?;
         let committed = position::exchange(&self.store, self.level().await?, stream, None).await?;
         streams.catch_up(stream.account(), stream.name()).await?;
         let ends = streams.ends(stream.account(), stream.name())?;

@@ -14,7 +14,7 @@ use super::error::ApiError;
 use super::json::info::ApiStats;
 use super::json::{self, info::Success};
 use super::subject::Op;
-use super::{API_LEVEL, JetStream, direct, elsewhere, owner};
+use super::{API_LEVEL, JetStream, backup, direct, elsewhere, owner};
 
 /// Requests that wait at most, as nats-server.
 const QUEUE: usize = 10_000;
@@ -31,6 +31,8 @@ const DIRECT_BATCH: usize = 64;
 pub(crate) struct Request {
     pub(crate) account: Arc<Account>,
     pub(crate) source: Source,
+    /// For the audit advisory. Known only on the node that the client is connected to.
+    pub(crate) user: Option<Box<str>>,
     /// The user to record on the consumer that it creates.
     pub(crate) owner: Option<Box<str>>,
     /// Behind the API's prefix.
@@ -84,6 +86,9 @@ pub(crate) struct Api {
     queues: ArcSwapOption<Queues>,
     waiting_bytes: AtomicUsize,
     inflight: AtomicU64,
+    /// Requests refused since the last advisory about that, and its time in seconds.
+    refused: AtomicU64,
+    refusals_announced_s: AtomicU64,
     counts: Counts,
 }
 
@@ -175,15 +180,21 @@ async fn work(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
         };
         let jetstream = Arc::clone(&jetstream);
         tokio::spawn(async move {
+            if let Some(Op::Transfer(transfer)) = Op::parse(&request.subject) {
+                let failed = backup::answer(&jetstream, &request, transfer).await;
+                jetstream.audit(&request, b"", failed);
+                return jetstream.api.finished(&request, failed);
+            }
             if request.owner.is_some() && !owner::should_record(&jetstream, &request).await {
                 request.owner = None;
             }
             let answer = elsewhere::answer(&jetstream, &request).await;
             // Whoever has the answer may ask how many there were.
             jetstream.api.finished(&request, answer.failed);
-            if let Some(json) = answer.json.filter(|_| !request.reply.is_empty()) {
-                jetstream.send(&request.account, &request.reply, b"", &json);
+            if let Some(json) = answer.json.as_ref().filter(|_| !request.reply.is_empty()) {
+                jetstream.send(&request.account, &request.reply, b"", json);
             }
+            jetstream.audit(&request, &answer.json.unwrap_or_default(), answer.failed);
             drop(place);
         });
     }
@@ -201,6 +212,11 @@ async fn give(jetstream: Arc<JetStream>, mut waiting: mpsc::Receiver<Request>) {
 
 /// Too many requests wait.
 pub(crate) fn refuse_busy(jetstream: &Arc<JetStream>, request: &Request) {
+    let (api, now_s) = (&jetstream.api, super::now_ns() / 1_000_000_000);
+    api.refused.fetch_add(1, Ordering::Relaxed);
+    if api.refusals_announced_s.swap(now_s, Ordering::Relaxed) != now_s {
+        jetstream.announce_api_limit(api.refused.swap(0, Ordering::Relaxed));
+    }
     if request.reply.is_empty() {
         return;
     }

@@ -10,13 +10,19 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::{Captured, Guest};
 
 use super::puller::Attributed;
-use super::subject::{PREFIX, SERVED, SYSTEM_SERVED};
+use super::subject::is_admin_route;
 use super::tap::{FLOW_CONTROL, GUEST_CHANNEL};
 use super::{ack, status};
 use crate::front::Front;
 
-/// The API under the name of any domain.
-const OF_DOMAIN: &str = "$JS.*.API.";
+/// The API, also under the name of any domain, and the replies to its messages.
+const FILTERS: [&str; 5] = [
+    "$JS.API.>",
+    "$JS.*.API.>",
+    ack::FILTER,
+    FLOW_CONTROL,
+    super::backup::FILTER,
+];
 
 /// What this node hands over.
 pub struct GuestFront {
@@ -96,19 +102,7 @@ impl GuestFront {
             account: Arc::clone(account),
             guest: Arc::clone(guest),
         });
-        let filters: Vec<String> = match account.name == self.front.system_account {
-            true => SYSTEM_SERVED
-                .iter()
-                .map(|served| format!("{PREFIX}{served}"))
-                .collect(),
-            false => {
-                let api = [PREFIX, OF_DOMAIN].into_iter();
-                let api = api.flat_map(|prefix| SERVED.iter().map(move |served| format!("{prefix}{served}")));
-                api.chain([ack::FILTER, FLOW_CONTROL].map(str::to_owned))
-                    .collect()
-            }
-        };
-        for filter in filters {
+        for filter in FILTERS {
             account.add_tap(filter.as_bytes(), Arc::clone(&tap) as Arc<dyn Tap>);
         }
         taps.accounts.insert(Box::from(&*account.name), Arc::clone(&tap));
@@ -123,11 +117,18 @@ struct GuestTap {
 }
 
 impl Tap for GuestTap {
+    fn responds(&self, run: &Run<'_>) -> bool {
+        !is_admin_route(run.subject)
+    }
+
     fn sends_replies(&self) -> bool {
         true
     }
 
     fn take(&self, source: Source, run: &Run<'_>) {
+        if is_admin_route(run.subject) {
+            return;
+        }
         let attributed = Attributed::new(source, run, || self.guest.host_level());
         let run = &attributed.as_ref().map_or(*run, Attributed::run);
         let host = self.guest.host();

@@ -2,10 +2,12 @@
 
 use mainstem_core::subject::tokens;
 
+use super::backup::Transfer;
+
 /// Begins every subject of the API.
 pub(crate) const PREFIX: &str = "$JS.API.";
 
-/// Filters of what is served. Anything else under [`PREFIX`] has no responders.
+/// Filters of what is served. Anything else under [`PREFIX`] gets an error.
 pub(crate) const SERVED: &[&str] = &[
     "INFO",
     "STREAM.CREATE.*",
@@ -15,6 +17,11 @@ pub(crate) const SERVED: &[&str] = &[
     "STREAM.INFO.*",
     "STREAM.DELETE.*",
     "STREAM.PURGE.*",
+    "STREAM.SNAPSHOT.*",
+    "STREAM.RESTORE.*",
+    "BACKUP.CREATE",
+    "BACKUP.RESTORE",
+    "STREAM.IMPORT.*",
     "STREAM.MSG.GET.*",
     "STREAM.MSG.DELETE.*",
     "STREAM.LEADER.STEPDOWN.*",
@@ -26,6 +33,9 @@ pub(crate) const SERVED: &[&str] = &[
     "CONSUMER.LIST.*",
     "CONSUMER.INFO.*.*",
     "CONSUMER.DELETE.*.*",
+    "CONSUMER.PAUSE.*.*",
+    "CONSUMER.RESET.*.*",
+    "CONSUMER.UNPIN.*.*",
     "CONSUMER.LEADER.STEPDOWN.*.*",
     "CONSUMER.MSG.NEXT.*.*",
     "DIRECT.GET.*",
@@ -33,7 +43,21 @@ pub(crate) const SERVED: &[&str] = &[
 ];
 
 /// What the system account is served.
-pub(crate) const SYSTEM_SERVED: &[&str] = &["META.LEADER.STEPDOWN", "SERVER.REMOVE", "NODE.*"];
+pub(crate) const SYSTEM_SERVED: &[&str] = &[
+    "META.LEADER.STEPDOWN",
+    "SERVER.REMOVE",
+    "NODE.*",
+    "BACKUP.CREATE",
+    "BACKUP.RESTORE",
+];
+
+/// Whether the admin handler of another frontend serves this subject.
+pub(crate) fn is_admin_route(subject: &[u8]) -> bool {
+    let family = subject
+        .strip_prefix(PREFIX.as_bytes())
+        .and_then(|route| tokens(route).next());
+    matches!(family, Some(b"AMQP" | b"KAFKA" | b"MQTT" | b"TOPIC"))
+}
 
 /// An operation and its operands, parts of the subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +67,9 @@ pub(crate) enum Op<'a> {
         stream: &'a str,
     },
     StreamUpdate {
+        stream: &'a str,
+    },
+    StreamImport {
         stream: &'a str,
     },
     StreamNames,
@@ -77,6 +104,11 @@ pub(crate) enum Op<'a> {
         stream: &'a str,
         consumer: &'a str,
     },
+    ConsumerControl {
+        verb: ControlVerb,
+        stream: &'a str,
+        consumer: &'a str,
+    },
     /// Another node is to lead.
     StreamStepDown {
         stream: &'a str,
@@ -95,6 +127,8 @@ pub(crate) enum Op<'a> {
     ServerRemove,
     /// Our own: what is to become of nodes.
     Nodes(NodeVerb),
+    /// A backup or restore.
+    Transfer(Transfer<'a>),
     /// A client pulls.
     Next {
         stream: &'a str,
@@ -108,6 +142,13 @@ pub(crate) enum Op<'a> {
         stream: &'a str,
         subject: &'a str,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ControlVerb {
+    Pause,
+    Reset,
+    Unpin,
 }
 
 /// What is done with nodes. nats-server has none of it.
@@ -174,6 +215,10 @@ impl<'a> Op<'a> {
             }
             ("STREAM", Some("PEER"), Some("REMOVE"), Some(stream), None) => Self::StreamPeerRemove { stream },
             ("SERVER", Some("REMOVE"), None, ..) => Self::ServerRemove,
+            ("BACKUP", Some(verb @ ("CREATE" | "RESTORE")), None, ..) => Self::Transfer(Transfer {
+                is_restore: verb == "RESTORE",
+                stream: None,
+            }),
             ("NODE", Some(verb), None, ..) => Self::Nodes(NodeVerb::parse(verb)?),
             ("META", Some("LEADER"), Some("STEPDOWN"), None, _) => Self::MetaStepDown,
             ("CONSUMER", Some("CREATE"), Some(stream), name, filter) => Self::ConsumerCreate(match name {
@@ -218,12 +263,14 @@ impl<'a> Op<'a> {
             | Self::StreamInfo { stream }
             | Self::StreamDelete { stream }
             | Self::StreamPurge { stream }
+            | Self::StreamImport { stream }
             | Self::MessageGet { stream }
             | Self::MessageDelete { stream }
             | Self::ConsumerNames { stream }
             | Self::ConsumerList { stream }
             | Self::ConsumerInfo { stream, .. }
             | Self::ConsumerDelete { stream, .. }
+            | Self::ConsumerControl { stream, .. }
             | Self::StreamStepDown { stream }
             | Self::StreamPeerRemove { stream }
             | Self::ConsumerStepDown { stream, .. }
@@ -231,6 +278,7 @@ impl<'a> Op<'a> {
             | Self::DirectGet { stream }
             | Self::DirectGetLast { stream, .. } => Some(stream),
             Self::ConsumerCreate(subject) => Some(subject.stream()),
+            Self::Transfer(transfer) => transfer.stream,
         }
     }
 
@@ -241,14 +289,27 @@ impl<'a> Op<'a> {
             "INFO" => Self::StreamInfo { stream },
             "DELETE" => Self::StreamDelete { stream },
             "PURGE" => Self::StreamPurge { stream },
+            "SNAPSHOT" | "RESTORE" => Self::Transfer(Transfer {
+                is_restore: verb == "RESTORE",
+                stream: Some(stream),
+            }),
+            "IMPORT" => Self::StreamImport { stream },
             _ => return None,
         })
     }
 
     fn of_consumer(verb: &str, stream: &'a str, consumer: &'a str) -> Option<Self> {
+        let control = |verb| Self::ConsumerControl {
+            verb,
+            stream,
+            consumer,
+        };
         Some(match verb {
             "INFO" => Self::ConsumerInfo { stream, consumer },
             "DELETE" => Self::ConsumerDelete { stream, consumer },
+            "PAUSE" => control(ControlVerb::Pause),
+            "RESET" => control(ControlVerb::Reset),
+            "UNPIN" => control(ControlVerb::Unpin),
             _ => return None,
         })
     }
@@ -348,9 +409,9 @@ mod tests {
             "INFO.S",
             "STREAM",
             "STREAM.CREATE",
-            "STREAM.SNAPSHOT.S",
+            "STREAM.SNAPSHOT.S.T",
             "STREAM.INFO.S.x",
-            "CONSUMER.PAUSE.S.C",
+            "CONSUMER.PAUSE.S",
             "CONSUMER.MSG.NEXT.S.C.x",
             "DIRECT.GET",
         ] {

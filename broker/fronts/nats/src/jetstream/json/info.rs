@@ -13,6 +13,7 @@ use super::is_default;
 use super::stream::StreamConfig;
 use super::time::Time;
 use super::version;
+use crate::jetstream::sources::Origins;
 
 /// How much an answer shows beside the thing itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub(crate) struct StreamInfo {
     pub(crate) domain: Option<Box<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterInfo>,
+    #[serde(flatten)]
+    pub(crate) origins: Origins,
     /// When it was asked.
     #[serde(skip_serializing_if = "is_default")]
     ts: Time,
@@ -57,7 +60,7 @@ pub(crate) struct ClusterInfo {
     #[serde(skip_serializing_if = "str::is_empty")]
     traffic_account: Box<str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    replicas: Vec<Replica>,
+    pub(crate) replicas: Vec<Replica>,
 }
 
 /// Nanoseconds since each other node was last heard of, by its number.
@@ -125,7 +128,7 @@ impl From<streams::ClusterInfo> for ClusterInfo {
 }
 
 #[derive(Debug, Serialize)]
-struct StreamState {
+pub(crate) struct StreamState {
     messages: u64,
     bytes: u64,
     first_seq: u64,
@@ -143,6 +146,25 @@ struct StreamState {
     consumer_count: usize,
 }
 
+impl From<streams::StreamSummary> for StreamState {
+    fn from(state: streams::StreamSummary) -> Self {
+        let is_new = state.last_seq == 0 && state.first_seq == 1;
+        Self {
+            messages: state.msgs,
+            bytes: state.bytes,
+            first_seq: if is_new { 0 } else { state.first_seq },
+            first_ts: Time(state.first_ts_ns),
+            last_seq: state.last_seq,
+            last_ts: Time(state.last_ts_ns),
+            num_subjects: state.num_subjects,
+            subjects: None,
+            num_deleted: state.num_deleted,
+            deleted: Vec::new(),
+            consumer_count: state.consumers,
+        }
+    }
+}
+
 impl StreamInfo {
     /// `now_ns`: when it was asked.
     pub(crate) fn new(info: streams::StreamInfo, shown: Shown, now_ns: u64) -> Self {
@@ -150,27 +172,17 @@ impl StreamInfo {
         if shown == Shown::Versions {
             version::show(&mut config.metadata);
         }
-        let state = info.state;
-        // A stream that never held anything has no first sequence yet.
-        let is_new = state.last_seq == 0 && state.first_seq == 1;
         let subjects = info.subjects.filter(|page| page.total > 0);
         Self {
             config: Some(config),
             created: Time(info.created_ns),
             state: StreamState {
-                messages: state.msgs,
-                bytes: state.bytes,
-                first_seq: if is_new { 0 } else { state.first_seq },
-                first_ts: Time(state.first_ts_ns),
-                last_seq: state.last_seq,
-                last_ts: Time(state.last_ts_ns),
-                num_subjects: state.num_subjects,
                 subjects: subjects.map(|page| page.items.into_iter().collect()),
-                num_deleted: state.num_deleted,
                 deleted: info.deleted.unwrap_or_default(),
-                consumer_count: state.consumers,
+                ..info.state.into()
             },
             domain: None,
+            origins: Origins::default(),
             cluster: info.cluster.map(ClusterInfo::from),
             ts: Time(now_ns),
         }
@@ -201,6 +213,12 @@ pub(crate) struct ConsumerInfo {
     num_pending: u64,
     #[serde(skip_serializing_if = "is_default")]
     push_bound: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    paused: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pause_remaining: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority_groups: Option<[PriorityGroup; 1]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterInfo>,
     ts: Time,
@@ -212,6 +230,15 @@ struct Sequences {
     stream_seq: u64,
     #[serde(skip_serializing_if = "is_default")]
     last_active: Time,
+}
+
+/// All groups of a consumer share one pin, which is reported under the first.
+#[derive(Debug, Serialize)]
+struct PriorityGroup {
+    group: Box<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pinned_client_id: Option<String>,
+    pinned_ts: Time,
 }
 
 impl From<streams::SeqInfo> for Sequences {
@@ -227,6 +254,15 @@ impl From<streams::SeqInfo> for Sequences {
 impl ConsumerInfo {
     /// `now_ns`: when it was asked.
     pub(crate) fn new(info: streams::ConsumerInfo, shown: Shown, now_ns: u64) -> Self {
+        let pause_remaining = info.config.pause_until_ns.saturating_sub(now_ns);
+        let pinned = info.pinned.as_ref();
+        let priority_groups = info.config.priority_groups.first().map(|group| {
+            [PriorityGroup {
+                group: group.clone(),
+                pinned_client_id: pinned.map(|client| client.id.to_string()),
+                pinned_ts: Time(pinned.map_or(0, |client| client.since_ns)),
+            }]
+        });
         let mut config = ConsumerConfig::from(info.config);
         if shown == Shown::Versions {
             version::show(&mut config.metadata);
@@ -243,6 +279,9 @@ impl ConsumerInfo {
             num_waiting: info.num_waiting,
             num_pending: info.num_pending,
             push_bound: info.push_bound,
+            paused: pause_remaining > 0,
+            pause_remaining,
+            priority_groups,
             cluster: info.cluster.map(ClusterInfo::from),
             ts: Time(now_ns),
         }

@@ -1,12 +1,14 @@
 //! The operations of the API, one file a family.
 
 mod account;
+mod consumer_control;
 mod consumer_create;
 mod consumers;
+mod import;
 mod leaders;
 mod messages;
 mod nodes;
-mod stream_create;
+pub(super) mod stream_create;
 mod streams;
 
 use std::sync::Arc;
@@ -105,6 +107,9 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
         Op::StreamUpdate { stream } => {
             checked("stream_update", context, stream_create::update(context, stream)).await
         }
+        Op::StreamImport { stream } => {
+            checked("stream_import", context, import::import(context, stream)).await
+        }
         Op::StreamNames => checked("stream_names", context, streams::names(context)).await,
         Op::StreamList => checked("stream_list", context, streams::list(context)).await,
         Op::StreamInfo { stream } => checked("stream_info", context, streams::info(context, stream)).await,
@@ -146,6 +151,11 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
             )
             .await
         }
+        Op::ConsumerControl {
+            verb,
+            stream,
+            consumer,
+        } => consumer_control::answer(context, verb, stream, consumer).await,
         Op::StreamStepDown { stream } => {
             checked(
                 "stream_leader_stepdown",
@@ -169,7 +179,7 @@ async fn run(op: Op<'_>, context: &Context<'_>) -> Answer {
         Op::Nodes(verb) => nodes::answer(context, verb).await,
         Op::MetaStepDown => checked("meta_leader_stepdown", context, leaders::meta(context)).await,
         // These never wait with the others.
-        Op::Next { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } => {
+        Op::Transfer(_) | Op::Next { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } => {
             finish::<Success>("system", &Err(ApiError::bad_request()))
         }
     }

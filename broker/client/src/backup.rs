@@ -1,0 +1,328 @@
+//! `mainstem backup` and `mainstem restore`.
+
+use std::fs::{self, File};
+use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use async_nats::{Request, RequestErrorKind};
+use clap::Args;
+use futures_util::StreamExt as _;
+use mainstem_streams::backup::Verifier;
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use crate::args::Client;
+use crate::{Server, desk, print, tame};
+
+/// Added to `--timeout`: the server waits for elections, and one chunk can hold a thousand streams.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHUNK_BYTES: usize = 64 << 10;
+
+#[derive(Clone, Debug, Args)]
+pub struct Backup {
+    #[command(flatten)]
+    pub client: Client,
+    /// Archive to create
+    file: PathBuf,
+    /// Replace the file if it exists
+    #[arg(long, short)]
+    force: bool,
+    /// Omit streams that have no leader, instead of failing
+    #[arg(long)]
+    skip_unavailable: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Restore {
+    #[command(flatten)]
+    pub client: Client,
+    /// Archive written by `mainstem backup`
+    file: PathBuf,
+    /// Only verify the archive, without connecting
+    #[arg(long)]
+    pub(crate) check: bool,
+}
+
+impl Restore {
+    /// Reads the whole archive, and returns its summary.
+    fn verify(&self) -> Result<Value> {
+        let read = || -> Result<Value> {
+            let (mut file, mut verifier) = (File::open(&self.file)?, Verifier::default());
+            let (mut progress, mut done, total) =
+                (Progress::new("Verifying", "bytes"), 0, file.metadata()?.len());
+            ensure!(file.metadata()?.is_file(), "not a regular file");
+            while let Some(chunk) = read_chunk(&mut file, CHUNK_BYTES)? {
+                verifier.write(&chunk)?;
+                done += chunk.len() as u64;
+                progress.show((done, total));
+            }
+            summary(&verifier, done)
+        };
+        read().with_context(|| format!("cannot use {}", self.file.display()))
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        report(self.client.json, "Verified", self.verify()?, &Value::Null)
+    }
+}
+
+impl Server {
+    pub(super) async fn backup(&self, args: Backup) -> Result<()> {
+        let path = args.file.display();
+        ensure!(
+            !args.file.exists() || args.file.is_file(),
+            "{path} is not a regular file"
+        );
+        ensure!(
+            !args.file.exists() || args.force,
+            "{path} exists; --force replaces it"
+        );
+        let (mut interrupt, mut terminate) =
+            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut partial = Partial::create(&args.file).with_context(|| format!("cannot create {path}"))?;
+        let (summary, response) = tokio::select! {
+            downloaded = self.while_connected(self.download(&mut partial.file, args.skip_unavailable)) => downloaded?,
+            _ = interrupt.recv() => bail!("interrupted"),
+            _ = terminate.recv() => bail!("interrupted"),
+        };
+        partial
+            .rename(&args.file)
+            .with_context(|| format!("cannot write {path}"))?;
+        report(self.as_json, "Backed up", summary, &response)
+    }
+
+    async fn download(&self, file: &mut File, skip_unavailable: bool) -> Result<(Value, Value)> {
+        let inbox = self.client.new_inbox();
+        let mut chunks = self.client.subscribe(inbox.clone()).await?;
+        let request =
+            json!({"deliver_subject": inbox, "skip_unavailable": skip_unavailable, "window_size": 2 << 20});
+        let response = self
+            .step("$JS.API.BACKUP.CREATE", request.to_string().into())
+            .await?;
+        let (mut verifier, mut progress) = (Verifier::default(), Progress::new("Backing up", "messages"));
+        loop {
+            let chunk = timeout(self.timeout + STEP_TIMEOUT, chunks.next())
+                .await
+                .ok()
+                .flatten()
+                .context("the server stopped sending")?;
+            if let Some(status) = chunk.status {
+                ensure!(
+                    status.is_success(),
+                    "{}",
+                    tame::text(&chunk.description.unwrap_or_default())
+                );
+                return Ok((summary(&verifier, file.metadata()?.len())?, response));
+            }
+            verifier.write(&chunk.payload)?;
+            file.write_all(&chunk.payload)
+                .context("cannot write the archive")?;
+            if let Some(reply) = chunk.reply {
+                self.client.publish(reply, "".into()).await?;
+            }
+            progress.show(verifier.progress());
+        }
+    }
+
+    pub(super) async fn restore(&self, args: Restore) -> Result<()> {
+        // On a thread, so that the connection answers pings.
+        let ((verified, summary), copy) = (tokio::sync::oneshot::channel(), args.clone());
+        std::thread::Builder::new().spawn(move || drop(verified.send(copy.verify())))?;
+        let summary = summary.await??;
+        let response = self.while_connected(self.upload(File::open(&args.file)?)).await?;
+        report(self.as_json, "Restored", summary, &response)
+    }
+
+    async fn upload(&self, mut file: File) -> Result<Value> {
+        let accepted = self.step("$JS.API.BACKUP.RESTORE", Vec::new()).await?;
+        let subject = accepted["deliver_subject"].as_str().context("invalid response")?;
+        let chunk_bytes = CHUNK_BYTES.min(self.client.server_info().max_payload);
+        let (mut progress, mut done, total) =
+            (Progress::new("Restoring", "bytes"), 0, file.metadata()?.len());
+        while let Some(chunk) = read_chunk(&mut file, chunk_bytes)? {
+            done += chunk.len() as u64;
+            self.step(subject, chunk).await?;
+            progress.show((done, total));
+        }
+        self.step(subject, Vec::new()).await
+    }
+
+    async fn step(&self, subject: &str, payload: Vec<u8>) -> Result<Value> {
+        let request = Request::new()
+            .payload(payload.into())
+            .timeout(Some(self.timeout + STEP_TIMEOUT));
+        let response = self
+            .client
+            .send_request(subject.to_owned(), request)
+            .await
+            .map_err(|error| match error.kind() {
+                RequestErrorKind::NoResponders => anyhow!(
+                    "no responders: the server is not ready, does not support this, or ended the transfer"
+                ),
+                _ => error.into(),
+            })?;
+        if response.payload.is_empty() {
+            return Ok(Value::Null);
+        }
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        match response["error"]["description"].as_str() {
+            Some(problem) => bail!("{}", tame::text(problem)),
+            None => Ok(response),
+        }
+    }
+
+    /// A transfer belongs to one connection, and the library reconnects silently.
+    async fn while_connected<T>(&self, transfer: impl Future<Output = Result<T>>) -> Result<T> {
+        let connection = || {
+            (
+                self.client.connection_state(),
+                self.client
+                    .statistics()
+                    .connects
+                    .load(std::sync::atomic::Ordering::Relaxed),
+            )
+        };
+        let first = connection();
+        let lost = async {
+            while connection() == first {
+                tokio::time::sleep(CONNECTION_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            result = transfer => result,
+            () = lost => bail!("the connection was lost: run the command again"),
+        }
+    }
+}
+
+fn read_chunk(file: &mut File, max_bytes: usize) -> Result<Option<Vec<u8>>> {
+    let mut chunk = Vec::with_capacity(max_bytes);
+    Ok((file.take(max_bytes as u64).read_to_end(&mut chunk)? > 0).then_some(chunk))
+}
+
+fn summary(verifier: &Verifier, archive_bytes: u64) -> Result<Value> {
+    let (header, digest) = verifier.finish()?;
+    Ok(json!({
+        "taken_unix_s": header.taken_ns / 1_000_000_000,
+        "streams": header.streams,
+        "messages": header.messages,
+        "bytes": header.bytes,
+        "archive_bytes": archive_bytes,
+        "checksum": digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>(),
+    }))
+}
+
+fn report(as_json: bool, verb: &str, mut summary: Value, response: &Value) -> Result<()> {
+    let warnings = response["warnings"].as_array().cloned().unwrap_or_default();
+    for warning in &warnings {
+        eprintln!("warning: {}", tame::cell(warning));
+    }
+    summary["warnings"] = warnings.into();
+    if as_json {
+        return desk::print_json(&summary);
+    }
+    print::pairs(&[
+        (
+            verb,
+            format!(
+                "{} streams, {} messages, {}",
+                summary["streams"],
+                summary["messages"],
+                print::bytes(&summary["bytes"])
+            ),
+        ),
+        ("Archive", print::bytes(&summary["archive_bytes"])),
+        ("Checksum", print::text(&summary["checksum"])),
+    ])
+}
+
+/// A file that gets the archive's name only when it is complete.
+struct Partial {
+    path: PathBuf,
+    file: File,
+}
+
+impl Partial {
+    fn create(archive: &Path) -> std::io::Result<Self> {
+        let mut path = std::path::absolute(archive)?.into_os_string();
+        path.push(format!(
+            ".{:x}.partial",
+            std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()
+        ));
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
+        Ok(Self {
+            path: path.into(),
+            file,
+        })
+    }
+
+    fn rename(self, archive: &Path) -> std::io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.path, archive)?;
+        self.path
+            .parent()
+            .map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// One line on a terminal, or a line every few seconds in a log.
+struct Progress {
+    activity: &'static str,
+    unit: &'static str,
+    is_terminal: bool,
+    last: Option<(Instant, u64)>,
+}
+
+impl Progress {
+    fn new(activity: &'static str, unit: &'static str) -> Self {
+        Self {
+            activity,
+            unit,
+            is_terminal: std::io::stderr().is_terminal(),
+            last: None,
+        }
+    }
+
+    fn show(&mut self, (done, total): (u64, u64)) {
+        let (interval_ms, end) = if self.is_terminal {
+            (200, '\r')
+        } else {
+            (5000, '\n')
+        };
+        if self.last.is_none_or(|(at, shown)| {
+            at.elapsed().as_millis() >= interval_ms || (done == total && shown < total)
+        }) {
+            self.last = Some((Instant::now(), done));
+            let percent = done.saturating_mul(100).checked_div(total).unwrap_or(100);
+            let _ = write!(
+                std::io::stderr(),
+                "{}: {percent}% ({done} of {total} {}){end}",
+                self.activity,
+                self.unit
+            );
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        if self.is_terminal && self.last.is_some() {
+            let _ = writeln!(std::io::stderr());
+        }
+    }
+}

@@ -1,0 +1,154 @@
+use mainstem_record::{Native, Record};
+use mainstem_rpc::Message as _;
+use mainstem_rpc::backup::ManifestEntry;
+
+use super::{BackupError, Encoder, Header, Kind, Verifier};
+use crate::command::{Command, Step, StreamId, Summary, TakeIn};
+use crate::config::StreamConfig;
+
+const STREAM: StreamId = StreamId(7);
+
+fn encoded(command: &Command) -> Vec<u8> {
+    let mut out = Vec::new();
+    command.encode(&mut out);
+    out
+}
+
+fn step(step: Step) -> Vec<u8> {
+    encoded(&Command::Moving {
+        stream: STREAM,
+        number: 0,
+        step,
+    })
+}
+
+fn message(stream: StreamId, seq: u64, subject: &[u8]) -> Vec<u8> {
+    let (record, mut out) = (
+        Record::Native(Native {
+            subject,
+            ..Native::default()
+        }),
+        Vec::new(),
+    );
+    TakeIn {
+        number: 0,
+        seq,
+        timestamp_ns: 1,
+        record,
+    }
+    .encode(stream, &mut out);
+    out
+}
+
+/// A stream with message 1, then `command`, that ends at sequence 2.
+fn archive(command: Vec<u8>) -> Vec<u8> {
+    let (config, mut bytes) = (
+        StreamConfig {
+            name: "S".into(),
+            ..StreamConfig::default()
+        },
+        Vec::new(),
+    );
+    config.encode(&mut bytes);
+    let mut encoder = Encoder::new();
+    encoder.push(
+        Kind::Header,
+        &Header {
+            streams: 1,
+            next_stream_id: 8,
+            ..Header::default()
+        }
+        .encode_to_vec(),
+    );
+    encoder.push(
+        Kind::Manifest,
+        &ManifestEntry {
+            id: STREAM.0,
+            config: bytes.into(),
+            ..ManifestEntry::default()
+        }
+        .encode_to_vec(),
+    );
+    for command in [
+        step(Step::Arrive {
+            account: "A".into(),
+            created_ns: 1,
+            first_seq: 1,
+            config: config.clone(),
+        }),
+        message(STREAM, 1, b"a"),
+        command,
+        step(Step::Skip { up_to: 2 }),
+        step(Step::Settle {
+            summary: Summary {
+                last_seq: 2,
+                ..Summary::default()
+            },
+            config,
+        }),
+    ] {
+        encoder.push(Kind::Command, &command);
+    }
+    encoder.finish()
+}
+
+fn verify(archive: &[u8], chunk_bytes: usize) -> Result<Vec<u8>, BackupError> {
+    let mut verifier = Verifier::default();
+    archive
+        .chunks(chunk_bytes)
+        .try_for_each(|chunk| verifier.write(chunk))?;
+    verifier.finish().map(|(_, digest)| digest.to_vec())
+}
+
+#[test]
+fn chunk_boundaries_do_not_matter() {
+    let archive = archive(message(STREAM, 2, &vec![b'a'; 200_000]));
+    for chunk_bytes in [1, 7, 4096, archive.len()] {
+        verify(&archive, chunk_bytes).unwrap();
+    }
+}
+
+#[test]
+fn every_truncation_and_change_of_contents_is_detected() {
+    let archive = archive(message(STREAM, 2, b"b"));
+    let digest = verify(&archive, 64).unwrap();
+    for at in 0..archive.len() {
+        assert!(verify(&archive[..at], 64).is_err(), "cut at {at}");
+        for bit in 0..8 {
+            let mut changed = archive.clone();
+            changed[at] ^= 1 << bit;
+            // A changed back-reference can point at equal bytes.
+            assert!(
+                verify(&changed, 64).ok().is_none_or(|same| same == digest),
+                "bit {bit} at {at}"
+            );
+        }
+    }
+    assert!(verify(&[&archive[..], &b"x"[..]].concat(), 64).is_err());
+}
+
+#[test]
+fn valid_checksums_do_not_admit_invalid_commands() {
+    for command in [
+        message(StreamId(8), 2, b"b"),
+        message(STREAM, 1, b"b"),
+        message(STREAM, u64::MAX, b"b"),
+        message(STREAM, 2, b"b 1 0\r\n"),
+        encoded(&Command::DeleteStream { stream: STREAM }),
+        step(Step::CutOver),
+        step(Step::Ledger { row: Box::new([1]) }),
+        step(Step::Gone {
+            first_seq: 0,
+            ranges: vec![(1, 9)],
+        }),
+        vec![255],
+    ] {
+        assert!(
+            matches!(
+                verify(&archive(command.clone()), 64),
+                Err(BackupError::Damaged(_))
+            ),
+            "{command:?}"
+        );
+    }
+}

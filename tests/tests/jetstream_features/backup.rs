@@ -1,0 +1,337 @@
+//! `nats stream backup` and `restore`, and `mainstem backup` and `restore`.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use mainstem_tests::clients::{Client, natscli};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::jetstream::{self, Api, consumer_config};
+use mainstem_tests::server::{Server, Signal};
+use mainstem_tests::{binaries, kafka, watch};
+use serde_json::{Value, json};
+
+use crate::support::{self, Disruption};
+
+const ACCOUNTS: &str = r#"accounts {
+    $SYS { users: [{user: sys, password: sys}] }
+    A { jetstream: enabled, users: [
+        {user: a, password: a}
+        {user: blind, password: blind, permissions: {subscribe: {deny: ["s.secret"]}}}
+        {user: mute, password: mute, permissions: {publish: {deny: ["s.secret", "pushed"]}}}
+    ] }
+    B { jetstream: {max_file: 4096}, users: [{user: b, password: b}] }
+}
+"#;
+
+fn run(command: &mut Command) -> Result<String> {
+    let output = command.output()?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.success(), "{text}");
+    Ok(text)
+}
+
+fn mainstem(server: &Server, user: &str, verb: &str, file: &Path) -> Result<String> {
+    let url = format!("--server=nats://{user}:{user}@{}", server.nats_address()?);
+    run(Command::new(binaries::broker()?)
+        .args([verb, &url, "--timeout=60s"])
+        .arg(file))
+}
+
+fn expect_error<T: std::fmt::Debug>(result: Result<T>, text: &str) -> Result<()> {
+    ensure!(
+        result
+            .as_ref()
+            .is_err_and(|error| format!("{error:#}").contains(text)),
+        "expected {text:?}: {result:?}"
+    );
+    Ok(())
+}
+
+async fn login(server: &Server, user: &str) -> Result<Api> {
+    Api::login(server, &format!(r#""user":"{user}","pass":"{user}""#)).await
+}
+
+/// About 600 KiB that do not compress.
+async fn fill(api: &mut Api) -> Result<()> {
+    for number in 0..30_u32 {
+        let payload: Vec<u8> = (0..5000)
+            .flat_map(|at| crc32c::crc32c(&(number * 5000 + at).to_le_bytes()).to_le_bytes())
+            .collect();
+        support::retry("publish", async || {
+            let ack = api
+                .put("s.a", &[("Nats-Msg-Id", &number.to_string())], &payload)
+                .await?;
+            ensure!(ack["error"].is_null(), "{ack}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Starts a snapshot of `s` with a window of one chunk, and returns the subscription for it.
+async fn snapshot(api: &mut Api, no_consumers: bool) -> Result<String> {
+    let sid = api.subscribe("_INBOX.chunks").await?;
+    let request = json!({"deliver_subject": "_INBOX.chunks", "chunk_size": 16384, "window_size": 1, "no_consumers": no_consumers});
+    api.done("STREAM.SNAPSHOT.s", &request).await?;
+    Ok(sid)
+}
+
+async fn download(api: &mut Api, sid: &str) -> Result<Vec<u8>> {
+    let mut archive = Vec::new();
+    loop {
+        let chunk = api.next(sid).await?;
+        if let Some(status) = chunk.status() {
+            ensure!(status == 204, "{}", chunk.description());
+            return api.unsubscribe(sid).await.map(|()| archive);
+        }
+        archive.extend_from_slice(&chunk.payload);
+        api.send(&chunk.reply, "").await?;
+    }
+}
+
+async fn send_chunk(api: &mut Api, subject: &str, chunk: &[u8]) -> Result<()> {
+    let response = api.request(subject, &[], chunk).await?;
+    ensure!(
+        response.status().is_none() && !response.text().contains("\"error\""),
+        "{}",
+        response.text()
+    );
+    Ok(())
+}
+
+/// Leaves out the empty chunk that completes a restore, and returns the subject for it.
+async fn upload(api: &mut Api, route: &str, request: &Value, archive: &[u8]) -> Result<String> {
+    let accepted = api.done(route, request).await?;
+    let subject = accepted["deliver_subject"].as_str().context("no subject")?;
+    for chunk in archive.chunks(64 << 10) {
+        send_chunk(api, subject, chunk).await?;
+    }
+    Ok(subject.to_owned())
+}
+
+async fn restore(api: &mut Api, config: Value, archive: &[u8]) -> Result<()> {
+    let subject = upload(api, "STREAM.RESTORE.s", &json!({"config": config}), archive).await?;
+    send_chunk(api, &subject, b"").await
+}
+
+async fn contents(api: &mut Api) -> Result<Value> {
+    let info = support::request(api, "STREAM.INFO.s", &json!({"deleted_details": true})).await?;
+    let message = support::request(api, "STREAM.MSG.GET.s", &json!({"seq": 20})).await?;
+    Ok(json!([
+        info["created"],
+        info["state"],
+        crc32c::crc32c(message.to_string().as_bytes())
+    ]))
+}
+
+#[tokio::test]
+async fn the_nats_cli_restores_a_stream_that_survives_disruptions() -> Result<()> {
+    Cluster::run(3, async |cluster| {
+        let mut api = support::create(cluster, "s", json!({"subjects": ["s.>"]})).await?;
+        fill(&mut api).await?;
+        let consumer = consumer_config("s", "c", json!({"durable_name": "c", "ack_policy": "explicit"}));
+        support::request(&mut api, "CONSUMER.CREATE.s.c", &consumer).await?;
+        api.consume("s", "c", 5).await?;
+        for seq in [1, 10, 30] {
+            api.done("STREAM.MSG.DELETE.s", &json!({"seq": seq})).await?;
+        }
+        let (before, directory) = (contents(&mut api).await?, tempfile::tempdir()?);
+        let (url, path) = (
+            cluster
+                .urls()?
+                .swap_remove((support::leader(cluster, 0, "s").await? + 1) % 3),
+            directory.path().join("s"),
+        );
+        run(natscli(&url)?.args(["stream", "backup", "s"]).arg(&path))?;
+        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        run(natscli(&url)?.args(["stream", "restore"]).arg(&path))?;
+        for disruption in Disruption::ALL {
+            api = disruption.apply(cluster, "s").await?;
+            assert_eq!(contents(&mut api).await?, before, "{disruption:?}");
+        }
+        let consumer = support::request(&mut api, "CONSUMER.INFO.s.c", &Value::Null).await?;
+        assert_eq!(consumer["ack_floor"]["stream_seq"], 5);
+        assert_eq!(consumer["num_pending"], 23);
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_snapshot_outlives_its_stream_and_damage_restores_nothing() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    let advisories = api.subscribe("$JS.EVENT.ADVISORY.STREAM.*.s").await?;
+    for storage in ["file", "memory"] {
+        api.stream("s", json!({"storage": storage})).await?;
+        fill(api).await?;
+        let (before, sid) = (contents(api).await?, snapshot(api, false).await?);
+        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        let (archive, config) = (download(api, &sid).await?, json!({"storage": storage}));
+        let mut damaged = archive.clone();
+        damaged[archive.len() - 10] ^= 1;
+        expect_error(restore(api, config.clone(), &damaged).await, "checksum")?;
+        expect_error(
+            restore(api, config.clone(), &archive[..archive.len() - 1]).await,
+            "truncated",
+        )?;
+        expect_error(
+            restore(api, config.clone(), b"something else").await,
+            "not a Mainstem archive",
+        )?;
+        api.refused(10059, "STREAM.INFO.s", &Value::Null).await?;
+        restore(api, config, &archive).await?;
+        assert_eq!(contents(api).await?, before);
+        api.done("STREAM.DELETE.s", &Value::Null).await?;
+        restore(api, json!({"max_msgs_per_subject": 3}), &archive).await?;
+        assert_eq!(api.state("s").await?["first_seq"], 28);
+        api.done("STREAM.DELETE.s", &Value::Null).await?;
+    }
+    for kind in [
+        "snapshot_create",
+        "snapshot_complete",
+        "restore_create",
+        "restore_complete",
+    ] {
+        while !api.next(&advisories).await?.text().contains(kind) {}
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn permissions_and_quotas_hold() -> Result<()> {
+    let server = jetstream::start(ACCOUNTS)?;
+    let (api, mute) = (
+        &mut login(&server, "a").await?,
+        &mut login(&server, "mute").await?,
+    );
+    api.stream("s", json!({})).await?;
+    api.stored("s.a", [0; 8192]).await?;
+    api.consumer(
+        "s",
+        "c",
+        json!({"durable_name": "c", "deliver_subject": "pushed"}),
+    )
+    .await?;
+    let mut archives = Vec::new();
+    for (no_consumers, next) in [(true, "s.a"), (false, "s.secret"), (true, "s.a")] {
+        let sid = snapshot(api, no_consumers).await?;
+        archives.push(download(api, &sid).await?);
+        api.stored(next, "x").await?;
+    }
+    expect_error(
+        snapshot(&mut login(&server, "blind").await?, true).await,
+        "Permissions Violation",
+    )?;
+    mute.refused(10015, "STREAM.SNAPSHOT.s", &json!({"deliver_subject": "pushed"}))
+        .await?;
+    api.done("STREAM.DELETE.s", &Value::Null).await?;
+    let capturing = json!({"subjects": ["s.>"]});
+    expect_error(
+        restore(&mut login(&server, "blind").await?, capturing, &archives[0]).await,
+        "Permissions Violation",
+    )?;
+    expect_error(
+        restore(&mut login(&server, "b").await?, json!({}), &archives[0]).await,
+        "10002",
+    )?;
+    expect_error(
+        restore(mute, json!({}), &archives[1]).await,
+        "permission denied for consumer",
+    )?;
+    expect_error(
+        restore(mute, json!({}), &archives[2]).await,
+        "permission denied for a message",
+    )?;
+    restore(mute, json!({}), &archives[0]).await?;
+    expect_error(
+        mainstem(&server, "a", "backup", &server.folder().join("backup")),
+        "system account",
+    )?;
+    api.refused(10003, "BACKUP.RESTORE", &Value::Null).await.map(drop)
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_of_all_accounts_can_be_repeated() -> Result<()> {
+    let (source, mut target) = (jetstream::start(ACCOUNTS)?, jetstream::start(ACCOUNTS)?);
+    let (a, b) = (&mut login(&source, "a").await?, &mut login(&source, "b").await?);
+    b.stream("s", json!({})).await?;
+    b.fill("s.a", 20).await?;
+    a.stream("s", json!({})).await?;
+    fill(a).await?;
+    let (file, damaged) = (source.folder().join("backup"), source.folder().join("damaged"));
+    mainstem(&source, "sys", "backup", &file)?;
+    expect_error(mainstem(&source, "sys", "backup", &file), "exists")?;
+    expect_error(mainstem(&source, "sys", "restore", &file), "not empty")?;
+    let archive = std::fs::read(&file)?;
+    std::fs::write(&damaged, &archive[..archive.len() - 1])?;
+    expect_error(mainstem(&target, "sys", "restore", &damaged), "damaged")?;
+
+    upload(
+        &mut login(&target, "sys").await?,
+        "BACKUP.RESTORE",
+        &Value::Null,
+        &archive[..500_000],
+    )
+    .await?;
+    target.restart(Signal::KILL)?;
+    let stalled = &mut login(&target, "sys").await?;
+    let subject = upload(stalled, "BACKUP.RESTORE", &Value::Null, &archive).await?;
+    login(&target, "b")
+        .await?
+        .refused(10059, "STREAM.INFO.s", &Value::Null)
+        .await?;
+    mainstem(&target, "sys", "restore", &file)?;
+    ensure!(
+        send_chunk(stalled, &subject, b"").await.is_err(),
+        "a cancelled restore completed"
+    );
+    target.restart(Signal::KILL)?;
+    assert_eq!(
+        contents(&mut login(&target, "a").await?).await?,
+        contents(a).await?
+    );
+    assert_eq!(
+        contents(&mut login(&target, "b").await?).await?,
+        contents(b).await?
+    );
+    Ok(())
+}
+
+async fn compare_all_protocols(source: &[Server], target: &[Server]) -> Result<()> {
+    let mut command = Client::Python.program("backup")?;
+    command
+        .arg(binaries::broker()?)
+        .arg(source[0].folder().join("backup"));
+    for nodes in [source, target] {
+        let mut ports = json!({"nodes": nodes.len()});
+        for protocol in ["nats", "mqtt", "amqp", "stomp", "kafka", "registry"] {
+            ports[protocol] = nodes[0].address(protocol)?.port().into();
+        }
+        command.arg(ports.to_string());
+        for node in nodes {
+            support::retry("the node is ready", async || {
+                ensure!(
+                    nodes.len() == 1 || watch::json(node, "/raftz")?["$SYS"]["_meta_"]["size"] == nodes.len()
+                );
+                watch::text(node, "/healthz")
+            })
+            .await?;
+        }
+    }
+    run(&mut command)
+        .map(drop)
+        .with_context(|| source[0].log() + &target[0].log())
+}
+
+#[tokio::test]
+async fn a_cluster_under_load_restores_into_one_node() -> Result<()> {
+    compare_all_protocols(&kafka::start_cluster()?, &[kafka::start("")?]).await
+}
+
+#[tokio::test]
+async fn one_node_under_load_restores_into_a_cluster() -> Result<()> {
+    compare_all_protocols(&[kafka::start("")?], &kafka::start_cluster()?).await
+}
