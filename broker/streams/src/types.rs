@@ -189,6 +189,7 @@ pub struct ConsumerInfo {
     pub num_pending: u64,
     /// A push consumer whose deliver subject somebody subscribes to.
     pub push_bound: bool,
+    pub pinned: Option<PinnedClient>,
     /// Where it is; `None`: the node is alone.
     pub cluster: Option<ClusterInfo>,
 }
@@ -260,6 +261,27 @@ pub struct PullRequest {
     pub asker: Bytes,
     /// Counts where deliveries have [owners](crate::OWNED_KEY).
     pub window: Option<Window>,
+    pub priority: Option<Box<PullPriority>>,
+    /// The request is only a batch size, so it cannot name a priority group.
+    pub is_bare: bool,
+}
+
+/// A pull request's place in a priority group, as the client sent it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PullPriority {
+    pub group: String,
+    pub pin_id: String,
+    pub min_pending: i64,
+    pub min_ack_pending: i64,
+    pub priority: i64,
+}
+
+/// The client that gets all messages of a consumer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PinnedClient {
+    pub id: Arc<str>,
+    /// Nanoseconds since the Unix epoch.
+    pub since_ns: u64,
 }
 
 /// How much a reader takes in all. Its request adds to the one that stands for its inbox, up to this: who does not know what

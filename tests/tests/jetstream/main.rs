@@ -12,4 +12,3 @@ mod pull;
 mod push;
 mod retention;
 mod streams;
-mod unbuilt;

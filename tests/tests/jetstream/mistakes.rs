@@ -103,12 +103,18 @@ async fn what_does_not_exist_is_named() -> Result<()> {
     for (err_code, name, body) in calls {
         api.refused(err_code, name, &body).await?;
     }
-    for subject in [
-        "$JS.API.NONSENSE",
-        "$JS.API.STREAM.NONSENSE.s",
-        "$JS.API.DIRECT.GET.none",
-        "nobody",
+    for name in [
+        "NONSENSE",
+        "STREAM.NONSENSE.s",
+        "CONSUMER.PAUSE.s",
+        "ACCOUNT.PURGE.a",
+        "META.LEADER.STEPDOWN",
+        "SERVER.REMOVE",
+        "NODE.LIST",
     ] {
+        api.refused(10003, name, &json!(null)).await?;
+    }
+    for subject in ["$JS.API.DIRECT.GET.none", "nobody"] {
         let answer = api.request(subject, &[], b"").await?;
         assert_eq!(answer.status(), Some(503), "{subject}: {answer:?}");
     }
@@ -203,5 +209,41 @@ async fn a_publisher_that_leaves_has_published_whole_messages() -> Result<()> {
     drop(leaving);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(api.stored("s.a", "x").await?, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn replicas_need_a_cluster() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    api.refused(
+        10074,
+        "STREAM.CREATE.s",
+        &stream_config("s", json!({"num_replicas": 3})),
+    )
+    .await?;
+    assert_eq!(api.done("STREAM.NAMES", &json!(null)).await?["total"], 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn headers_of_disabled_features_are_refused() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    api.stream("s", json!({})).await?;
+    let ack = api.put("s.a", &[("Nats-TTL", "1s")], "x").await?;
+    assert_eq!(ack["error"]["err_code"], 10166, "{ack}");
+    for headers in [
+        [("Nats-Incr", "1")].as_slice(),
+        &[("Nats-Batch-Id", "b"), ("Nats-Batch-Sequence", "1")],
+        &[
+            ("Nats-Schedule", "@at 2099-01-01T00:00:00Z"),
+            ("Nats-Schedule-Target", "s.b"),
+        ],
+    ] {
+        let ack = api.put("s.a", headers, "1").await?;
+        assert!(ack["error"]["err_code"].is_u64(), "{headers:?}: {ack}");
+    }
+    assert_eq!(api.state("s").await?["messages"], 0);
     Ok(())
 }

@@ -32,6 +32,21 @@ pub enum AckPolicy {
     All,
     /// That message.
     Explicit,
+    /// All messages up to the one that a flow control response names. Nothing is redelivered on a timeout.
+    FlowControl,
+}
+
+/// How a pull consumer chooses among waiting requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PriorityPolicy {
+    #[default]
+    None,
+    /// A request may ask to be served only above a backlog.
+    Overflow,
+    /// One client gets all messages until it stops pulling or is unpinned.
+    PinnedClient,
+    /// The lowest priority number is served first.
+    Prioritized,
 }
 
 /// How fast messages are delivered.
@@ -90,6 +105,16 @@ pub struct ConsumerConfig {
     pub num_replicas: i32,
     pub mem_storage: bool,
     pub metadata: Metadata,
+    /// Nothing is delivered before this time, in nanoseconds since the Unix epoch.
+    pub pause_until_ns: u64,
+    pub priority_groups: Vec<Box<str>>,
+    pub priority_policy: PriorityPolicy,
+    /// How long a client stays pinned after its last pull.
+    pub priority_timeout_ns: i64,
+    /// Marks the ephemeral consumer of another server's mirror or source.
+    pub direct: bool,
+    /// Creating it again resets it to its acknowledgement floor.
+    pub sourcing: bool,
 }
 
 impl ConsumerConfig {
@@ -115,6 +140,14 @@ impl ConsumerConfig {
             None => self.metadata.remove(OWNER_KEY),
         };
         self
+    }
+
+    pub(crate) fn needs_format_5(&self) -> bool {
+        self.pause_until_ns > 0
+            || self.priority_policy != PriorityPolicy::None
+            || self.ack_policy == AckPolicy::FlowControl
+            || self.direct
+            || self.sourcing
     }
 
     /// All filters; none: everything.

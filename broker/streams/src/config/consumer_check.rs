@@ -35,6 +35,7 @@ impl ConsumerConfig {
     ) -> Result<(), Error> {
         self.fill_negatives(pedantic)?;
         self.fill_defaults(stream, limits, pedantic)?;
+        self.fill_policy_defaults(pedantic);
         self.check_names()?;
         self.check_replicas(stream)?;
         self.check_acks()?;
@@ -44,9 +45,11 @@ impl ConsumerConfig {
             self.check_pull(stream, limits)?;
         }
         self.check_limits(stream, limits)?;
+        self.check_direct()?;
         self.check_filters()?;
         self.check_start()?;
-        self.check_rest()
+        self.check_rest()?;
+        self.check_priority()
     }
 
     fn fill_negatives(&mut self, pedantic: bool) -> Result<(), Error> {
@@ -70,6 +73,10 @@ impl ConsumerConfig {
                 &mut self.inactive_threshold_ns,
                 "inactive_threshold must not be negative",
             ),
+            (
+                &mut self.priority_timeout_ns,
+                "priority_timeout must not be negative",
+            ),
         ];
         for (value, reason) in zero {
             at_least(value, 0, reason, pedantic)?;
@@ -86,7 +93,7 @@ impl ConsumerConfig {
         if !self.is_push() && self.max_waiting == 0 {
             self.max_waiting = DEFAULT_MAX_WAITING;
         }
-        if self.ack_wait_ns == 0 && self.ack_policy != AckPolicy::None {
+        if self.ack_wait_ns == 0 && matches!(self.ack_policy, AckPolicy::All | AckPolicy::Explicit) {
             self.ack_wait_ns = DEFAULT_ACK_WAIT_NS;
         }
         if let Some(&first) = self.backoff_ns.first() {
@@ -169,6 +176,7 @@ impl ConsumerConfig {
         if self.ack_wait_ns < 0 {
             return Err(Error::ConsumerAckWaitNegative);
         }
+        self.check_flow_control_acks()?;
         if self.backoff_exceeds_max_deliver() {
             return Err(Error::ConsumerMaxDeliverBackoff);
         }

@@ -96,6 +96,7 @@ impl Engine {
         let acknowledged = match consumer.config.ack_policy {
             AckPolicy::Explicit => ack_one(consumer, seq),
             AckPolicy::All => ack_up_to(consumer, seq),
+            AckPolicy::FlowControl => ack_pending_up_to(consumer, seq),
             AckPolicy::None => false,
         };
         if acknowledged {
@@ -266,7 +267,7 @@ impl Engine {
         self.parts.outlet.status(&to, &consumer, &status);
     }
 
-    pub(super) fn flow_control(&mut self, stream: StreamId, name: &str, id: u64) {
+    pub(super) fn flow_control(&mut self, stream: StreamId, name: &str, id: u64, stored_seq: u64) {
         let Some(key) = self.in_use(stream, name) else {
             return;
         };
@@ -275,6 +276,10 @@ impl Engine {
             .get_mut(&key)
             .and_then(|consumer| consumer.push.as_mut()?.flow.as_mut());
         if flow.is_some_and(|flow| flow.answered(id)) {
+            let consumer = self.consumers.get(&key);
+            if consumer.is_some_and(|consumer| consumer.config.ack_policy == AckPolicy::FlowControl) {
+                self.acknowledge(key, stored_seq, None);
+            }
             self.make_ready(key);
         }
     }
@@ -301,4 +306,13 @@ fn ack_up_to(consumer: &mut Consumer, seq: u64) -> bool {
     consumer.pending.remove_range(first..=seq);
     consumer.news.range_done(first, seq);
     true
+}
+
+/// Unlike a range, this spares the messages that a work queue holds for other consumers.
+fn ack_pending_up_to(consumer: &mut Consumer, seq: u64) -> bool {
+    let acknowledged = consumer.pending.remove_range(0..=seq);
+    for &seq in &acknowledged {
+        consumer.done(seq);
+    }
+    !acknowledged.is_empty()
 }

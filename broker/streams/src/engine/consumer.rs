@@ -11,12 +11,14 @@ use super::input::Key;
 use super::owners::Owners;
 use super::pending::Pending;
 use super::picks::Counted;
+use super::priority::Pin;
 use super::push::Push;
 use super::ranks::Ranks;
+use super::reset::Reset;
 use super::single::Single;
 use super::waiting;
 use crate::command::{self, SeqPair};
-use crate::config::{AckPolicy, ConsumerConfig, Retention};
+use crate::config::{AckPolicy, ConsumerConfig, PriorityPolicy, Retention};
 use crate::handle::ConsumerRef;
 use crate::machine::{Activity, Misses};
 use crate::matching::Filters;
@@ -58,6 +60,9 @@ pub(super) struct Consumer {
     pub(super) single: Option<Box<Single>>,
     pub(super) waiting: waiting::Queue,
     pub(super) push: Option<Push>,
+    pub(super) pin: Option<Box<Pin>>,
+    pub(super) reset: Option<Box<Reset>>,
+    pub(super) is_paused: bool,
     pub(super) pace: Pace,
     pub(super) news: News,
     /// When it was last used, on the steady clock.
@@ -285,6 +290,9 @@ impl Consumer {
     pub(super) fn configure(&mut self, config: Arc<ConsumerConfig>) {
         let before = std::mem::replace(&mut self.config, config);
         self.waiting.authorized = None;
+        if self.config.priority_policy != PriorityPolicy::PinnedClient {
+            self.pin = None;
+        }
         if (before.ack_wait_ns, &before.backoff_ns) != (self.config.ack_wait_ns, &self.config.backoff_ns) {
             let config = &self.config;
             self.pending.move_deadlines(|count, deadline_ns| {
@@ -348,6 +356,7 @@ impl Consumer {
 
 fn ack_wait_ns(config: &ConsumerConfig, count: u64) -> u64 {
     let wait_ns = match config.backoff_ns.as_slice() {
+        [] if config.ack_policy == AckPolicy::FlowControl => i64::MAX,
         [] => config.ack_wait_ns,
         steps => steps[(count.max(1) as usize - 1).min(steps.len() - 1)],
     };

@@ -151,6 +151,7 @@ fn in_use(view: &mut View, consumer: &mut Consumer, stream: Arc<str>) -> Option<
         readers: readers(consumer),
         num_pending: count_all(view, consumer).ok()?,
         push_bound: false,
+        pinned: consumer.pin.as_ref().map(|pin| pin.client.clone()),
         cluster: None,
     })
 }

@@ -43,6 +43,7 @@ pub(crate) enum Input {
         stream: StreamId,
         consumer: Box<str>,
         id: u64,
+        stored_seq: u64,
     },
     Do(Work),
 }
@@ -86,9 +87,17 @@ impl Desk {
         );
     }
 
-    pub(crate) fn flow_control(&self, stream: StreamId, consumer: &str, id: u64) {
+    pub(crate) fn flow_control(&self, stream: StreamId, consumer: &str, id: u64, stored_seq: u64) {
         let consumer = Box::from(consumer);
-        self.push(Input::FlowControl { stream, consumer, id }, 0);
+        self.push(
+            Input::FlowControl {
+                stream,
+                consumer,
+                id,
+                stored_seq,
+            },
+            0,
+        );
     }
 
     /// Has the engine do something in its next turn.

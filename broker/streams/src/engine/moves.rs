@@ -127,7 +127,7 @@ impl Engine {
         self.by_stream.get(&stream).cloned().unwrap_or_default()
     }
 
-    fn end_pulls(&mut self, key: Key) {
+    pub(super) fn end_pulls(&mut self, key: Key) {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return;
         };

@@ -35,7 +35,7 @@ pub(super) enum Stop {
     End,
     /// There may be more.
     Slice,
-    /// Too many wait for acknowledgement.
+    /// Too many wait for acknowledgement, or no waiting request may get the next one.
     Unacked,
     /// Sequences up to this one have to be reserved first.
     Reserve(u64),

@@ -37,6 +37,7 @@ struct Proposed {
     key: Key,
     account: std::sync::Arc<str>,
     news: News,
+    is_reset: bool,
 }
 
 impl Engine {
@@ -103,6 +104,7 @@ impl Engine {
                 || consumer.is_some_and(|consumer| {
                     // A delivery makes room in a queue that rejects publishes.
                     consumer.news.is_urgent()
+                        || consumer.reset.is_some()
                         || (consumer.owners.is_some() && consumer.handle.stream().refuses_new())
                 })
         };
@@ -128,11 +130,28 @@ impl Engine {
             let news = std::mem::take(&mut consumer.news);
             progress(consumer, &news).encode(&mut commands);
             ends.push(commands.len() as u32);
+            let account = consumer.handle.stream().account();
             consumers.push(Proposed {
                 key,
-                account: consumer.handle.stream().account().clone(),
+                account: account.clone(),
                 news,
+                is_reset: false,
             });
+            if let Some(reset) = &consumer.reset {
+                Command::ResetConsumer {
+                    stream: key.0,
+                    consumer: key.1,
+                    start_seq: reset.start_seq,
+                }
+                .encode(&mut commands);
+                ends.push(commands.len() as u32);
+                consumers.push(Proposed {
+                    key,
+                    account: account.clone(),
+                    news: News::default(),
+                    is_reset: true,
+                });
+            }
         }
         if ends.is_empty() {
             return false;
@@ -157,7 +176,16 @@ impl Engine {
         if !without_effect.is_empty() {
             self.take_back(without_effect);
         }
-        for Proposed { key, account, news } in consumers {
+        for Proposed {
+            key,
+            account,
+            news,
+            is_reset,
+        } in consumers
+        {
+            if is_reset {
+                self.finish_reset(key);
+            }
             for (_, reply) in news.confirm {
                 self.parts.outlet.confirmed(&account, reply);
             }

@@ -44,13 +44,15 @@ impl Engine {
         consumer.used_ns = now_ns;
         let urgency = match consumer.owners {
             Some(_) => self.parts.outlet.urgency(&request.reply),
-            None => 0,
+            None => consumer.urgency_of(&request),
         };
         let hashed = |window| (window, FixedState::default().hash_one(&request.reply));
         let mut waiting = Waiting {
             window: request.window.map(hashed),
             urgency,
             selector,
+            priority: request.priority,
+            is_bare: request.is_bare,
             to: Target {
                 account: consumer.handle.stream().account().clone(),
                 subject: request.reply,
@@ -89,11 +91,13 @@ impl Engine {
 
     /// Why a request does not wait.
     fn refuse_pull(&mut self, key: Key, request: &PullRequest) -> Option<Status> {
-        let consumer = self.consumers.get(&key)?;
+        let consumer = self.consumers.get_mut(&key)?;
         if consumer.is_push() {
             return Some(Status::PushBased);
         }
-        if let Some(status) = beyond_limits(&consumer.config, request) {
+        if let Some(status) =
+            beyond_limits(&consumer.config, request).or_else(|| consumer.check_priority(request, self.now_ns))
+        {
             return Some(status);
         }
         let max_waiting = usize::try_from(consumer.config.max_waiting).map_or(0, |max| max.min(MAX_WAITING));

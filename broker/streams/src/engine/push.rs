@@ -3,7 +3,7 @@
 use super::awaited::Wait;
 use crate::config::ConsumerConfig;
 use crate::handle::ConsumerRef;
-use crate::outlet::{Outlet, Target};
+use crate::outlet::{Outlet, Status, Target};
 
 /// Bytes on their way to a client that answers flow control, at most.
 const WINDOW_BYTES: u64 = 32 << 20;
@@ -94,6 +94,13 @@ impl Push {
         self.active && self.flow.as_ref().is_none_or(|flow| !flow.is_stalled())
     }
 
+    /// Sends a flow control request, unless one is unanswered.
+    pub(super) fn request_flow_control(&mut self, outlet: &dyn Outlet, consumer: &ConsumerRef) {
+        if let Some(flow) = self.flow.as_mut().filter(|flow| flow.asked.is_none()) {
+            outlet.status(&self.to, consumer, &Status::FlowControl { id: flow.ask() });
+        }
+    }
+
     /// The flow control request that it waits for.
     pub(super) fn stalled(&self) -> Option<u64> {
         self.flow.as_ref().and_then(|flow| flow.asked).map(|(id, _)| id)
@@ -130,12 +137,13 @@ impl Flow {
             }
             return None;
         }
-        if self.unanswered <= self.window / 2 {
-            return None;
-        }
+        (self.unanswered > self.window / 2).then(|| self.ask())
+    }
+
+    fn ask(&mut self) -> u64 {
         self.last_id += 1;
         self.asked = Some((self.last_id, self.unanswered));
-        Some(self.last_id)
+        self.last_id
     }
 
     /// Takes an answer. False: it is not the one that is waited for.

@@ -47,6 +47,9 @@ impl Engine {
         let Some(consumer) = self.consumers.get_mut(&key) else {
             return false;
         };
+        if consumer.is_paused || consumer.reset.is_some() {
+            return false;
+        }
         // What a former leader's clients do not claim goes before newer messages.
         if consumer.is_reading || consumer.awaits_claims() || consumer.pace.not_before_ns > self.now_ns {
             return false;
@@ -79,9 +82,15 @@ impl Engine {
         let consumer = self.consumers.get_mut(&key)?;
         consumer.misses = None;
         consumer.keep_pace(&mut picks, now_ns);
+        let before = consumer.delivered.consumer;
+        let is_new_pin = !picks.list.is_empty() && consumer.offer_pin(&self.parts, now_ns);
         let outcome = hand_out(&self.parts, consumer, &mut picks, (now_ns, read));
         if picks.cut > 0 {
             consumer.count_again(&picks);
+        }
+        if is_new_pin {
+            let was_delivered = consumer.delivered.consumer > before;
+            self.settle_pin(key, was_delivered);
         }
         let unread = std::mem::take(&mut picks.unread);
         self.after(key, &picks);

@@ -162,6 +162,8 @@ mod tests {
             urgency,
             asker: bytes::Bytes::new(),
             selector: None,
+            priority: None,
+            is_bare: false,
             left: 1,
             bytes_left: None,
             delivered: 0,

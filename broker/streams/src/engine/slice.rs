@@ -9,9 +9,11 @@ use super::consumer::Consumer;
 use super::picks::{Pick, Picks, Stop};
 use super::reading::Entries;
 use crate::Lead;
+use crate::config::AckPolicy;
 use crate::handle::ConsumerRef;
 use crate::letters::Cause;
 use crate::outlet::{Delivery, Room, Status};
+use crate::types::PinnedClient;
 use crate::unpack::{Found, Unpacked, find};
 
 /// What a delivery costs on the way besides its subject, headers and payload, about: for flow control and rates.
@@ -28,6 +30,13 @@ pub(super) fn hand_out(
     picks: &mut Picks,
     (now_ns, read): (u64, &Entries),
 ) -> Result<Room, StorageError> {
+    if picks
+        .list
+        .first()
+        .is_some_and(|first| consumer.first_eligible(first).is_none())
+    {
+        cut(consumer, picks, 0, now_ns, Stop::Unacked);
+    }
     if picks.list.is_empty() {
         return Ok(Room::More);
     }
@@ -49,9 +58,11 @@ pub(super) fn hand_out(
     let share = picks.list.len().div_ceil(consumer.waiting.peers().max(1)) as u64;
     let (mut at, mut given, mut room) = (0, 0, Room::More);
     let mut unpacked_bytes = 0;
+    let pinned = consumer.pin.as_ref().map(|pin| pin.client.clone());
     loop {
         let mut slice = Slice {
             parts,
+            pinned: pinned.as_ref(),
             now_ns,
             wall_ns,
             room,
@@ -160,7 +171,7 @@ pub(super) fn load(
 }
 
 fn delivery_of<'a>(
-    parts: &Parts,
+    slice: &Slice<'a>,
     consumer: &Consumer,
     pick: &Pick,
     (frame, native): (&'a Bytes, Native<'a>),
@@ -181,15 +192,17 @@ fn delivery_of<'a>(
         pending: pick.pending,
         ack: consumer.takes_acks(),
         lead: Lead {
-            group: parts.group,
-            term: parts.term,
+            group: slice.parts.group,
+            term: slice.parts.term,
         },
+        pinned: slice.pinned,
     }
 }
 
 /// Deliveries on their way to one recipient.
 struct Slice<'a> {
     parts: &'a Parts,
+    pinned: Option<&'a PinnedClient>,
     now_ns: u64,
     wall_ns: u64,
     room: Room,
@@ -230,7 +243,7 @@ impl<'a> Slice<'a> {
                         *at += 1;
                         continue;
                     }
-                    let delivery = delivery_of(self.parts, consumer, pick, (frame, native));
+                    let delivery = delivery_of(self, consumer, pick, (frame, native));
                     if !self.offer(consumer, delivery, pick, given, share) {
                         self.flush(consumer);
                         consumer.put_back(&picks[*at..]);
@@ -268,7 +281,7 @@ impl<'a> Slice<'a> {
         given: &mut u64,
         share: u64,
     ) -> bool {
-        if !consumer.is_push() && !self.turn(consumer, &delivery, given, share) {
+        if !consumer.is_push() && !self.turn(consumer, &delivery, pick, given, share) {
             return false;
         }
         consumer.note(pick, self.now_ns, self.wall_ns);
@@ -302,6 +315,7 @@ impl<'a> Slice<'a> {
         &mut self,
         consumer: &mut Consumer,
         delivery: &Delivery<'a>,
+        pick: &Pick,
         given: &mut u64,
         share: u64,
     ) -> bool {
@@ -313,6 +327,15 @@ impl<'a> Slice<'a> {
         loop {
             if *given == 0 {
                 consumer.waiting.drop_deaf_front(&*self.parts.outlet);
+            }
+            let Some(skipped) = consumer.first_eligible(pick) else {
+                return false;
+            };
+            if skipped > 0 {
+                self.flush(consumer);
+                consumer.waiting.requests.rotate_left(skipped);
+                *given = 0;
+                continue;
             }
             let Some(request) = consumer.waiting.requests.front_mut() else {
                 return false;
@@ -376,9 +399,13 @@ impl<'a> Slice<'a> {
             self.room = Room::Full;
         }
         self.deliveries.clear();
+        let needs_acks = consumer.config.ack_policy == AckPolicy::FlowControl && consumer.room() == 0;
         if let Some(push) = &mut consumer.push {
             if let Some(id) = push.flow.as_mut().and_then(|flow| flow.sent(bytes)) {
                 outlet.status(&push.to, &consumer.handle, &Status::FlowControl { id });
+            }
+            if needs_acks {
+                push.request_flow_control(&**outlet, &consumer.handle);
             }
             if push.next_heartbeat_ns.is_some() {
                 push.next_heartbeat_ns = Some(self.now_ns + consumer.config.idle_heartbeat_ns.max(0) as u64);

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::outlet::{Outlet, Selector, Status, Target};
-use crate::types::{PullRequest, Window};
+use crate::types::{PullPriority, PullRequest, Window};
 
 /// One request.
 #[derive(Debug)]
@@ -14,6 +14,8 @@ pub(super) struct Waiting {
     pub(super) asker: Bytes,
     /// Those that are less urgent get what this one leaves.
     pub(super) urgency: i64,
+    pub(super) priority: Option<Box<PullPriority>>,
+    pub(super) is_bare: bool,
     /// It takes only some messages of its queue.
     pub(super) selector: Option<Selector>,
     /// Messages that it still wants.
@@ -118,6 +120,8 @@ impl Waiting {
             reply: self.to.subject.clone(),
             asker: self.asker.clone(),
             window: self.window.map(|(window, _)| window),
+            priority: self.priority.clone(),
+            is_bare: self.is_bare,
         }
     }
 
@@ -243,6 +247,8 @@ mod tests {
             asker: Bytes::new(),
             urgency: 0,
             selector: None,
+            priority: None,
+            is_bare: false,
             left,
             bytes_left: None,
             delivered: 0,

@@ -170,6 +170,12 @@ impl ConsumerState {
         }
     }
 
+    /// It needs no message below this sequence.
+    pub(super) fn first_needed(&self) -> u64 {
+        let floor = self.ack_floor.stream + 1;
+        self.given_up.first().map_or(floor, |seq| floor.min(*seq))
+    }
+
     /// It still waits for the message, or for its acknowledgement.
     pub(super) fn needs(&self, seq: u64, subject: &[u8]) -> bool {
         self.filters.matches(subject)

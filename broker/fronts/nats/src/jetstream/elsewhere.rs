@@ -172,6 +172,7 @@ fn decode(jetstream: &JetStream, question: &Bytes) -> Result<Request, Malformed>
             0 => None,
             _ => Some(std::str::from_utf8(bytes.bytes()?)?.into()),
         },
+        user: None,
         reply: Bytes::new(),
         body: question.slice_ref(bytes.rest()),
         too_new: flags & TOO_NEW != 0,

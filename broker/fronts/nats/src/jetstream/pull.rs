@@ -1,9 +1,12 @@
 //! Pull requests: nothing, a number, or JSON.
 
 use bytes::Bytes;
-use mainstem_streams::{PullRequest, Window};
+use mainstem_streams::{PullPriority, PullRequest, Window};
 
 use super::json::{self, request::Next};
+
+/// Longer than any valid group name or pin ID, so truncation bounds a waiting request and makes nothing match.
+const MAX_NAME_CHARS: usize = 32;
 
 /// Reads a request.
 ///
@@ -22,6 +25,7 @@ pub(crate) fn parse(body: &[u8], reply: Bytes) -> Result<PullRequest, String> {
     let batch = std::str::from_utf8(body).ok().and_then(|text| text.parse().ok());
     Ok(PullRequest {
         batch: batch.unwrap_or(1),
+        is_bare: true,
         ..request
     })
 }
@@ -37,12 +41,26 @@ pub(crate) fn write(request: &PullRequest) -> String {
         reply: _,
         asker: _,
         window,
+        priority,
+        is_bare,
     } = request;
+    if *is_bare {
+        return batch.to_string();
+    }
+    let priority = priority.as_deref().map_or_else(String::new, write_priority);
     let window = window.map_or_else(String::new, |Window { seen, room }| {
         format!(r#","mainstem_window":[{seen},{room}]"#)
     });
     format!(
-        r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait},"max_bytes":{max_bytes},"idle_heartbeat":{idle_heartbeat_ns}{window}}}"#
+        r#"{{"batch":{batch},"expires":{expires_ns},"no_wait":{no_wait},"max_bytes":{max_bytes},"idle_heartbeat":{idle_heartbeat_ns}{window}{priority}}}"#
+    )
+}
+
+fn write_priority(asked: &PullPriority) -> String {
+    let [group, id] = [&asked.group, &asked.pin_id].map(|text| serde_json::Value::from(text.as_str()));
+    format!(
+        r#","group":{group},"id":{id},"min_pending":{},"min_ack_pending":{},"priority":{}"#,
+        asked.min_pending, asked.min_ack_pending, asked.priority
     )
 }
 
@@ -57,12 +75,13 @@ fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
     if next.idle_heartbeat > 0 && next.idle_heartbeat.saturating_mul(2) > next.expires {
         return Err("heartbeat value too large".to_owned());
     }
-    if next.min_pending != 0 || next.min_ack_pending != 0 {
-        return Err("Not a Overflow Priority consumer".to_owned());
-    }
-    if !next.id.is_empty() {
-        return Err("Not a Pinned Client Priority consumer".to_owned());
-    }
+    let priority = PullPriority {
+        group: next.group.chars().take(MAX_NAME_CHARS).collect(),
+        pin_id: next.id.chars().take(MAX_NAME_CHARS).collect(),
+        min_pending: next.min_pending,
+        min_ack_pending: next.min_ack_pending,
+        priority: next.priority,
+    };
     let positive = |number: i64| u64::try_from(number).unwrap_or(0);
     Ok(PullRequest {
         batch: positive(next.batch).max(1),
@@ -73,6 +92,7 @@ fn read(next: &Next, request: PullRequest) -> Result<PullRequest, String> {
             positive(next.expires)
         },
         no_wait: next.no_wait,
+        priority: (priority != PullPriority::default()).then(|| Box::new(priority)),
         max_bytes: positive(next.max_bytes),
         idle_heartbeat_ns: positive(next.idle_heartbeat),
         window: next.mainstem_window.map(|(seen, room)| Window { seen, room }),
@@ -101,7 +121,13 @@ mod tests {
             reply: Bytes::from_static(b"r"),
             asker: Bytes::new(),
             window: None,
+            priority: Some(Box::new(PullPriority {
+                group: "g".into(),
+                ..PullPriority::default()
+            })),
+            is_bare: false,
         };
+        assert_eq!(parse(&write(&expected)), full);
         assert_eq!(full, Ok(expected));
         assert_eq!(parse(r#"{"expires":-5}"#).unwrap().expires_ns, 1);
         assert_eq!(

@@ -36,7 +36,9 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
             }
         }
         Status::FlowControl { .. } => plain(100, "FlowControl Request"),
-        Status::BadRequest => plain(400, "Bad Request"),
+        Status::BadRequest(reason) => plain(400, &format!("Bad Request - {reason}")),
+        Status::PinMismatch => plain(423, "Nats-Pin-Id mismatch"),
+        Status::PinLost { messages, bytes } => rest(423, "Nats-Wrong-Pin-Id", *messages, *bytes),
         Status::NoMessages => plain(404, "No Messages"),
         Status::RequestsPending => plain(408, "Requests Pending"),
         Status::RequestTimeout { messages, bytes } => rest(408, "Request Timeout", *messages, *bytes),

@@ -23,6 +23,7 @@ impl Streams {
     /// Starts the task. It ends when the lane's desk is closed, and all progress is committed.
     pub(in crate::service) fn supervise(self: &Arc<Self>, lane: &Arc<Lane>) -> JoinHandle<()> {
         let (streams, lane) = (Arc::downgrade(self), Arc::clone(lane));
+        self.watch_elections(&lane.group);
         let registry = Arc::clone(&self.registry);
         let onward = Onward::new(Arc::clone(&lane.way), Arc::clone(&self.outlet));
         tokio::spawn(async move {

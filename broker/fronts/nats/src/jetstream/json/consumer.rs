@@ -1,13 +1,12 @@
 //! A consumer's configuration in nats-server's JSON.
 
-use mainstem_streams::config::{self, AckPolicy, DeliverPolicy, Metadata, ReplayPolicy};
+use mainstem_streams::config::{self, AckPolicy, DeliverPolicy, Metadata, PriorityPolicy, ReplayPolicy};
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
 use super::time::Time;
 
-/// A consumer's configuration, as clients send it and as they get it back. What stands only in requests that are refused
-/// is read as it is and never written.
+/// A consumer's configuration, as clients send it and as they get it back.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct ConsumerConfig {
@@ -66,19 +65,19 @@ pub(crate) struct ConsumerConfig {
     pub(crate) num_replicas: i32,
     #[serde(skip_serializing_if = "is_default")]
     mem_storage: bool,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     direct: bool,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     sourcing: bool,
     #[serde(skip_serializing_if = "Metadata::is_empty")]
     pub(crate) metadata: Metadata,
-    #[serde(skip_serializing)]
-    pause_until: Option<Time>,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
+    pause_until: Time,
+    #[serde(skip_serializing_if = "is_default")]
     priority_groups: Vec<Box<str>>,
-    #[serde(skip_serializing)]
+    #[serde(with = "PriorityPolicyName", skip_serializing_if = "is_default")]
     priority_policy: PriorityPolicy,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "is_default")]
     priority_timeout: i64,
 }
 
@@ -95,11 +94,12 @@ enum DeliverPolicyName {
 }
 
 #[derive(Deserialize, Serialize)]
-#[serde(remote = "AckPolicy", rename_all = "lowercase")]
+#[serde(remote = "AckPolicy", rename_all = "snake_case")]
 enum AckPolicyName {
     None,
     All,
     Explicit,
+    FlowControl,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -109,32 +109,13 @@ enum ReplayPolicyName {
     Original,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum PriorityPolicy {
-    #[default]
+#[derive(Deserialize, Serialize)]
+#[serde(remote = "PriorityPolicy", rename_all = "snake_case")]
+enum PriorityPolicyName {
     None,
     Overflow,
     PinnedClient,
     Prioritized,
-}
-
-impl ConsumerConfig {
-    /// The first feature that the configuration asks for and that is not built.
-    pub(crate) fn unbuilt(&self) -> Option<&'static str> {
-        let priorities = self.priority_policy != PriorityPolicy::None
-            || !self.priority_groups.is_empty()
-            || self.priority_timeout != 0;
-        let asked = [
-            (priorities, "priority groups"),
-            (self.pause_until.is_some_and(|time| time.0 > 0), "pausing"),
-            (self.direct || self.sourcing, "consumers of mirrors and sources"),
-        ];
-        asked
-            .iter()
-            .find(|(asked, _)| *asked)
-            .map(|(_, feature)| *feature)
-    }
 }
 
 impl From<ConsumerConfig> for config::ConsumerConfig {
@@ -172,6 +153,12 @@ impl From<ConsumerConfig> for config::ConsumerConfig {
             num_replicas: json.num_replicas,
             mem_storage: json.mem_storage,
             metadata: json.metadata,
+            pause_until_ns: json.pause_until.0,
+            priority_groups: json.priority_groups,
+            priority_policy: json.priority_policy,
+            priority_timeout_ns: json.priority_timeout,
+            direct: json.direct,
+            sourcing: json.sourcing,
         }
     }
 }
@@ -214,7 +201,12 @@ impl From<config::ConsumerConfig> for ConsumerConfig {
             num_replicas: config.num_replicas,
             mem_storage: config.mem_storage,
             metadata: config.metadata,
-            ..Self::default()
+            pause_until: Time(config.pause_until_ns),
+            priority_groups: config.priority_groups,
+            priority_policy: config.priority_policy,
+            priority_timeout: config.priority_timeout_ns,
+            direct: config.direct,
+            sourcing: config.sourcing,
         }
     }
 }

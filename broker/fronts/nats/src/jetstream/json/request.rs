@@ -209,6 +209,8 @@ pub(crate) struct Next {
     pub(crate) id: String,
     pub(crate) min_pending: i64,
     pub(crate) min_ack_pending: i64,
+    pub(crate) group: String,
+    pub(crate) priority: i64,
     /// A reader's window, as nodes pass it on: what it has seen, and its room.
     pub(crate) mainstem_window: Option<(u64, u64)>,
 }

@@ -55,7 +55,8 @@ fn parse(text: &str) -> Option<Time> {
     if seconds < 0 {
         return Some(Time(0));
     }
-    let nanos = seconds.checked_mul(NANOS)?.checked_add(nanos)?;
+    // Clients use the year 9999 for "forever".
+    let nanos = seconds.saturating_mul(NANOS).saturating_add(nanos);
     u64::try_from(nanos).ok().map(Time)
 }
 

@@ -25,9 +25,6 @@ pub(super) async fn create(
     if request.config.num_replicas > 1 && !context.streams.is_clustered() {
         return Err(ApiError::replicas_not_supported());
     }
-    if let Some(feature) = request.config.unbuilt() {
-        return Err(ApiError::consumer_create(format!("{feature} are not supported")));
-    }
     let (action, pedantic) = (request.action(), request.pedantic);
     let mut config =
         config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
@@ -36,7 +33,14 @@ pub(super) async fn create(
             "the deliver subject is reserved".to_owned(),
         ));
     }
-    version::mark_consumer(&mut config.metadata);
+    // An update keeps the pause, and with it the required API level.
+    if let Some(existing) = context
+        .streams
+        .consumer_config(context.account, stream, &config.name)
+    {
+        config.pause_until_ns = existing.pause_until_ns;
+    }
+    version::mark_consumer(&mut config);
     let info = context
         .streams
         .create_consumer(context.account, stream, config, action, pedantic)

@@ -74,6 +74,18 @@ pub(super) async fn info(
 
 pub(super) async fn delete(context: &Context<'_>, stream: &str, consumer: &str) -> Result<Success, ApiError> {
     context.expect_empty()?;
+    if let Some(holder) = context
+        .streams
+        .consumer_config(context.account, stream, consumer)
+        .as_deref()
+        .and_then(|config| config.holder())
+    {
+        return Err(ApiError::new(
+            400,
+            10003,
+            format!("the consumer holds messages for stream {holder:?}: remove its mirror or source instead"),
+        ));
+    }
     context
         .streams
         .delete_consumer(context.account, stream, consumer)

@@ -106,6 +106,9 @@ async fn order(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiErro
         _ => NodeOrder::Drain,
     };
     let ordered = context.streams.order(&request.node, order).await;
+    if ordered.is_ok() && verb == NodeVerb::Remove {
+        context.jetstream.announce_removal(&request.node);
+    }
     match ordered {
         Ok(()) => Ok(Success::DONE),
         Err(error @ (NodeError::Unknown(_) | NodeError::Gone(_))) => {
@@ -143,6 +146,7 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
         removed => removed,
     };
     removed.map_err(ApiError::of_node)?;
+    context.jetstream.announce_removal(&node);
     Ok(Success::DONE)
 }
 

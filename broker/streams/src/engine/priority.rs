@@ -1,0 +1,211 @@
+//! Priority groups: which waiting request gets the next message.
+//!
+//! A pin is not replicated. After a failover or a stream move, its client gets status 423 and competes again.
+
+use std::sync::Arc;
+
+use super::consumer::Consumer;
+use super::input::Key;
+use super::picks::Pick;
+use super::waiting::Waiting;
+use super::{Engine, Parts};
+use crate::config::PriorityPolicy;
+use crate::outlet::{ConsumerEvent, Status};
+use crate::types::{PinnedClient, PullPriority, PullRequest};
+
+const LOWEST_PRIORITY: i64 = 9;
+
+pub(super) struct Pin {
+    pub(super) client: PinnedClient,
+    group: String,
+    /// The client's last pull, on the steady clock.
+    renewed_ns: u64,
+}
+
+impl Consumer {
+    /// Checks a request against the priority policy. A request of the pinned client renews its pin.
+    pub(super) fn check_priority(&mut self, request: &PullRequest, now_ns: u64) -> Option<Status> {
+        let policy = self.config.priority_policy;
+        let invalid = |reason| Some(Status::BadRequest(reason));
+        let unset = PullPriority::default();
+        let asked = request.priority.as_deref().unwrap_or(&unset);
+        if (asked.min_pending != 0 || asked.min_ack_pending != 0) && policy != PriorityPolicy::Overflow {
+            return invalid("Not a Overflow Priority consumer");
+        }
+        if !asked.pin_id.is_empty() && policy != PriorityPolicy::PinnedClient {
+            return invalid("Not a Pinned Client Priority consumer");
+        }
+        if !(0..=LOWEST_PRIORITY).contains(&asked.priority) {
+            return invalid("Priority must be between 0 and 9");
+        }
+        if policy == PriorityPolicy::None || request.is_bare {
+            return None;
+        }
+        if asked.group.is_empty() {
+            return invalid("Priority Group missing");
+        }
+        if !self
+            .config
+            .priority_groups
+            .iter()
+            .any(|group| **group == *asked.group)
+        {
+            return invalid("Invalid Priority Group");
+        }
+        let pin = self.pin.as_mut().filter(|_| !asked.pin_id.is_empty())?;
+        if *pin.client.id != *asked.pin_id {
+            return Some(Status::PinMismatch);
+        }
+        pin.renewed_ns = now_ns;
+        None
+    }
+
+    /// See [`Waiting::urgency`]. Requests without a group come last, and keep that place if the policy changes.
+    pub(super) fn urgency_of(&self, request: &PullRequest) -> i64 {
+        match (self.config.priority_policy, &request.priority) {
+            (PriorityPolicy::Prioritized, Some(asked)) => LOWEST_PRIORITY + 1 - asked.priority,
+            _ => 0,
+        }
+    }
+
+    /// The position of the first waiting request that may get this message.
+    #[inline]
+    pub(super) fn first_eligible(&self, pick: &Pick) -> Option<usize> {
+        let mut requests = self.waiting.requests.iter();
+        match self.config.priority_policy {
+            PriorityPolicy::None | PriorityPolicy::Prioritized => Some(0),
+            PriorityPolicy::PinnedClient => {
+                let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
+                requests.position(|request| request.pin_id() == pinned)
+            }
+            PriorityPolicy::Overflow => {
+                let (backlog, unacked) = (pick.pending + u64::from(pick.is_new), self.pending.len() as u64);
+                requests.position(|request| {
+                    request
+                        .priority
+                        .as_ref()
+                        .is_none_or(|asked| overflows(asked, backlog, unacked))
+                })
+            }
+        }
+    }
+
+    /// Before a delivery: ends the requests of former pins, and returns true if it pinned a new client.
+    pub(super) fn offer_pin(&mut self, parts: &Parts, now_ns: u64) -> bool {
+        if self.config.priority_policy != PriorityPolicy::PinnedClient {
+            return false;
+        }
+        let pinned = self.pin.as_ref().map(|pin| &*pin.client.id);
+        self.waiting.requests.retain(|request| {
+            let is_stale = request
+                .pin_id()
+                .is_some_and(|id| !id.is_empty() && Some(id) != pinned);
+            if is_stale {
+                let status = Status::PinLost {
+                    messages: request.left,
+                    bytes: request.bytes_left.unwrap_or(0),
+                };
+                parts.outlet.status(&request.to, &self.handle, &status);
+            }
+            !is_stale
+        });
+        if self.pin.is_some() {
+            return false;
+        }
+        let Some(asked) = self
+            .waiting
+            .requests
+            .iter_mut()
+            .find_map(|request| request.priority.as_mut())
+        else {
+            return false;
+        };
+        let since_ns = parts.clock.wall_ns();
+        asked.pin_id = format!("{since_ns:016X}{:06X}", self.delivered.consumer & 0xff_ffff);
+        self.pin = Some(Box::new(Pin {
+            client: PinnedClient {
+                id: asked.pin_id.as_str().into(),
+                since_ns,
+            },
+            group: asked.group.clone(),
+            renewed_ns: now_ns,
+        }));
+        true
+    }
+
+    pub(super) fn pin_deadline(&self) -> Option<u64> {
+        let timeout_ns = self.config.priority_timeout_ns.unsigned_abs();
+        self.pin
+            .as_ref()
+            .map(|pin| pin.renewed_ns.saturating_add(timeout_ns))
+    }
+}
+
+impl Engine {
+    /// A client learns its pin from a message, so a pin that was offered without a delivery is withdrawn.
+    pub(super) fn settle_pin(&mut self, key: Key, was_delivered: bool) {
+        let Some(consumer) = self.consumers.get_mut(&key) else {
+            return;
+        };
+        if let Some(pin) = consumer.pin.as_ref().filter(|_| was_delivered) {
+            let event = ConsumerEvent::Pinned {
+                group: pin.group.clone(),
+                id: Arc::clone(&pin.client.id),
+            };
+            return event.announce(&*self.parts.outlet, &consumer.handle);
+        }
+        consumer.pin = None;
+        for asked in consumer
+            .waiting
+            .requests
+            .iter_mut()
+            .filter_map(|request| request.priority.as_mut())
+        {
+            asked.pin_id.clear();
+        }
+        self.make_ready(key);
+    }
+
+    pub(super) fn expire_pin(&mut self, key: Key) {
+        if let Some(consumer) = self.consumers.get_mut(&key)
+            && consumer
+                .pin_deadline()
+                .is_some_and(|deadline_ns| deadline_ns <= self.now_ns)
+            && let Some(pin) = consumer.pin.take()
+        {
+            ConsumerEvent::Unpinned {
+                group: pin.group,
+                reason: "timeout",
+            }
+            .announce(&*self.parts.outlet, &consumer.handle);
+        }
+    }
+
+    pub(crate) fn unpin(&mut self, key: Key, group: String) {
+        self.put_in_use(key, false);
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.pin = None;
+            ConsumerEvent::Unpinned {
+                group,
+                reason: "admin",
+            }
+            .announce(&*self.parts.outlet, &consumer.handle);
+            self.make_ready(key);
+        }
+    }
+}
+
+impl Waiting {
+    /// Empty for a client on standby; `None` outside a priority group.
+    fn pin_id(&self) -> Option<&str> {
+        self.priority.as_ref().map(|asked| asked.pin_id.as_str())
+    }
+}
+
+/// Either threshold is enough, and a request without one is always served.
+fn overflows(asked: &PullPriority, backlog: u64, unacked: u64) -> bool {
+    let reaches = |count: u64, threshold: i64| threshold > 0 && count >= threshold.unsigned_abs();
+    (asked.min_pending <= 0 && asked.min_ack_pending <= 0)
+        || reaches(backlog, asked.min_pending)
+        || reaches(unacked, asked.min_ack_pending)
+}
