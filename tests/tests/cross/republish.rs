@@ -5,7 +5,7 @@ use mainstem_tests::protocols::{Client, Message, Nats, Protocol, retry};
 use mainstem_tests::server::PATIENCE;
 use serde_json::json;
 
-use crate::brokers::{ADMIN, Brokers};
+use crate::brokers::{ADMIN, Brokers, user};
 use crate::jetstream::{config, is_violation};
 
 #[test]
@@ -80,4 +80,39 @@ fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
         ensure!(reader.receive()?.subject == "out.renamed", "still suspended");
         Ok(())
     })
+}
+
+#[test]
+fn removing_the_owner_stops_republishing_transforms_and_schedules() -> Result<()> {
+    let brokers = Brokers::start(1, &config(None))?;
+    let connect = |name: &str| Nats::connect(&brokers.endpoint(0, name));
+    let stream = json!({
+        "name": "s",
+        "subjects": ["s.>"],
+        "allow_msg_schedules": true,
+        "subject_transform": {"src": "s.old", "dest": "s.new"},
+        "republish": {"src": "s.copied.*", "dest": "out.$1"},
+    });
+    connect("app")?.call("STREAM.CREATE.s", &stream)?;
+    let schedule = Message::new("x")
+        .with_header("Nats-Schedule", "@every 1s")
+        .with_header("Nats-Schedule-Target", "s.fired");
+    connect("app")?.store("s.schedule", &schedule)?;
+
+    brokers.reload(&json!({"auth": {"users": [user(ADMIN)]}}))?;
+    let (mut admin, mut reader) = (connect(ADMIN)?, connect(ADMIN)?);
+    reader.subscribe("out.>")?;
+    admin.store("s.copied.orphaned", &Message::new("x"))?;
+    for line in [
+        "owner was removed",
+        "subject transform is suspended",
+        "message schedule is postponed",
+    ] {
+        brokers.server(0).await_log(line)?;
+    }
+
+    admin.call("STREAM.UPDATE.s", &stream)?;
+    admin.store("s.copied.adopted", &Message::new("x"))?;
+    assert_eq!(reader.receive()?.subject, "out.adopted");
+    Ok(())
 }

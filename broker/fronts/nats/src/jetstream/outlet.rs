@@ -72,9 +72,8 @@ impl Outlet for JetStream {
     }
 
     fn may_fire(&self, account: &str, owner: &str, headers: &[u8]) -> bool {
-        // A removed owner stops nothing, so that users and keys can be rotated.
         let owner = self.front.access.owner(owner, &self.account(account), None);
-        owner.is_none_or(|owner| mainstem_streams::timed::permits(&owner, headers))
+        owner.is_some_and(|owner| mainstem_streams::timed::permits(&owner, headers))
     }
 
     fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {

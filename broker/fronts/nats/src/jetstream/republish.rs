@@ -115,11 +115,11 @@ impl Republisher {
     }
 
     fn authorize_transform(&self, stream: &StreamRef, config: &StreamConfig) {
-        let is_denied = config
-            .subject_transform
-            .as_ref()
-            .zip(self.owner(stream, config))
-            .is_some_and(|(transform, owner)| !guard::may_transform(&owner, config, transform));
+        let is_denied = config.owner().is_some()
+            && config.subject_transform.as_ref().is_some_and(|transform| {
+                self.owner(stream, config)
+                    .is_none_or(|owner| !guard::may_transform(&owner, config, transform))
+            });
         if !stream.suspend_transform(is_denied) && is_denied {
             tracing::warn!(
                 ?stream,
@@ -129,7 +129,7 @@ impl Republisher {
         }
     }
 
-    /// As with push consumers, a removed owner stops nothing, so that users and keys can be rotated.
+    /// `None` if the stream has no owner, or if that user was removed.
     fn owner(&self, stream: &StreamRef, config: &StreamConfig) -> Option<Principal> {
         self.access.owner(
             config.owner()?,
@@ -187,8 +187,11 @@ impl Pump {
                 .config(stream.account(), stream.name())
                 .ok_or(Error::StreamNotFound)?;
             let owner = self.republisher.owner(stream, &config);
+            let is_orphaned = config.owner().is_some() && owner.is_none();
             messages.retain(|outgoing| {
-                let reason = refusal(stream.name(), owner.as_ref(), outgoing);
+                let reason = is_orphaned
+                    .then_some("the stream's owner was removed")
+                    .or_else(|| refusal(stream.name(), owner.as_ref(), outgoing));
                 if let Some(reason) = reason.filter(|_| is_log_due(&mut logged)) {
                     tracing::warn!(
                         ?stream,
