@@ -135,6 +135,7 @@ impl Queues {
                 .await?;
             let counts = Counts {
                 ready: info.state.msgs,
+                clock_us: clock_us(),
                 ..Counts::default()
             };
             return Ok(counts.write());

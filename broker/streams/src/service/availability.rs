@@ -93,7 +93,7 @@ impl Streams {
                     stream: &stream,
                     consumer,
                     group: &group,
-                })
+                });
             };
             tell(None);
             for (name, _) in consumers_of(&lane, stream.id()) {

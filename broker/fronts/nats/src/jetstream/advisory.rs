@@ -299,13 +299,13 @@ mod tests {
             deliveries: 1,
             reason: "bad".into(),
         };
-        let (subject, body) = message(&advisory, Some("hub"));
+        let (subject, body) = message("A", &advisory, Some("hub"));
         assert_eq!(subject, "$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.S.c");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(body["type"], "io.nats.jetstream.advisory.v1.terminated");
         assert_eq!(body["id"].as_str().map(str::len), Some(22));
         assert_eq!((&body["reason"], &body["domain"]), (&"bad".into(), &"hub".into()));
-        let (subject, body) = message(&Advisory::StreamDeleted { stream: "S".into() }, None);
+        let (subject, body) = message("A", &Advisory::StreamDeleted { stream: "S".into() }, None);
         assert_eq!(subject, "$JS.EVENT.ADVISORY.STREAM.DELETED.S");
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(

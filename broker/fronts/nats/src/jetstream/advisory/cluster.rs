@@ -11,14 +11,24 @@ impl JetStream {
     pub(in crate::jetstream) fn announce(&self, event: ClusterEvent<'_>) {
         let (front, cluster) = (&self.front, self.front.cluster().unwrap_or_default());
         match event {
-ClusterEvent::Leadership { stream, consumer, group } => self.announce_leadership(stream, consumer, group),
-ClusterEvent::MetadataLeader => self.tell_system("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
-json!({"leader": front.server_name(), "replicas": self.metadata_replicas(), "cluster": cluster})
-}),
-ClusterEvent::DiskFull => self.tell_system("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
-json!({"server": front.server_name(), "server_id": front.server_id, "cluster": cluster})
-}),
-}
+            ClusterEvent::Leadership {
+                stream,
+                consumer,
+                group,
+            } => self.announce_leadership(stream, consumer, group),
+            ClusterEvent::MetadataLeader => {
+                self.tell_system("DOMAIN.LEADER_ELECTED", "domain_leader_elected", || {
+                    let replicas = self.metadata_replicas();
+                    json!({"leader": front.server_name(), "replicas": replicas, "cluster": cluster})
+                });
+            }
+            ClusterEvent::DiskFull => {
+                self.tell_system("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
+                    let server = front.server_name();
+                    json!({"server": server, "server_id": front.server_id, "cluster": cluster})
+                });
+            }
+        }
     }
 
     /// `node` is the name or ID that the operator gave.
