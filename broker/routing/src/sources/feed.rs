@@ -301,7 +301,12 @@ impl Feed {
                 .concat()
             });
             let (subject, headers) = (
-                rules::subject(&self.config, &self.source, &message.subject),
+                rules::subject(
+                    &self.config,
+                    &self.source,
+                    session.owner.as_ref(),
+                    &message.subject,
+                ),
                 rules::headers(&message.headers, origin.as_deref()),
             );
             let properties = if headers.len() > usize::from(u16::MAX) {

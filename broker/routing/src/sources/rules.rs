@@ -73,8 +73,13 @@ pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool)
         || (!consumes && may(format!("STREAM.MSG.GET.{origin}")))
 }
 
-/// The subject after the source's first matching transform, and then the stream's own.
-pub(super) fn subject<'a>(config: &StreamConfig, source: &StreamSource, subject: &'a [u8]) -> Cow<'a, [u8]> {
+/// The subject after the source's first matching transform, and then the stream's own if the owner may publish to the result.
+pub(super) fn subject<'a>(
+    config: &StreamConfig,
+    source: &StreamSource,
+    owner: Option<&Principal>,
+    subject: &'a [u8],
+) -> Cow<'a, [u8]> {
     let mapped = source
         .subject_transforms
         .iter()
@@ -83,7 +88,8 @@ pub(super) fn subject<'a>(config: &StreamConfig, source: &StreamSource, subject:
     let mapped = config
         .subject_transform
         .as_ref()
-        .and_then(|transform| transform.apply(&subject));
+        .and_then(|transform| transform.apply(&subject))
+        .filter(|mapped| owner.is_none_or(|owner| owner.may_publish(mapped)));
     mapped.map_or(subject, Cow::Owned)
 }
 
