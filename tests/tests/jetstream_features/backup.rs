@@ -11,6 +11,7 @@ use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::{binaries, kafka, watch};
 use serde_json::{Value, json};
 
+use crate::sources::{configure, until};
 use crate::support::{self, Disruption};
 
 const ACCOUNTS: &str = r#"accounts {
@@ -198,6 +199,23 @@ async fn a_snapshot_outlives_its_stream_and_damage_restores_nothing() -> Result<
         while !api.next(&advisories).await?.text().contains(kind) {}
     }
     Ok(())
+}
+
+#[tokio::test]
+async fn the_consumer_of_a_mirror_does_not_count_in_a_restore() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    let config = json!({"retention": "workqueue", "max_consumers": 1});
+    api.stream("s", config.clone()).await?;
+    api.consumer("s", "c", json!({"durable_name": "c", "ack_policy": "explicit"}))
+        .await?;
+    configure(api, "CREATE", "m", json!({"mirror": {"name": "s"}})).await?;
+    until(api, "s", "/state/consumer_count", 2).await?;
+    let sid = snapshot(api, false).await?;
+    let archive = download(api, &sid).await?;
+    api.done("STREAM.DELETE.s", &Value::Null).await?;
+    restore(api, config, &archive).await?;
+    until(api, "s", "/state/consumer_count", 2).await.map(drop)
 }
 
 #[tokio::test]

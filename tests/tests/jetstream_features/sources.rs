@@ -222,6 +222,7 @@ async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
         r#"authorization { users: [
         {user: admin, password: p},
         {user: ann, password: p, permissions: {subscribe: {deny: ["o.secret"]}}},
+        {user: cy, password: p, permissions: {publish: {deny: ["x.a"]}}},
         {user: bob, password: p, permissions: {publish: {allow: ["$JS.API.*.*.mine"]}}}
     ] }"#,
     )?;
@@ -245,6 +246,11 @@ async fn the_permissions_of_the_configuring_user_hold() -> Result<()> {
             "ann",
             "STREAM.CREATE.mine",
             json!({"name": "mine", "mirror": {"name": "all"}}),
+        ),
+        (
+            "cy",
+            "STREAM.CREATE.mine",
+            json!({"name": "mine", "sources": [renamed]}),
         ),
         ("ann", "STREAM.MSG.GET.all", json!({"seq": 1})),
         ("ann", "STREAM.UPDATE.all", json!({"name": "all"})),

@@ -29,7 +29,7 @@ const MESSAGE_OVERHEAD: usize = 34;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Fault {
-    #[error("the user who configured it may not read the origin")]
+    #[error("the user who configured it may not read the origin or publish to the transformed subjects")]
     Forbidden,
     #[error("{0}")]
     Paused(&'static str),

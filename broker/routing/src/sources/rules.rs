@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use mainstem_core::auth::Principal;
+use mainstem_core::auth::{Principal, Reach};
 use mainstem_record::headers::{self, Builder};
 use mainstem_streams::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, StreamSource, SubjectTransform};
@@ -57,8 +57,16 @@ pub(super) fn selection(source: &StreamSource) -> String {
     format!("{} {}", list(filters(source)), list(destinations.collect()))
 }
 
-/// Whether the user could fetch the same messages through the JetStream API. Removing them from the origin takes a consumer.
+/// Whether the user could fetch the same messages through the JetStream API. Removing them from the origin takes a consumer,
+/// and renaming them takes the permission to publish to the new subjects.
 pub fn may_request(principal: &Principal, source: &StreamSource, consumes: bool) -> bool {
+    let may_rename = |transform: &SubjectTransform| {
+        transform.dest().is_empty()
+            || principal.may_publish_all(transform.output_filter().as_bytes(), Reach::All)
+    };
+    if !source.subject_transforms.iter().all(may_rename) {
+        return false;
+    }
     let may = |request: String| principal.may_publish(format!("$JS.API.{request}").as_bytes());
     let (origin, filters) = (&source.name, filters(source));
     if let Some(consumer) = &source.consumer {

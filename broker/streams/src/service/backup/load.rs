@@ -25,6 +25,7 @@ const MAX_GAP: u64 = 1 << 34;
 const MAX_STATE_BYTES: usize = 1 << 30;
 const MAX_ID_BUCKETS: usize = 256;
 const MAX_MARKS: usize = 100_000;
+const MAX_EXEMPT_HOLDS: usize = 1024;
 const MAX_BATCH_MESSAGES: u32 = 1 << 24;
 /// A stream's last timestamp advances the clock of its group, which other accounts share.
 const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
@@ -55,6 +56,8 @@ pub(super) struct Loader {
     marks: usize,
     buckets: HashSet<u64>,
     consumers: HashSet<Box<str>>,
+    /// Consumers of mirrors and sources, which do not count towards `max_consumers`.
+    holds: usize,
     open_transactions: Vec<Marker>,
 }
 
@@ -78,6 +81,7 @@ impl Loader {
             marks: 0,
             buckets: HashSet::new(),
             consumers: HashSet::new(),
+            holds: 0,
             open_transactions: Vec::new(),
         }
     }
@@ -217,14 +221,13 @@ impl Loader {
             row.config.num_replicas = 0;
         }
         if self.original.is_some() {
+            self.holds += usize::from(row.config.holder().is_some());
+            let counted = self.consumers.len() - self.holds.min(MAX_EXEMPT_HOLDS);
             let limits = [
                 config.max_consumers,
                 self.streams.registry.usage(account).limits().max_consumers,
             ];
-            if limits
-                .iter()
-                .any(|limit| (1..self.consumers.len() as i64).contains(limit))
-            {
+            if limits.iter().any(|limit| (1..counted as i64).contains(limit)) {
                 return Err(Error::MaximumConsumers.into());
             }
             row.config

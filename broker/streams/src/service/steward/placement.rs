@@ -23,6 +23,9 @@ const TRIES: usize = 64;
 /// How long a stream is left alone whose move did not begin, or was given up.
 const AGAIN: Duration = Duration::from_secs(20);
 
+/// The same after a successful move: long enough for the old group to drop its copy.
+const AFTER_MOVE: Duration = Duration::from_secs(3);
+
 /// The group may hold a stream of this configuration, as far as its members go.
 fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
     group.kept == kept(config)
@@ -105,9 +108,10 @@ fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> u
     names.moving().filter(goes_on).count()
 }
 
-/// Moves of streams as whoever leads the group of names looks after them.
+/// Moves of streams as whoever leads the group of names looks after them: when each stream may move again, and the
+/// number of its last attempt.
 #[derive(Default)]
-pub(in crate::service) struct Beginnings(BTreeMap<StreamId, Instant>);
+pub(in crate::service) struct Beginnings(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Streams {
     /// The data group that a new stream belongs to.
@@ -193,7 +197,14 @@ impl Streams {
 
     /// Has streams move that are in groups that do not fit them, a few at a time.
     pub(in crate::service) async fn begin_moves(&self, begun: &mut Beginnings) -> Result<(), Error> {
-        begun.0.retain(|_, since| since.elapsed() < AGAIN);
+        let now = Instant::now();
+        begun.0.retain(|id, (until, number)| {
+            let placed = self.meta.with(|names| names.get(*id));
+            if placed.is_some_and(|placed| placed.moves.came_by >= *number) {
+                *until = (now + AFTER_MOVE).min(*until);
+            }
+            now < *until
+        });
         let is_up = |node: u64| {
             let peers = self.peers.as_ref();
             peers.is_none_or(|peers| node == peers.node_id() || peers.is_connected(node))
@@ -210,7 +221,9 @@ impl Streams {
             if room == 0 {
                 break;
             }
-            begun.0.insert(placed.id, Instant::now());
+            begun
+                .0
+                .insert(placed.id, (Instant::now() + AGAIN, placed.moves.begun + 1));
             let to = match self.any_group_for(&placed.config).await {
                 // The nodes that it wants are gone: it stays, and others move.
                 Err(Error::NoSuitablePeers) => {
