@@ -232,6 +232,10 @@ impl Loader {
             }
             row.config
                 .validate(config, &self.streams.consumer_limits(account), false)?;
+            if row.config.holder().is_some() {
+                // A hold has no client, so it would expire under the default of the stream.
+                row.config.inactive_threshold_ns = 0;
+            }
             row.config = permissions
                 .admit_consumer(row.config)
                 .ok_or_else(|| BackupError::Failed(format!("permission denied for consumer {name:?}")))?;
