@@ -184,6 +184,28 @@ async fn a_source_acknowledges_for_a_named_consumer() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_mirror_acknowledges_nothing_uncopied_in_a_recreated_origin() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    let consumer = json!({"durable_name": "c", "deliver_subject": "d", "ack_policy": "flow_control"});
+    api.stream("o", json!({"retention": "workqueue"})).await?;
+    api.consumer("o", "c", consumer.clone()).await?;
+    api.stored("o.a", "old").await?;
+    let mirror = json!({"mirror": {"name": "o", "consumer": {"name": "c", "deliver_subject": "d"}}});
+    configure(api, "CREATE", "m", mirror).await?;
+    until(api, "o", "/state/messages", 0).await?;
+
+    api.done("STREAM.DELETE.o", &Value::Null).await?;
+    api.stream("o", json!({"retention": "workqueue"})).await?;
+    api.stored("o.a", "new").await?;
+    api.consumer("o", "c", consumer).await?;
+    let reason = "the origin was created again: create the mirror again too";
+    until(api, "m", "/mirror/error/description", reason).await?;
+    until(api, "o", "/state/messages", 1).await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_message_that_never_fits_is_skipped_unless_that_would_lose_it() -> Result<()> {
     let server = jetstream::start("")?;
     let api = &mut Api::open(&server).await?;

@@ -218,6 +218,11 @@ impl Feed {
             if config.ack_policy != AckPolicy::FlowControl {
                 return Err(Fault::AckPolicy);
             }
+            if source.is_none() && self.consumes() && self.would_skip(streams, previous, floor).await? {
+                return Err(Fault::Paused(
+                    "the origin was created again: create the mirror again too",
+                ));
+            }
             (start_seq, filters) = (start_seq.max(floor + 1), Filters::new(config.filters()));
             consumer = Some(named.name.to_string());
         } else if self.consumes() {
@@ -258,6 +263,16 @@ impl Feed {
             start_seq,
             previous,
         })
+    }
+
+    /// Whether the origin reuses sequences that the mirror has passed. A cumulative acknowledgement would delete them uncopied.
+    async fn would_skip(&self, streams: &Streams, previous: SourceSeq, floor: u64) -> Result<bool, Error> {
+        let (account, name) = (self.origin.account(), self.origin.name());
+        let newer = streams
+            .seq_at(account, name, previous.stored_ns.saturating_add(1))
+            .await?;
+        let first = newer.max(floor + 1).max(streams.ends(account, name)?.start_seq);
+        Ok(previous.stored_ns > 0 && first <= previous.seq)
     }
 
     async fn start_seq(&self, streams: &Streams, previous: SourceSeq) -> Result<u64, Error> {

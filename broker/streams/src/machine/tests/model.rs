@@ -416,6 +416,7 @@ impl Model {
             | Command::Moving { .. }
             | Command::Mark { .. }
             | Command::Republished { .. }
+            | Command::ImportConsumer { .. }
             | Command::Compact { .. } => None,
         }
     }
