@@ -1,0 +1,110 @@
+<!-- @component A button that opens a form to change something. After an error, the form stays open with its input. -->
+<script lang="ts">
+  import type { Snippet } from "svelte";
+  import { asError } from "../api/client";
+  import type { Role } from "../api/cluster";
+  import Dialog from "../components/Dialog.svelte";
+  import Icon from "../components/Icon.svelte";
+  import type { IconName } from "../components/icons";
+  import Notice from "../components/Notice.svelte";
+  import { Form } from "../lib/form";
+  import { live } from "../lib/live.svelte";
+  import { hasRole } from "../lib/session.svelte";
+  import { notify } from "../lib/toast.svelte";
+
+  interface Props {
+    label: string;
+    title?: string;
+    confirm?: string;
+    needs?: Role;
+    icon?: IconName;
+    variant?: "primary" | "danger";
+    /** Returns the success message, or nothing to keep the form open. Closing the form aborts the signal. */
+    run: (form: Form, signal: AbortSignal) => Promise<string | undefined>;
+    onopen?: () => void;
+    onedit?: () => void;
+    children: Snippet;
+  }
+  const {
+    label,
+    title = label,
+    confirm = label,
+    needs = "operator",
+    icon,
+    variant,
+    run,
+    onopen,
+    onedit,
+    children,
+  }: Props = $props();
+
+  let open = $state(false);
+  let running = $state.raw<AbortController>();
+  let error = $state("");
+
+  function show() {
+    open = true;
+    error = "";
+    onopen?.();
+  }
+
+  function close() {
+    open = false;
+    running?.abort();
+    // A failed change may have had a partial effect.
+    if (error) live.changes++;
+  }
+
+  async function submit(event: SubmitEvent) {
+    const form = new Form(event);
+    running = new AbortController();
+    error = "";
+    try {
+      const result = await run(form, running.signal);
+      if (result) {
+        open = false;
+        notify(result);
+      }
+    } catch (thrown) {
+      error = asError(thrown).message;
+      if (!open) notify(`${label} failed: ${error}`);
+    }
+    running = undefined;
+    if (!open) live.changes++;
+  }
+</script>
+
+<button
+  type="button"
+  class={variant}
+  disabled={!hasRole(needs)}
+  title={hasRole(needs) ? undefined : `Requires the ${needs} role`}
+  onclick={show}
+>
+  {#if icon}<Icon name={icon} />{/if}{label}
+</button>
+{#if open}
+  <Dialog label={title} onclose={close}>
+    <form class="stack" onsubmit={submit} oninput={onedit}>
+      <h2>{title}</h2>
+      {@render children()}
+      {#if error}<Notice tone="critical">{error}</Notice>{/if}
+      <footer class="row">
+        <button type="button" onclick={close}>{running ? "Close" : "Cancel"}</button>
+        <button type="submit" class={["primary", variant]} disabled={!!running}>
+          {running ? "Working…" : confirm}
+        </button>
+      </footer>
+    </form>
+  </Dialog>
+{/if}
+
+<style>
+  h2 {
+    font-size: 1.05rem;
+  }
+  footer {
+    justify-content: end;
+    margin-top: 4px;
+  }
+</style>

@@ -1,0 +1,46 @@
+import { type Params, withQuery } from "../lib/query";
+import { route } from "../lib/route.svelte";
+import { session } from "../lib/session.svelte";
+
+const TIMEOUT_MS = 60_000;
+
+export class ApiError extends Error {
+  /** `status` is 0 if there was no response. */
+  constructor(
+    readonly status: number,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+export function asError(thrown: unknown): ApiError {
+  return thrown instanceof ApiError
+    ? thrown
+    : new ApiError(0, thrown instanceof Error ? thrown.message : String(thrown));
+}
+
+/** Relative, so that the console works under any path prefix. */
+export function api(path: string, params: Params = {}): string {
+  return withQuery(`api/v1/${path}`, { account: route.params.account, ...params });
+}
+
+async function request<T>(method: string, url: string, body?: object, signal?: AbortSignal): Promise<T> {
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  const response = await fetch(url, {
+    method,
+    headers: { "X-Mainstem-Console": "1", ...(body && { "Content-Type": "application/json" }) },
+    body: body && JSON.stringify(body),
+    signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+  }).catch(() => {
+    throw new ApiError(0, `The broker did not answer.${method === "GET" ? "" : " The request may have taken effect."}`);
+  });
+  if (response.ok) return (response.status === 204 ? undefined : await response.json()) as T;
+  if (response.status === 401) session.needsLogin = true;
+  const problem: { error?: string } | null = await response.json().catch(() => null);
+  throw new ApiError(response.status, problem?.error ?? `The request failed with HTTP status ${response.status}.`);
+}
+
+export const get = <T>(url: string, signal?: AbortSignal) => request<T>("GET", url, undefined, signal);
+export const post = <T = undefined>(url: string, body?: object) => request<T>("POST", url, body);
+export const remove = (url: string) => request<undefined>("DELETE", url);

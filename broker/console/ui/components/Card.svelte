@@ -1,0 +1,13 @@
+<script lang="ts">
+  import type { Snippet } from "svelte";
+
+  const { title, tools, children }: { title: string; tools?: Snippet; children: Snippet } = $props();
+</script>
+
+<section class="card" aria-label={title}>
+  <header class="row">
+    <h2 class="grow">{title}</h2>
+    {@render tools?.()}
+  </header>
+  {@render children()}
+</section>

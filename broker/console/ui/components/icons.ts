@@ -1,0 +1,31 @@
+/** SVG paths on a 16 × 16 grid. */
+export const ICONS = {
+  overview: "M1.5 8.5H4L6 3l3.5 10 2-4.5h3",
+  flow: "M1.5 6h4v4h-4zM10.5 2h4v4h-4zM10.5 10h4v4h-4zM5.5 8c3 0 2-4 5-4M5.5 8c3 0 2 4 5 4",
+  message: "M2 3.5h12v9H2zM2 4.5 8 9l6-4.5",
+  stream: "M2 4c4-3 8 3 12 0M2 8c4-3 8 3 12 0M2 12c4-3 8 3 12 0",
+  topic: "m8 2 6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3",
+  queue: "M1.5 4.5h13v7h-13zM8.5 4.5v7M11.5 4.5v7",
+  exchange: "M2 8h5l6-5M7 8l6 5M10 2.5h3.5V6M10 13.5h3.5V10",
+  bucket: "M2.5 4a5.5 2 0 0 0 11 0 5.5 2 0 0 0-11 0L4 12.5c1 2 7 2 8 0L13.5 4",
+  tree: "M2 2.5h6M4 2.5V13h3M4 8h3M10 8h4M10 13h4",
+  schema: "M6 2C2 2 6 8 2 8c4 0 0 6 4 6M10 2c4 0 0 6 4 6-4 0 0 6-4 6",
+  connection: "M6 2v3M10 2v3M4 5h8v2a4 4 0 0 1-8 0zM8 11v3",
+  session: "M1.5 6a9 9 0 0 1 13 0M4.5 9a5 5 0 0 1 7 0M8 12v1",
+  consumer: "M8 2v7M5 6l3 3 3-3M2.5 10v3.5h11V10",
+  audit: "m8 1.5 5 2V8c0 3-2 5-5 6.5C5 13 3 11 3 8V3.5zM6 8l1.5 1.5 3-3",
+  search: "M2 7a5 5 0 1 0 10 0A5 5 0 0 0 2 7M11 11l3 3",
+  alert: "m8 2 6.5 11.5h-13zM8 6.5V9M8 11.3v.1",
+  send: "M14 2 2 6.5 7 9l2.5 5zM14 2 7 9",
+  check: "m3 8.5 3.5 3.5L13 4.5",
+  plus: "M8 3v10M3 8h10",
+  close: "m4 4 8 8M12 4l-8 8",
+  right: "m6 4 4 4-4 4",
+  down: "m4 6 4 4 4-4",
+  up: "m4 10 4-4 4 4",
+  sort: "m5 6 3-3 3 3M5 10l3 3 3-3",
+  pause: "M5.5 3.5v9M10.5 3.5v9",
+  play: "m5 3 8 5-8 5z",
+};
+
+export type IconName = keyof typeof ICONS;

@@ -1,0 +1,48 @@
+import type { Arguments } from "../api/objects";
+import { preferences } from "./preferences.svelte";
+
+/** The values of a submitted form. Empty fields are undefined, so that requests omit them. */
+export class Form {
+  readonly data: FormData;
+
+  constructor(event: SubmitEvent) {
+    event.preventDefault();
+    this.data = new FormData(event.target as HTMLFormElement);
+  }
+
+  text(name: string): string | undefined {
+    return String(this.data.get(name) ?? "") || undefined;
+  }
+
+  number(name: string): number | undefined {
+    const text = this.text(name);
+    return text === undefined ? undefined : safeInteger(text);
+  }
+
+  /** Converts from the chosen time zone to RFC 3339. */
+  time(name: string): string | undefined {
+    const text = this.text(name);
+    return text && new Date(preferences.utc ? `${text}Z` : text).toISOString();
+  }
+
+  /** The rows of a `Pairs` field. */
+  pairs(name: string): [string, string][] {
+    const values = this.data.getAll(`${name}.value`);
+    return this.data.getAll(`${name}.name`).map((key, index) => [String(key), String(values[index])]);
+  }
+
+  /** AMQP arguments: integers and booleans get their type unless they are quoted. */
+  arguments(name: string): Arguments {
+    return Object.fromEntries(this.pairs(name).map(([key, value]) => [key, typed(value)]));
+  }
+}
+
+function typed(text: string): string | number | boolean {
+  if (text === "true" || text === "false") return text === "true";
+  return /^-?(0|[1-9]\d*)$/.test(text) ? safeInteger(text) : text.replace(/^"(.*)"$/, "$1");
+}
+
+function safeInteger(text: string): number {
+  if (!Number.isSafeInteger(Number(text))) throw new Error(`${text} is too large for this field.`);
+  return Number(text);
+}

@@ -1,0 +1,102 @@
+<!-- @component Reads the messages of any source without consuming them. -->
+<script lang="ts">
+  import { untrack } from "svelte";
+  import Import from "../actions/Import.svelte";
+  import Replay from "../actions/Replay.svelte";
+  import { api } from "../api/client";
+  import type { Message, Source } from "../api/data";
+  import Empty from "../components/Empty.svelte";
+  import Icon from "../components/Icon.svelte";
+  import Loaded from "../components/Loaded.svelte";
+  import Notice from "../components/Notice.svelte";
+  import { plural } from "../lib/format";
+  import { live } from "../lib/live.svelte";
+  import type { Params } from "../lib/query";
+  import Inspector from "./Inspector.svelte";
+  import { Reader } from "./reader.svelte";
+  import Rows from "./Rows.svelte";
+  import Seek from "./Seek.svelte";
+
+  const { kind, name }: Source = $props();
+  const source = untrack(() => ({ kind, name }));
+  const reader = new Reader(source);
+  let start = $state.raw<Params>({});
+  let selected = $state.raw<Message>();
+  const newestFirst = $derived(!start.position && !start.time);
+
+  function seek(cursor: Params, scope: Params) {
+    start = cursor;
+    reader.seek(cursor, scope);
+  }
+
+  function toggleTail() {
+    start = {};
+    if (reader.tailing) reader.tailing = false;
+    else reader.tail();
+  }
+
+  // A replay or purge may have removed the selected message.
+  $effect(() => {
+    if (live.changes) selected = undefined;
+  });
+</script>
+
+<div class="tools row">
+  <Seek {kind} onseek={seek} />
+  <button aria-pressed={reader.tailing} onclick={toggleTail}>
+    <Icon name={reader.tailing ? "pause" : "play"} />Tail
+  </button>
+  {#if name && kind === "queue" && reader.data?.items.some((message) => message.dead_letter)}<Replay
+      queue={name}
+    />{/if}
+  <a
+    class="button"
+    download
+    href={api("messages/export", { ...source, ...reader.scope, ...start })}
+    title="Download all matching messages as NDJSON"
+  >
+    Export
+  </a>
+  {#if name && (kind === "queue" || kind === "topic")}<Import {kind} {name} />{/if}
+</div>
+<div class="columns top">
+  <section class="card" aria-label="Messages">
+    <Loaded resource={reader}>
+      {#snippet content({ items, previous, next, more, restricted })}
+        {#if restricted}<Notice tone="muted">Your permissions may hide some messages.</Notice>{/if}
+        {#if reader.skipped}<Notice>Messages arrived faster than the tail shows them, so it skipped ahead.</Notice>{/if}
+        {#if items.length}
+          <Rows {kind} messages={newestFirst ? items.toReversed() : items} bind:selected />
+        {:else if reader.tailing}
+          <Empty icon="message" title="Waiting for messages" hint="Stored messages appear here within a second." />
+        {:else}
+          <Empty
+            icon="message"
+            title="No messages here"
+            hint={previous || more
+              ? "Continue with Older or Newer."
+              : "Publish one, or turn on Tail to watch for new ones."}
+          />
+        {/if}
+        <footer class="row">
+          <small class="grow">
+            {plural(items.length, "message")}, {newestFirst ? "newest" : "oldest"} first. Browsing consumes nothing.
+          </small>
+          <button disabled={!previous} onclick={() => reader.seek({ before: previous })}>Older</button>
+          <button disabled={!more} onclick={() => reader.seek({ after: next })}>Newer</button>
+        </footer>
+      {/snippet}
+    </Loaded>
+  </section>
+  {#if selected}{#key selected}<Inspector
+        {source}
+        preview={selected}
+        onclose={() => (selected = undefined)}
+      />{/key}{/if}
+</div>
+
+<style>
+  .tools {
+    align-items: end;
+  }
+</style>

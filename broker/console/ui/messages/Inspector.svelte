@@ -1,0 +1,76 @@
+<script lang="ts">
+  import type { Snippet } from "svelte";
+  import Replay from "../actions/Replay.svelte";
+  import { asError } from "../api/client";
+  import type { Data, Message, Source } from "../api/data";
+  import Card from "../components/Card.svelte";
+  import Facts from "../components/Facts.svelte";
+  import Icon from "../components/Icon.svelte";
+  import Notice from "../components/Notice.svelte";
+  import { badge, type Cell, code, link } from "../lib/cells";
+  import { time, zone } from "../lib/format";
+  import { messageId } from "./data";
+  import Payload from "./Payload.svelte";
+  import { readInFull } from "./reader.svelte";
+
+  const {
+    source,
+    preview,
+    onclose,
+    children,
+  }: { source: Source; preview: Message; onclose: () => void; children?: Snippet } = $props();
+  let message = $derived(preview);
+  let error = $state("");
+  const { key, value, headers, properties, dead_letter } = $derived(message);
+  const truncated = $derived([key, value, ...headers.map((header) => header.value)].some((data) => data?.truncated));
+
+  function inline(data: Data | null): Cell {
+    return (
+      data && [
+        code(data.text ?? data.base64),
+        data.text === null && badge("base64"),
+        data.truncated && badge("truncated", "warning"),
+      ]
+    );
+  }
+
+  async function loadAll() {
+    try {
+      message = await readInFull(source, preview);
+      error = "";
+    } catch (thrown) {
+      error = asError(thrown).message;
+    }
+  }
+</script>
+
+<Card title="Message {messageId(message)}">
+  {#snippet tools()}
+    {#if truncated}<button onclick={loadAll}>Load in full</button>{/if}
+    {#if dead_letter && source.kind === "queue" && source.name}<Replay queue={source.name} {message} />{/if}
+    {@render children?.()}
+    <button class="quiet" aria-label="Close message" onclick={onclose}><Icon name="close" /></button>
+  {/snippet}
+  <div class="stack padded">
+    {#if error}<Notice tone="critical">{error}</Notice>{/if}
+    <Facts
+      padded={false}
+      facts={{
+        [`Time (${zone()})`]: { text: time(message.time), title: message.time },
+        Address: code(message.address),
+        ...(key && { Key: inline(key) }),
+        ...(dead_letter && {
+          "Dead letter from": [link("queue", dead_letter.queue), badge(dead_letter.reason, "warning")],
+        }),
+        ...properties,
+      }}
+    />
+    {#if value}<Payload data={value} file="message-{message.position}.bin" />{:else}<p class="muted">
+        This is a tombstone: it has no value.
+      </p>{/if}
+    {#if headers.length}
+      <h3>Headers</h3>
+      <Facts padded={false} facts={headers.map((header): [string, Cell] => [header.name, inline(header.value)])} />
+    {/if}
+  </div>
+</Card>

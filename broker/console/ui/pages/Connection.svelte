@@ -1,0 +1,66 @@
+<script lang="ts">
+  import Disconnect from "../actions/Disconnect.svelte";
+  import { api } from "../api/client";
+  import type { Connection } from "../api/objects";
+  import Card from "../components/Card.svelte";
+  import Facts from "../components/Facts.svelte";
+  import Figures from "../components/Figures.svelte";
+  import Heading from "../components/Heading.svelte";
+  import Loaded from "../components/Loaded.svelte";
+  import Table from "../components/Table.svelte";
+  import { code, flags, link, protocol, type Column } from "../lib/cells";
+  import { bytes, perSecond, plural, time } from "../lib/format";
+  import { Resource } from "../lib/resource.svelte";
+  import { route } from "../lib/route.svelte";
+
+  const { id = "" } = route.params;
+  const resource = new Resource<Connection>(() => api("connection", { id }));
+
+  const columns: Column<Connection["subscription_list"][number]>[] = [
+    { label: "Target", cell: (row) => (row.queue ? link("queue", row.target) : code(row.target)) },
+    { label: "Group", cell: (row) => row.group },
+    { label: "ID", cell: (row) => row.id },
+  ];
+</script>
+
+<Loaded {resource}>
+  {#snippet content(client)}
+    {const name = $derived(client.name || client.address || id)}
+    <Heading
+      title={name}
+      about={[
+        "Connection",
+        protocol(client.protocol),
+        flags({ TLS: client.tls, WebSocket: client.websocket, Embedded: client.embedded }),
+      ]}
+    >
+      <Disconnect {id} {name} list="connections" />
+    </Heading>
+    <Figures
+      figures={{
+        In: perSecond(resource.rate((data) => data.messages_in)),
+        Out: perSecond(resource.rate((data) => data.messages_out)),
+        Subscriptions: client.subscriptions,
+        Unacknowledged: client.unacknowledged,
+        Pending: bytes(client.pending_bytes),
+      }}
+    />
+    <div class="columns">
+      <Card title="Details">
+        <Facts
+          facts={{
+            Address: code(client.address),
+            Client: client.client,
+            User: client.user,
+            Account: client.account,
+            Node: client.node,
+            Connected: time(client.since),
+            "From the client": `${plural(client.messages_in, "message")}, ${bytes(client.bytes_in)}`,
+            "To the client": `${plural(client.messages_out, "message")}, ${bytes(client.bytes_out)}`,
+          }}
+        />
+      </Card>
+      <Card title="Subscriptions"><Table rows={client.subscription_list} {columns} /></Card>
+    </div>
+  {/snippet}
+</Loaded>

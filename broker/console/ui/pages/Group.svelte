@@ -1,0 +1,51 @@
+<script lang="ts">
+  import Delete from "../actions/Delete.svelte";
+  import ResetOffsets from "../actions/ResetOffsets.svelte";
+  import { api } from "../api/client";
+  import type { Group } from "../api/objects";
+  import Card from "../components/Card.svelte";
+  import Figures from "../components/Figures.svelte";
+  import Heading from "../components/Heading.svelte";
+  import Loaded from "../components/Loaded.svelte";
+  import Table from "../components/Table.svelte";
+  import { lag, link, type Column } from "../lib/cells";
+  import { downloadCsv } from "../lib/download";
+  import { perSecond } from "../lib/format";
+  import { Resource } from "../lib/resource.svelte";
+  import { route } from "../lib/route.svelte";
+  import { groupState } from "../lists/states";
+
+  const { name = "" } = route.params;
+  const resource = new Resource<Group>(() => api("group", { name }));
+
+  const columns: Column<Group["partitions"][number]>[] = [
+    { label: "Topic", cell: (row) => link("topic", row.topic) },
+    { label: "Partition", numeric: true, cell: (row) => row.partition },
+    { label: "Committed offset", numeric: true, cell: (row) => row.offset },
+    { label: "End offset", numeric: true, cell: (row) => row.end_offset },
+    { label: "Lag", numeric: true, cell: (row) => lag(row.lag) },
+  ];
+</script>
+
+<Loaded {resource}>
+  {#snippet content(group)}
+    <Heading title={name} about={["Kafka consumer group", groupState(group)]}>
+      <Delete noun="group" {name} list="lag" loses="committed offsets" />
+      <ResetOffsets target={{ group: name }} topics={group.topics} />
+    </Heading>
+    <Figures
+      figures={{
+        Lag: group.lag,
+        Consumed: perSecond(resource.rate((data) => data.consumed)),
+        Members: group.members,
+        Topics: group.topics.length,
+      }}
+    />
+    <Card title="Partitions">
+      {#snippet tools()}<button class="quiet" onclick={() => downloadCsv("lag", columns, group.partitions)}>
+          Export CSV
+        </button>{/snippet}
+      <Table rows={group.partitions} {columns} />
+    </Card>
+  {/snippet}
+</Loaded>

@@ -1,0 +1,81 @@
+<script lang="ts">
+  import Delete from "../actions/Delete.svelte";
+  import Publish from "../actions/Publish.svelte";
+  import Purge from "../actions/Purge.svelte";
+  import { api } from "../api/client";
+  import type { Stream } from "../api/objects";
+  import Card from "../components/Card.svelte";
+  import Facts from "../components/Facts.svelte";
+  import Figures from "../components/Figures.svelte";
+  import Heading from "../components/Heading.svelte";
+  import Loaded from "../components/Loaded.svelte";
+  import Tabs from "../components/Tabs.svelte";
+  import TraceLink from "../flow/TraceLink.svelte";
+  import { badge, code, flags, link, replicas } from "../lib/cells";
+  import { bytes, count, duration, perSecond, time } from "../lib/format";
+  import { exampleSubject } from "../lib/protocols";
+  import { Resource } from "../lib/resource.svelte";
+  import { route } from "../lib/route.svelte";
+  import ConsumerList from "../lists/ConsumerList.svelte";
+  import Browser from "../messages/Browser.svelte";
+
+  const { name = "" } = route.params;
+  const resource = new Resource<Stream>(() => api("stream", { name }));
+</script>
+
+<Loaded {resource}>
+  {#snippet content({ stats, ...stream })}
+    {const subject = $derived(exampleSubject(stream.subjects[0] ?? ""))}
+    <Heading
+      title={name}
+      about={["Stream", badge(stream.storage), flags({ internal: stream.internal }), stream.description]}
+    >
+      {#if !stream.internal}
+        <Purge noun="stream" {name} /><Delete noun="stream" {name} loses="messages and consumers" />
+        {#if subject}<TraceLink kind="subject" name={subject} /><Publish name={subject} />{/if}
+      {/if}
+    </Heading>
+    <Figures
+      figures={{
+        Messages: stats?.messages,
+        Size: bytes(stats?.bytes),
+        In: perSecond(resource.rate((data) => data.stats?.last_sequence)),
+        Subjects: stats?.subjects,
+        Consumers: stats?.consumers,
+      }}
+    />
+    <Tabs tabs={["Messages", "Consumers", "Details"]}>
+      {#snippet panel(tab)}
+        {#if tab === "Messages"}<Browser kind="stream" {name} />
+        {:else if tab === "Consumers"}<ConsumerList stream={name} />
+        {:else}
+          <div class="columns">
+            <Card title="Configuration">
+              <Facts
+                facts={{
+                  Subjects: stream.subjects.map(code),
+                  Sources: stream.sources.map((source) => link("stream", source)),
+                  Retention: stream.retention,
+                  "Max messages": stream.max_messages ? count(stream.max_messages) : "Unlimited",
+                  "Max bytes": stream.max_bytes ? count(stream.max_bytes) : "Unlimited",
+                  "Max age": stream.max_age_seconds ? duration(stream.max_age_seconds) : "Unlimited",
+                }}
+              />
+            </Card>
+            <Card title="State">
+              <Facts
+                facts={{
+                  Replicas: replicas(stats),
+                  "First sequence": stats?.first_sequence,
+                  "Last sequence": stats?.last_sequence,
+                  "Last message": time(stats?.last_time),
+                  Created: time(stream.created),
+                }}
+              />
+            </Card>
+          </div>
+        {/if}
+      {/snippet}
+    </Tabs>
+  {/snippet}
+</Loaded>

@@ -1,0 +1,44 @@
+<script lang="ts">
+  import { api, type ApiError, asError, get } from "../api/client";
+  import type { Session } from "../api/cluster";
+  import Loaded from "../components/Loaded.svelte";
+  import { live, poll } from "../lib/live.svelte";
+  import { preferences } from "../lib/preferences.svelte";
+  import { route } from "../lib/route.svelte";
+  import { session } from "../lib/session.svelte";
+  import { save } from "../lib/storage";
+  import Login from "./Login.svelte";
+  import Shell from "./Shell.svelte";
+
+  let error = $state.raw<ApiError>();
+
+  async function identify(signal: AbortSignal) {
+    try {
+      session.current = await get<Session>(api("session", { account: undefined }), signal);
+      error = undefined;
+    } catch (thrown) {
+      if (signal.aborted) return;
+      error = asError(thrown);
+      if (error.status === 403) session.needsLogin = true;
+    }
+  }
+
+  // The role may have changed since the last look.
+  $effect(() => {
+    void live.changes;
+    return poll(0, identify);
+  });
+
+  $effect(() => {
+    document.documentElement.dataset.theme = preferences.theme;
+    save("localStorage", "preferences", preferences);
+  });
+</script>
+
+{#if session.needsLogin}
+  <Login reason={error?.status === 403 ? error.message : ""} />
+{:else}
+  <Loaded resource={{ data: session.current, error: session.current ? undefined : error }}>
+    {#snippet content(user)}{#key route.params.account}<Shell {user} />{/key}{/snippet}
+  </Loaded>
+{/if}

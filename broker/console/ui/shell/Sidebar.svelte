@@ -1,0 +1,90 @@
+<script lang="ts">
+  import type { Session } from "../api/cluster";
+  import Icon from "../components/Icon.svelte";
+  import { href, route } from "../lib/route.svelte";
+  import { hasRole } from "../lib/session.svelte";
+  import { NAVIGATION, sectionOf } from "./pages";
+  import User from "./User.svelte";
+
+  const { user }: { user: Session } = $props();
+</script>
+
+<aside>
+  <p class="brand row">
+    <img src="icon.svg" alt="" width="26" height="26" />
+    Mainstem
+  </p>
+  <nav aria-label="Main">
+    {#each Object.entries(NAVIGATION) as [group, sections] (group)}
+      <small>{group}</small>
+      {#each sections.filter(({ id }) => id !== "audit" || hasRole("administrator")) as { id, label, icon } (id)}
+        <a href={href(id)} aria-current={sectionOf(route.page)?.id === id && "page"}><Icon name={icon} />{label}</a>
+      {/each}
+    {/each}
+  </nav>
+  <User {user} />
+</aside>
+
+<style>
+  aside {
+    display: flex;
+    flex-direction: column;
+    gap: 8px;
+    padding: 13px 12px;
+    border-right: 1px solid var(--line);
+    background: var(--surface);
+  }
+  .brand {
+    padding: 0 8px;
+    font-size: 1rem;
+    font-weight: 600;
+    letter-spacing: -0.02em;
+  }
+  nav {
+    display: flex;
+    gap: 1px;
+    overflow: auto;
+  }
+  small {
+    display: none;
+    padding: 16px 10px 5px;
+    font-size: 0.68rem;
+    font-weight: 600;
+    letter-spacing: 0.06em;
+    text-transform: uppercase;
+  }
+  a {
+    display: flex;
+    align-items: center;
+    gap: 10px;
+    padding: 6px 10px;
+    border-radius: 7px;
+    color: color-mix(in srgb, var(--text) 40%, var(--muted));
+    font-weight: 500;
+    white-space: nowrap;
+    text-decoration: none;
+    outline-offset: -2px;
+    &:hover {
+      background: var(--subtle);
+    }
+    &[aria-current="page"] {
+      background: var(--accent-soft);
+      color: var(--accent);
+    }
+  }
+  @media (width > 800px) {
+    aside {
+      position: sticky;
+      top: 0;
+      width: 13.5rem;
+      height: 100vh;
+    }
+    nav {
+      flex: 1;
+      flex-direction: column;
+    }
+    small {
+      display: block;
+    }
+  }
+</style>

@@ -1,0 +1,69 @@
+import type { Component } from "svelte";
+import type { IconName } from "../components/icons";
+import Audit from "../pages/Audit.svelte";
+import Bucket from "../pages/Bucket.svelte";
+import Buckets from "../pages/Buckets.svelte";
+import Connection from "../pages/Connection.svelte";
+import Connections from "../pages/Connections.svelte";
+import Consumer from "../pages/Consumer.svelte";
+import Exchange from "../pages/Exchange.svelte";
+import Exchanges from "../pages/Exchanges.svelte";
+import Flow from "../pages/Flow.svelte";
+import Group from "../pages/Group.svelte";
+import Lag from "../pages/Lag.svelte";
+import Messages from "../pages/Messages.svelte";
+import Overview from "../pages/Overview.svelte";
+import Queue from "../pages/Queue.svelte";
+import Queues from "../pages/Queues.svelte";
+import Retained from "../pages/Retained.svelte";
+import Schema from "../pages/Schema.svelte";
+import Schemas from "../pages/Schemas.svelte";
+import Session from "../pages/Session.svelte";
+import Sessions from "../pages/Sessions.svelte";
+import Stream from "../pages/Stream.svelte";
+import Streams from "../pages/Streams.svelte";
+import Topic from "../pages/Topic.svelte";
+import Topics from "../pages/Topics.svelte";
+
+interface Section {
+  id: string;
+  label: string;
+  icon: IconName;
+  page: Component;
+  /** The pages of single items. */
+  details?: Record<string, Component>;
+}
+
+export const NAVIGATION: Record<string, Section[]> = {
+  Observe: [
+    { id: "overview", label: "Overview", icon: "overview", page: Overview },
+    { id: "flow", label: "Flow", icon: "flow", page: Flow },
+    { id: "messages", label: "Messages", icon: "message", page: Messages },
+    { id: "audit", label: "Audit log", icon: "audit", page: Audit },
+  ],
+  Data: [
+    { id: "streams", label: "Streams", icon: "stream", page: Streams, details: { stream: Stream } },
+    { id: "topics", label: "Topics", icon: "topic", page: Topics, details: { topic: Topic } },
+    { id: "queues", label: "Queues", icon: "queue", page: Queues, details: { queue: Queue } },
+    { id: "exchanges", label: "Exchanges", icon: "exchange", page: Exchanges, details: { exchange: Exchange } },
+    { id: "buckets", label: "Buckets", icon: "bucket", page: Buckets, details: { bucket: Bucket } },
+    { id: "retained", label: "Retained", icon: "tree", page: Retained },
+    { id: "schemas", label: "Schemas", icon: "schema", page: Schemas, details: { schema: Schema } },
+  ],
+  Clients: [
+    {
+      id: "connections",
+      label: "Connections",
+      icon: "connection",
+      page: Connections,
+      details: { connection: Connection },
+    },
+    { id: "sessions", label: "MQTT sessions", icon: "session", page: Sessions, details: { session: Session } },
+    { id: "lag", label: "Consumer lag", icon: "consumer", page: Lag, details: { consumer: Consumer, group: Group } },
+  ],
+};
+
+export const SECTIONS = Object.values(NAVIGATION).flat();
+
+export const sectionOf = (page: string) =>
+  SECTIONS.find(({ id, details = {} }) => id === page || Object.hasOwn(details, page));
