@@ -3,10 +3,28 @@
 # Number of nodes: 1, 3 or 5. Read docs/kubernetes.md before scaling down.
 replicas: 3
 
+# Replace the chart's name in labels and object names, or the whole name prefix. Set them only at the first install.
+nameOverride: ""
+fullnameOverride: ""
+
+# Added to every object and pod.
+commonLabels: {}
+commonAnnotations: {}
+
+# Shared with a parent chart.
+global:
+  # Takes precedence over image.registry.
+  imageRegistry: ""
+  imagePullSecrets: []
+
 image:
+  # Replaces the registry in `repository`, if that has one.
+  registry: ""
   repository: mainstem
   # Defaults to the chart's appVersion.
   tag: ""
+  # sha256:...
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of image pull Secrets.
   pullSecrets: []
@@ -17,16 +35,18 @@ config:
     # A user without a password, nkey or certificate gets its password from usersSecret. See docs/authentication.md.
     users:
       - name: app
-      # The system user, for `mainstem cluster` and `nats server`.
+      # The system user, for the console, `mainstem cluster` and `nats server`.
       - name: sys
         account: $SYS
 
 # An existing Secret with one password per user name. If empty, the chart generates passwords and keeps them across upgrades.
+# Set it with Argo CD or `helm template`, which would generate new passwords each time.
 usersSecret: ""
 
 persistence:
   # false uses an emptyDir: a replaced pod loses its data and recovers only what other nodes replicate.
   enabled: true
+  # To change it, see "Grow the volumes" in docs/kubernetes.md.
   size: 10Gi
   # Empty selects the default StorageClass.
   storageClass: ""
@@ -34,22 +54,53 @@ persistence:
 
 # Certificates: an existing Secret with tls.crt, tls.key and ca.crt, or a cert-manager issuer. See docs/tls.md.
 tls:
-  # For all client listeners, and for monitoring with `config.admin.tls: true`.
+  # For all client listeners, and for monitoring with `config.admin.tls: true`. ca.crt is optional unless clients are verified.
   clients:
     secret: ""
     # For example {name: our-ca, kind: ClusterIssuer}
     issuer: {}
-    # Additional DNS names for the certificate, for external clients.
+    # Additional DNS names or IP addresses for an issued certificate.
     hosts: []
+    # If the certificate lacks the Services' names: a name that it has, for Prometheus and for commands in the pods.
+    serverName: ""
   # Mutual TLS between nodes. Use a dedicated CA.
   nodes:
     secret: ""
     issuer: {}
 
-# The client Service. Kafka clients bootstrap through it and then connect to the pods, so they must be in the pod network.
+# The cluster's DNS suffix, for issued certificates.
+clusterDomain: cluster.local
+
+# The client Service. Kafka clients outside the pod network also need externalKafka.
 service:
   type: ClusterIP
   annotations: {}
+  # Fixed node ports by port name, for example {mqtt: 31883}.
+  nodePorts: {}
+  # Names of ports to keep off this Service, for example [console, mqtt-plain] on a public load balancer.
+  excludePorts: []
+
+# A Service for each broker, for Kafka clients outside the pod network. {index} in host and annotations is the pod's ordinal.
+externalKafka:
+  enabled: false
+  # LoadBalancer or NodePort.
+  type: LoadBalancer
+  # The advertised host, for example "kafka-{index}.example.com". If empty: the address of the load balancer or Kubernetes node.
+  host: ""
+  # Broker N gets this node port plus N. If 0, Kubernetes chooses.
+  firstNodePort: 0
+  annotations: {}
+
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  # A host for each listener to expose: console, http, rest, registry, management, websocket, mqtt-websocket or stomp-websocket.
+  hosts: {}
+  # Serve each host with the Secret NAME-LISTENER-ingress-tls, which a cert-manager annotation can create.
+  tls: false
+  # An existing Secret for all hosts instead.
+  tlsSecret: ""
 
 # `config.streams.max_memory` defaults to half of the memory limit.
 resources:
@@ -66,6 +117,34 @@ spread:
   # Topology spread across zones.
   zones: preferred
 
+# Brokers spread replicas across zones, and Kafka clients see the zone as the rack.
+zone:
+  # The label of the Kubernetes node that holds its zone. Reading it takes a ClusterRole. If empty, brokers use the pod's
+  # topology.kubernetes.io/zone label, which Kubernetes 1.35 and newer set.
+  nodeLabel: ""
+
+podDisruptionBudget:
+  enabled: true
+  # Keep this at 1 even with five nodes: most Raft groups have three replicas.
+  maxUnavailable: 1
+  # Replaces maxUnavailable if set.
+  minAvailable: ""
+  # IfHealthyBudget or AlwaysAllow.
+  unhealthyPodEvictionPolicy: ""
+
+# Keeps a rollout from stopping a pod while another one is down.
+upgradeGuard:
+  # A Job that delays `helm upgrade` and `helm rollback`, and fails them after timeoutSeconds.
+  hook: true
+  timeoutSeconds: 240
+  # A ValidatingAdmissionPolicy (cluster-scoped) that also covers `kubectl rollout restart` and failures during a rollout.
+  admissionPolicy: false
+  # Apply changes only to pods that you delete, for example to repair one that is down.
+  paused: false
+
+# Leave user and group ids to OpenShift: true, false, or auto to detect it.
+openshift: auto
+
 # Graceful shutdown: a pod waits preStopSeconds for its removal from the Service, then drains its connections.
 terminationGracePeriodSeconds: 60
 preStopSeconds: 5
@@ -77,27 +156,57 @@ networkPolicy:
   clientsFrom: []
   monitoringFrom:
     - podSelector: {}
+  # Additional ingress rules.
+  extraIngress: []
 
 # For the Prometheus Operator. networkPolicy.monitoringFrom must allow Prometheus. See docs/monitoring.md.
 serviceMonitor:
   enabled: false
   interval: 30s
   labels: {}
+  # With config.admin.tls: verify with the system CAs, because the Secret of tls.clients has no ca.crt.
+  publicCertificate: false
+
+# The alerts of monitoring/alerts.yaml, limited to this release. See docs/monitoring.md.
+prometheusRule:
+  enabled: false
+  # Labels of the object, for the ruleSelector of your Prometheus.
+  labels: {}
+  annotations: {}
+  # Labels added to every alert.
+  alertLabels: {}
+  # Names of alerts to omit.
+  disabled: []
+  # expr, for, labels or annotations by alert name, for example {MainstemDown: {for: 5m}}
+  overrides: {}
+  # Label matchers for this release's targets. Required without serviceMonitor.
+  selector: ""
+
+# A ConfigMap with the label grafana_dashboard: "1", for Grafana's sidecar. Enable it in one release per Grafana.
+dashboards:
+  enabled: false
+  # Defaults to the release's namespace.
+  namespace: ""
+  labels: {}
+  annotations: {}
 
 serviceAccount:
-  # An existing ServiceAccount. If empty, the chart creates one without permissions.
+  # An existing ServiceAccount. If empty, the chart creates one.
   name: ""
   annotations: {}
 
-# Merged into the generated manifests: maps are merged by key, lists are appended.
+# Merged into the generated manifests: maps by key, list items by name. Other items are appended, and null removes a key.
 merge:
   # nodeSelector, tolerations, priorityClassName, volumes, sidecar containers.
   podSpec: {}
   podMetadata: {}
   # env, volumeMounts.
   container: {}
+  # resources and securityContext of the init container, the upgrade guard and the test.
+  helperContainer: {}
   statefulSet: {}
   service: {}
+  externalKafkaService: {}
 
 # Additional manifests, as maps or strings, rendered as templates.
 extraObjects: []

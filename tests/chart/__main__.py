@@ -1,8 +1,8 @@
 """Installs the Helm chart on a Kubernetes of this machine, and runs its pods: see README.md.
 
-    python3 tests/chart MAINSTEM KUBERNETES [CASE...]
+    python3 tests/chart MAINSTEM KUBERNETES [--quick | CASE...]
 
-MAINSTEM is the broker's binary, KUBERNETES the folder with the programs of Kubernetes, etcd and Helm that the Makefile makes.
+MAINSTEM is the broker's binary, KUBERNETES the directory where the Makefile installs Kubernetes, etcd and Helm.
 All of it runs in namespaces of its own, and ends with this process.
 """
 
@@ -17,6 +17,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import clients
+import conventions
+import disks
+import kafka_access
+import quorum
 import scale
 import upgrade
 import values
@@ -29,14 +33,29 @@ from world import World, environment
 INSIDE = "MAINSTEM_CHART_INSIDE"
 HOSTS = 5
 LOG_LINES = 15
+AT_ONCE = 4
 
-CASES: dict[str, Callable[[World], None]] = {
-    "every_node_serves_five_protocols": clients.every_node_serves_five_protocols,
+# What CI runs, the longest first.
+QUICK: dict[str, Callable[[World], None]] = {
     "upgrades_lose_nothing": upgrade.nothing_is_lost,
     "nodes_come_and_go": scale.nodes_come_and_go,
     "every_values_file_works": values.every_file_works,
+    "an_upgrade_waits_for_a_pod": quorum.upgrade_waits,
+    "kafka_works_inside_and_outside": kafka_access.named_load_balancers,
+    "every_node_serves_five_protocols": clients.every_node_serves_five_protocols,
+    "conventions_hold": conventions.conventions_hold,
     "ports_can_be_off": values.ports_can_be_off,
     "wrong_values_are_refused": values.wrong_values_are_refused,
+}
+CASES = QUICK | {
+    "the_old_chart_upgrades": quorum.upgrade_from_old_chart,
+    "helm_test_follows_health": values.helm_test_follows_health,
+    "the_guard_allows_repairs": quorum.guard_allows_repairs,
+    "the_policy_holds_a_restart": quorum.policy_holds_a_restart,
+    "an_unguarded_rollout_stops_two_pods": quorum.unguarded_rollout_stops_two,
+    "volumes_grow": disks.volumes_grow,
+    "kafka_discovers_load_balancers": kafka_access.discovered_load_balancers,
+    "kafka_works_through_node_ports": kafka_access.node_ports,
 }
 
 
@@ -77,12 +96,12 @@ def main(binary: Path, programs: Path, names: list[str]) -> int:
             variables = environment(folder, control_plane.kubeconfig)
 
             def run(name: str) -> bool:
-                return passes(name, World(api, kubelet, programs / "bin/helm", binary, variables), folder)
+                return passes(name, World(api, kubelet, programs / "bin/helm", binary, variables))
 
             kubelet.start()
             try:
                 # They wait more than they work.
-                with ThreadPoolExecutor(len(names)) as pool:
+                with ThreadPoolExecutor(AT_ONCE) as pool:
                     failed = list(pool.map(run, names)).count(False)
             finally:
                 kubelet.stop()
@@ -94,14 +113,14 @@ def main(binary: Path, programs: Path, names: list[str]) -> int:
     return 1 if failed else 0
 
 
-def passes(name: str, world: World, folder: Path) -> bool:
+def passes(name: str, world: World) -> bool:
     begun = time.monotonic()
     try:
         CASES[name](world)
         world.expect_no_problems(world.spaces)
     except Exception:  # the others run all the same
         lines = [traceback.format_exc()]
-        for log in sorted(log for space in world.spaces for log in folder.glob(f"pods/{space}/*/log")):
+        for log in sorted(log for space in world.spaces for log in world.kubelet.logs(space)):
             lines += [f"---- {log.parent.name}", *log.read_text(errors="replace").splitlines()[-LOG_LINES:]]
         print(*lines, f"test {name} ... FAILED", sep="\n", flush=True)
         return False
@@ -110,8 +129,9 @@ def passes(name: str, world: World, folder: Path) -> bool:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) < 3 or not set(sys.argv[3:]) <= set(CASES):
+    selected = list(QUICK) if sys.argv[3:] == ["--quick"] else sys.argv[3:] or list(CASES)
+    if len(sys.argv) < 3 or not set(selected) <= set(CASES):
         sys.exit(f"{__doc__}\nCases: {', '.join(CASES)}")
     if INSIDE not in os.environ:
         sys.exit(enter())
-    sys.exit(main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), sys.argv[3:] or list(CASES)))
+    sys.exit(main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), selected))

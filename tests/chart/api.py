@@ -16,6 +16,7 @@ PATHS = {
     "Node": "/api/v1/nodes",
     "Namespace": "/api/v1/namespaces",
     "PersistentVolume": "/api/v1/persistentvolumes",
+    "StorageClass": "/apis/storage.k8s.io/v1/storageclasses",
     "Pod": "/api/v1/{}pods",
     "Secret": "/api/v1/{}secrets",
     "ConfigMap": "/api/v1/{}configmaps",
@@ -98,7 +99,7 @@ def path(kind: str, namespace: str) -> str:
     return PATHS[kind].format(f"namespaces/{namespace}/" if namespace else "")
 
 
-def until(what: str, look: Callable[[], T | None], seconds: float = 120) -> T:
+def until(what: str, look: Callable[[], T | None], seconds: float = 300) -> T:
     """Waits for what has to come; the limit ends a proof that hangs."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

@@ -1,8 +1,5 @@
 """With default values, clients in the pod network can use every protocol on every pod."""
 
-import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
 from world import RELEASE, World, expect
@@ -17,14 +14,8 @@ def every_node_serves_five_protocols(world: World) -> None:
     world.await_rollout(SPACE)
     ports = {port["name"]: port["port"] for port in world.api.get("Service", SPACE, RELEASE)["spec"]["ports"]}
     native = {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092}
-    expect(ports == native | {"http": 8090, "rest": 8082, "registry": 8081}, f"Service: {ports}")
+    expect(ports == native | {"http": 8090, "rest": 8082, "registry": 8081, "console": 9080}, f"Service: {ports}")
     login = world.login(SPACE, "app")
     pods = [f"{pod}.{RELEASE}-nodes.{SPACE}.svc" for pod in world.pods(SPACE)]
-    # A copy, because the kubelet replaces the file whenever a pod of another case changes.
-    with tempfile.NamedTemporaryFile(buffering=0) as hosts:
-        hosts.write((world.kubelet.network.names / "hosts").read_bytes())
-        with_dns = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', hosts.name]
-        command = [*with_dns, sys.executable, str(PROTOCOLS), login.user, login.password, *pods]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
-    expect(done.returncode == 0, done.stderr)
+    world.kubelet.network.run_inside(PROTOCOLS, login.user, login.password, *pods)
     world.helm("uninstall", RELEASE, "--namespace", SPACE, "--wait")

@@ -1,4 +1,4 @@
-"""etcd, the API server, its controllers and the scheduler, on this machine's loopback."""
+"""etcd, the API server, its controllers and the scheduler, in the tests' own network namespace."""
 
 import secrets
 import subprocess
@@ -8,11 +8,14 @@ from api import Api, Object, Refused, until
 
 ETCD = 2379
 API = 6443
+# The address of the `kubernetes` Service.
+API_HOST = "10.96.0.1"
 
-# Those that a StatefulSet, its Services and its claims need. What looks after nodes is left out: ours are always well.
+# Those that a StatefulSet, its Services, claims and hooks need. Without the node controller, nodes stay ready.
 CONTROLLERS = (
     "statefulset-controller,endpointslice-controller,serviceaccount-controller,persistentvolume-binder-controller,"
-    "disruption-controller,garbage-collector-controller,namespace-controller"
+    "disruption-controller,garbage-collector-controller,namespace-controller,job-controller,"
+    "root-ca-certificate-publisher-controller"
 )
 
 KUBECONFIG = """\
@@ -48,7 +51,7 @@ class ControlPlane:
         self._run(
             "kube-apiserver",
             f"--etcd-servers=http://127.0.0.1:{ETCD}",
-            "--bind-address=127.0.0.1",
+            "--bind-address=0.0.0.0",
             "--advertise-address=127.0.0.1",
             f"--secure-port={API}",
             f"--cert-dir={folder}/certificates",
@@ -59,6 +62,8 @@ class ControlPlane:
             f"--token-auth-file={folder}/tokens.csv",
             "--authorization-mode=RBAC",
             "--endpoint-reconciler-type=none",
+            # On by default since Kubernetes 1.35.
+            "--feature-gates=PodTopologyLabelsAdmission=true",
         )
         authority = folder / "certificates/apiserver.crt"
         until("the API server's certificate", authority.exists)
@@ -72,6 +77,8 @@ class ControlPlane:
             f"--controllers={CONTROLLERS}",
             "--leader-elect=false",
             f"--service-account-private-key-file={key}",
+            f"--root-ca-file={authority}",
+            "--use-service-account-credentials",
             "--kube-api-qps=200",
             "--kube-api-burst=400",
         )
@@ -102,6 +109,7 @@ def add_nodes(api: Api, count: int) -> None:
     for number in range(count):
         name = f"host-{number}"
         labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": f"zone-{number % 3}"}
+        labels["example.com/rack"] = f"rack-{number % 3}"
         resources = {"cpu": "16", "memory": "64Gi", "pods": "50"}
         node: Object = {"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": labels}}
         api.create("Node", "", node)

@@ -1,4 +1,4 @@
-"""Kinds of operators that the chart makes objects of, with the fields that it uses: whatever else is written is refused."""
+"""The CRDs that the chart uses, with only the fields that it sets: any other field is refused."""
 
 from api import Api, Object
 
@@ -18,6 +18,7 @@ CERTIFICATE = _map(
     secretName=TEXT,
     issuerRef=_map("name", name=TEXT, kind=TEXT, group=TEXT),
     dnsNames=_list(TEXT),
+    ipAddresses=_list(TEXT),
     usages=_list({"type": "string", "enum": ["server auth", "client auth"]}),
     privateKey=_map(
         algorithm={"type": "string", "enum": ["RSA", "ECDSA", "Ed25519"]},
@@ -41,10 +42,15 @@ SERVICE_MONITOR = _map(
     ),
 )
 
+TEXTS: Object = {"type": "object", "additionalProperties": TEXT}
+ALERT = _map("alert expr", alert=TEXT, expr=TEXT, labels=TEXTS, annotations=TEXTS, **{"for": TEXT})
+PROMETHEUS_RULE = _map("groups", groups=_list(_map("name rules", name=TEXT, rules=_list(ALERT))))
+
 
 def define(api: Api) -> None:
     _define(api, "cert-manager.io", "Certificate", CERTIFICATE)
     _define(api, "monitoring.coreos.com", "ServiceMonitor", SERVICE_MONITOR)
+    _define(api, "monitoring.coreos.com", "PrometheusRule", PROMETHEUS_RULE)
 
 
 def _define(api: Api, group: str, kind: str, specification: Object) -> None:

@@ -5,6 +5,7 @@ import subprocess
 import tempfile
 import threading
 from pathlib import Path
+from typing import Self
 
 from api import Api, Object
 
@@ -12,8 +13,8 @@ LOOK_S = 0.2
 
 
 class Issuer:
-    def __init__(self, api: Api) -> None:
-        self._api = api
+    def __init__(self, api: Api, namespaces: list[str]) -> None:
+        self._api, self._namespaces = api, namespaces
         self._made = tempfile.TemporaryDirectory()
         self._folder = Path(self._made.name)
         self._is_over = threading.Event()
@@ -23,36 +24,41 @@ class Issuer:
             f"-keyout {self._folder}/ca.key -out {self._folder}/ca.crt"
         )
 
-    def start(self) -> None:
-        self._thread.start()
+    @property
+    def authority(self) -> Path:
+        return self._folder / "ca.crt"
 
-    def stop(self) -> None:
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
         self._is_over.set()
         self._thread.join()
         self._made.cleanup()
 
-    def give(self, namespace: str, secret: str) -> None:
+    def give(self, namespace: str, secret: str, *more: str) -> None:
         """A Secret with a new certificate for all names of a release, of clients and of nodes."""
-        names = [f"mainstem.{namespace}.svc", f"*.mainstem-nodes.{namespace}.svc"]
+        names = [f"mainstem.{namespace}.svc", f"*.mainstem-nodes.{namespace}.svc", *more]
         self._give(namespace, secret, names)
 
     def _follow(self) -> None:
         while not self._is_over.wait(LOOK_S):
             for item in self._api.list("Certificate"):
                 namespace, spec = item["metadata"]["namespace"], item["spec"]
-                if not self._api.find("Secret", namespace, spec["secretName"]):
+                if namespace in self._namespaces and not self._api.find("Secret", namespace, spec["secretName"]):
                     self._give(namespace, spec["secretName"], spec["dnsNames"])
 
     def _give(self, namespace: str, secret: str, names: list[str]) -> None:
         stem = self._folder / f"{namespace}-{secret}"
-        hosts = ",".join(f"DNS:{name}" for name in names)
+        hosts = ",".join(f"IP:{name}" if name[-1].isdigit() else f"DNS:{name}" for name in names)
         _openssl(
             "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mainstem -days 1 "
             f"-CA {self._folder}/ca.crt -CAkey {self._folder}/ca.key -keyout {stem}.key -out {stem}.crt "
             f"-addext subjectAltName={hosts} -addext basicConstraints=critical,CA:FALSE "
             "-addext extendedKeyUsage=serverAuth,clientAuth"
         )
-        files = {"tls.crt": Path(f"{stem}.crt"), "tls.key": Path(f"{stem}.key"), "ca.crt": self._folder / "ca.crt"}
+        files = {"tls.crt": Path(f"{stem}.crt"), "tls.key": Path(f"{stem}.key"), "ca.crt": self.authority}
         data = {name: base64.b64encode(file.read_bytes()).decode() for name, file in files.items()}
         item: Object = {
             "apiVersion": "v1",

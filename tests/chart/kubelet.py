@@ -7,7 +7,7 @@ from pathlib import Path
 from api import Api
 from network import Network
 from pod import Pod
-from volumes import provide_claims
+from volumes import provide_claims, unmount
 
 LOOK = 0.1
 
@@ -28,7 +28,8 @@ class Kubelet:
         self._is_over.set()
         self._thread.join()
         for pod in self._pods.values():
-            pod.kill()
+            pod.cut()
+        unmount(self._folder / "volumes")
 
     def problems_of(self, namespaces: list[str]) -> list[str]:
         return [problem for namespace, problem in self._problems if not namespace or namespace in namespaces]
@@ -36,6 +37,9 @@ class Kubelet:
     def pod(self, namespace: str, name: str) -> Pod:
         """The pod that runs under this name now."""
         return self._pods[self._api.get("Pod", namespace, name)["metadata"]["uid"]]
+
+    def logs(self, namespace: str, prefix: str = "") -> list[Path]:
+        return sorted(self._folder.glob(f"pods/{namespace}/{prefix}*/log"))
 
     def _follow(self) -> None:
         while not self._is_over.is_set():

@@ -1,12 +1,19 @@
-"""The pods' network: a bridge in the proof's own namespace, a namespace for each pod, and the names that DNS would know."""
+"""The pod network: a bridge, a network namespace for each pod, and the DNS records."""
 
 import itertools
 import subprocess
+import sys
+import tempfile
 from pathlib import Path
 
 from api import Api, Object
+from control_plane import API_HOST
 
 NODE = "10.244.0.1"
+# The addresses of Kubernetes nodes and load balancers.
+PUBLIC = "192.0.2"
+# A network namespace that has a route to those addresses, but none to the pods.
+OUTSIDE = "outside"
 
 
 class Network:
@@ -22,6 +29,15 @@ class Network:
         _ip("link add pods type bridge")
         _ip(f"addr add {NODE}/16 dev pods")
         _ip("link set pods up")
+        _ip(f"addr add {API_HOST}/32 dev lo")
+        _ip(f"route add local {PUBLIC}.0/24 dev lo")
+        _ip(f"netns add {OUTSIDE}")
+        _ip(f"link add {OUTSIDE} type veth peer name eth0 netns {OUTSIDE}")
+        _ip(f"addr add 198.51.100.1/24 dev {OUTSIDE}")
+        _ip(f"link set {OUTSIDE} up")
+        _ip(f"-n {OUTSIDE} addr add 198.51.100.2/24 dev eth0")
+        _ip(f"-n {OUTSIDE} link set eth0 up")
+        _ip(f"-n {OUTSIDE} route add {PUBLIC}.0/24 via 198.51.100.1")
         self.publish()
 
     def attach(self) -> tuple[str, str]:
@@ -34,10 +50,22 @@ class Network:
         _ip(f"-n {name} addr add {address}/16 dev eth0")
         _ip(f"-n {name} link set eth0 up")
         _ip(f"-n {name} link set lo up")
+        _ip(f"-n {name} route add {API_HOST} via {NODE}")
         return name, address
 
     def detach(self, name: str) -> None:
         _ip(f"netns delete {name}")
+
+    def resolve(self, name: str) -> list[str]:
+        return [address for address, *names in map(str.split, self._hosts.splitlines()) if name in names]
+
+    def run_inside(self, script: Path, *arguments: str) -> str:
+        """Runs a client in the pod network."""
+        namespace, _ = self.attach()
+        try:
+            return run_client(namespace, self._hosts, script, *arguments)
+        finally:
+            self.detach(namespace)
 
     def publish(self) -> None:
         """Names as the cluster's DNS has them: of Services, and of pods that a headless Service lists."""
@@ -59,6 +87,21 @@ class Network:
             new.write_text(hosts)
             new.rename(self.names / "hosts")
             self._hosts = hosts
+
+
+def node_address(node: str) -> str:
+    return f"{PUBLIC}.{10 + int(node.removeprefix('host-'))}"
+
+
+def run_client(namespace: str, hosts: str, script: Path, *arguments: str) -> str:
+    """Runs a Python script in a network namespace, with its own /etc/hosts."""
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(hosts.encode())
+        with_dns = ["sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', file.name]
+        command = ["ip", "netns", "exec", namespace, *with_dns, sys.executable, str(script), *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 def ready_addresses(api: Api, namespace: str, service: str) -> list[str]:

@@ -1,21 +1,28 @@
 """One pod: its container, its probes and its end, in the order and with the times of its specification."""
 
 import base64
+import os
+import re
 import subprocess
 import threading
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from api import Api, Object, Refused
-from network import Network
+from control_plane import API, API_HOST
+from network import Network, node_address
 from probe import Probe
 from volumes import Missing, mounts, refresh
 
 CONTAINER = Path(__file__).with_name("container")
 LOOK = 0.05
 REFRESH_S = 1
+
+
+def _expand(text: str, variables: dict[str, str]) -> str:
+    """Kubernetes replaces `$(NAME)` if it knows the variable, and `$$` with `$`."""
+    return re.sub(r"\$\$|\$\((\w+)\)", lambda found: variables.get(found[1], found[0]) if found[1] else "$", text)
 
 
 class Pod:
@@ -63,7 +70,8 @@ class Pod:
         namespace = ""
         try:
             namespace, self.address = self._network.attach()
-            while self._grace is None and self._run(namespace):
+            is_initialized = self._initialize(namespace)
+            while is_initialized and self._grace is None and self._run(namespace):
                 self._restarts += 1
                 time.sleep(1)
                 self._has_power.wait()
@@ -76,9 +84,24 @@ class Pod:
             if namespace:
                 self._network.detach(namespace)
 
+    def _initialize(self, namespace: str) -> bool:
+        """Runs the init containers. Whether all of them succeeded."""
+        for container in self._item["spec"].get("initContainers", []):
+            process = self._begin(namespace, container)
+            while process and process.poll() is None and self._grace is None:
+                time.sleep(LOOK)
+            if process is None or self._grace is not None:
+                return False
+            if process.returncode:
+                if self._item["spec"]["restartPolicy"] != "Never":
+                    self._report(f"its init container ended with code {process.returncode}")
+                self._tell("Failed", is_ready=False, code=process.returncode)
+                return False
+        return True
+
     def _run(self, namespace: str) -> bool:
         """Runs the container until it ends. Whether it is to be started again."""
-        process = self._begin(namespace)
+        process = self._begin(namespace, self._container)
         if process is None:
             return False
         probes = {kind: Probe(self._container, kind, self.address) for kind in ("startup", "readiness", "liveness")}
@@ -112,11 +135,11 @@ class Pod:
         self._tell("Running", is_ready=False)
         return True
 
-    def _begin(self, namespace: str) -> subprocess.Popen[bytes] | None:
+    def _begin(self, namespace: str, container: Object) -> subprocess.Popen[bytes] | None:
         while True:
             try:
-                mounted = mounts(self._api, self._item, self._container, self._folder / "volumes")
-                variables = self._variables()
+                mounted = mounts(self._api, self._item, container, self._folder / "volumes")
+                variables = self._variables(container)
                 break
             except Missing:
                 if self._grace is not None:
@@ -126,10 +149,11 @@ class Pod:
         root.mkdir(exist_ok=True)
         security = self._item["spec"]["securityContext"]
         user, group = security["runAsUser"], security.get("runAsGroup", 0)
-        mounted += [f"{self._network.names}:/names:ro", f"{self._binary}:/image/mainstem:ro"]
-        if (libraries := self._binary.with_name("lib")).is_dir():
+        binary = Path(os.environ["OLD_BIN"]) if container["image"].endswith(":previous") else self._binary
+        mounted += [f"{self._network.names}:/names:ro", f"{binary}:/image/mainstem:ro"]
+        if (libraries := binary.with_name("lib")).is_dir():
             mounted.append(f"{libraries}:/image/lib:ro")
-        command = [*self._container["command"], *self._container.get("args", [])]
+        command = [_expand(word, variables) for word in container["command"] + container.get("args", [])]
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [CONTAINER, namespace, root, str(user), str(group), *mounted, "--", *command],
@@ -139,23 +163,27 @@ class Pod:
             )
         return self._process
 
-    def _variables(self) -> dict[str, str]:
-        found: dict[str, str] = {}
-        for variable in self._container.get("env", []):
+    def _field(self, path: str) -> str:
+        if label := re.fullmatch(r"metadata.labels\['(.+)'\]", path):
+            return self._item["metadata"]["labels"].get(label[1], "")
+        if path == "status.hostIP":
+            return node_address(self._item["spec"]["nodeName"])
+        section, key = path.split(".")
+        return self._item[section][key]
+
+    def _variables(self, container: Object) -> dict[str, str]:
+        found = {"KUBERNETES_SERVICE_HOST": API_HOST, "KUBERNETES_SERVICE_PORT": str(API)}
+        for variable in container.get("env", []):
             source = variable.get("valueFrom", {})
             if "fieldRef" in source:
-                value: Any = self._item
-                for part in source["fieldRef"]["fieldPath"].split("."):
-                    value = value[part]
+                value = self._field(source["fieldRef"]["fieldPath"])
             elif key := source.get("secretKeyRef"):
                 secret = self._api.find("Secret", self._item["metadata"]["namespace"], key["name"])
                 if secret is None:
                     raise Missing(key["name"])
                 value = base64.b64decode(secret["data"][key["key"]]).decode()
             else:
-                value = variable.get("value", "")
-                for name, known in found.items():
-                    value = value.replace(f"$({name})", known)
+                value = _expand(variable.get("value", ""), found)
             found[variable["name"]] = value
         return found
 

@@ -4,16 +4,15 @@ import asyncio
 
 from api import until
 from load import connect, stored
-from world import World, expect
+from world import SHORT_DRAIN, World, expect
 
 SPACE = "scale"
-QUICK = ("--set", "terminationGracePeriodSeconds=15,preStopSeconds=1")
 MESSAGES = 500
 
 
 def nodes_come_and_go(world: World) -> None:
     world.namespace(SPACE)
-    world.install(SPACE, *QUICK, "--set", "replicas=1")
+    world.install(SPACE, *SHORT_DRAIN, "--set", "replicas=1")
     world.await_rollout(SPACE)
     first = world.pods(SPACE)["mainstem-0"]["metadata"]["uid"]
     asyncio.run(_store(world, "KEPT"))
@@ -53,7 +52,7 @@ def nodes_come_and_go(world: World) -> None:
 
 
 def _to(world: World, replicas: int) -> None:
-    world.upgrade(SPACE, *QUICK, "--set", f"replicas={replicas}")
+    world.upgrade(SPACE, *SHORT_DRAIN, "--set", f"replicas={replicas}")
     world.await_rollout(SPACE)
 
 

@@ -2,15 +2,17 @@
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import nats.errors
 from api import until
-from load import STREAM, Load, connect, stored
+from load import PUBLISHERS, STREAM, Load, connect, stored
 from world import RELEASE, World, expect
 
 SPACE = "upgrade"
 QUICK = ("--set", "terminationGracePeriodSeconds=15,preStopSeconds=2,config.reload_interval=1s")
+FIRST_MESSAGES = {f"{publisher}-0" for publisher in range(PUBLISHERS)}
 USERS = [{"name": "app"}, {"name": "late"}, {"name": "sys", "account": "$SYS"}]
 WITH_LATE = (*QUICK, "--set-json", f"config.auth.users={json.dumps(USERS)}")
 
@@ -21,48 +23,52 @@ def nothing_is_lost(world: World) -> None:
     world.await_rollout(SPACE)
     hosts = {pod["spec"]["nodeName"] for pod in world.pods(SPACE).values()}
     expect(len(hosts) == 3, f"nodes share machines: {hosts}")
-    world.helm("test", RELEASE, "--namespace", SPACE)
+    world.test(SPACE)
 
-    asyncio.run(_make_stream(world))
-    load = Load(lambda: world.servers(SPACE), world.login(SPACE, "app"))
+    with under_load(world, SPACE):
+        _add_user(world)
+        replace_pods(world, SPACE, lambda: world.upgrade(SPACE, *WITH_LATE, "--set", "config.nats.max_payload=2MiB"))
+        expect(asyncio.run(_max_payload(world)) == 2 << 20, "the new configuration is not in effect")
+        replace_pods(world, SPACE, lambda: world.helm("rollback", RELEASE, "--namespace", SPACE))
+        expect(asyncio.run(_max_payload(world)) == 1 << 20, "the old configuration is not in effect")
+
+
+@contextmanager
+def under_load(world: World, space: str, *, with_outage: bool = False) -> Iterator[Load]:
+    """Every acknowledged message must be stored once. Only an outage may turn clients away."""
+    asyncio.run(_make_stream(world, space))
+    load = Load(lambda: world.servers(space), world.login(space, "app"))
     load.start()
     try:
-        _add_user(world)
-        _replace(world, lambda: world.upgrade(SPACE, *WITH_LATE, "--set", "config.nats.max_payload=2MiB"))
-        expect(asyncio.run(_max_payload(world)) == 2 << 20, "the new configuration is not in effect")
-        _replace(world, lambda: world.helm("rollback", RELEASE, "--namespace", SPACE))
-        expect(asyncio.run(_max_payload(world)) == 1 << 20, "the old configuration is not in effect")
+        until("every publisher has an acknowledgement", lambda: load.acknowledged >= FIRST_MESSAGES)
+        yield load
     finally:
         load.stop()
     away = load.turned_away
-    expect(not away, f"{len(away)} of {load.visits} clients found no server: {away[:3]}")
-    found = asyncio.run(_stored(world))
+    expect(with_outage or not away, f"{len(away)} of {load.visits} clients found no server: {away[:3]}")
+    found = asyncio.run(_stored(world, space))
     lost = load.acknowledged.difference(found)
-    expect(load.acknowledged and not lost, f"{len(lost)} of {len(load.acknowledged)} messages are lost")
+    expect(not lost, f"{len(lost)} of {len(load.acknowledged)} messages are lost")
     expect(len(found) == len(set(found)), "messages are there twice")
-    print(f"{len(load.acknowledged)} messages were acknowledged, {load.visits} clients came", flush=True)
-
-
-def _ids(world: World) -> set[str]:
-    return {pod["metadata"]["uid"] for pod in world.pods(SPACE).values()}
+    print(f"{space}: {len(load.acknowledged)} messages were acknowledged, {load.visits} clients came", flush=True)
 
 
 def _add_user(world: World) -> None:
     """Somebody new can log in soon. No pod is replaced for it, and nobody gets another password."""
-    pods, app = _ids(world), world.login(SPACE, "app")
+    pods, app = world.pod_ids(SPACE), world.login(SPACE, "app")
     world.upgrade(SPACE, *WITH_LATE)
     until("the new user can log in", lambda: asyncio.run(_can_log_in(world, "late")))
-    expect(_ids(world) == pods, "pods were replaced for a new user")
+    expect(world.pod_ids(SPACE) == pods, "pods were replaced for a new user")
     expect(world.login(SPACE, "app") == app, "an upgrade made other passwords")
 
 
-def _replace(world: World, change: Callable[[], object]) -> None:
+def replace_pods(world: World, space: str, change: Callable[[], object]) -> None:
     """All pods are replaced, and at most one is away at any moment."""
-    old = _ids(world)
+    old = world.pod_ids(space)
 
     def is_done() -> bool:
-        expect(len(world.servers(SPACE)) >= 2, "two nodes are away at once")
-        return world.is_rolled_out(SPACE) and not _ids(world) & old
+        expect(len(world.servers(space)) >= 2, "two nodes are away at once")
+        return world.is_rolled_out(space) and not world.pod_ids(space) & old
 
     change()
     until("all pods are replaced", is_done)
@@ -78,8 +84,8 @@ async def _can_log_in(world: World, user: str) -> bool:
         return False
 
 
-async def _make_stream(world: World) -> None:
-    client = await connect(world.servers(SPACE), world.login(SPACE, "app"))
+async def _make_stream(world: World, space: str) -> None:
+    client = await connect(world.servers(space), world.login(space, "app"))
     await client.jetstream(timeout=30).add_stream(name=STREAM, subjects=["load.>"], num_replicas=3)
     await client.close()
 
@@ -91,8 +97,8 @@ async def _max_payload(world: World) -> int:
     return size
 
 
-async def _stored(world: World) -> list[str]:
-    client = await connect(world.servers(SPACE), world.login(SPACE, "app"))
+async def _stored(world: World, space: str) -> list[str]:
+    client = await connect(world.servers(space), world.login(space, "app"))
     found = await stored(client)
     await client.close()
     return found

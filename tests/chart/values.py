@@ -1,14 +1,14 @@
-"""Every file of deploy/chart/ci is installed, gets ready, answers `helm test`, is upgraded and taken back, by Helm 4 or 3."""
+"""Installs, tests, upgrades and rolls back each file of deploy/chart/ci; checks unusual and invalid values."""
 
 import ssl
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 
 from api import until
 from issuer import Issuer
-from world import CHART, RELEASE, Failed, World, expect
+from world import CHART, RELEASE, Failed, World, expect, expect_refusal
 
 FILES = sorted((CHART / "ci").glob("*.yaml"))
 AT_ONCE = 2
@@ -23,21 +23,32 @@ REFUSED = {
     "config.admin.port=off": "monitoring port",
     "config.nats.port=off": "NATS port",
     "config.mqtt.port=0": "mqtt port",
+    "config.mqtt.port=5672": "both use port 5672",
+    "resources.limits.memory=2048": "counts bytes",
+    "service.type=NodePort,service.nodePorts.mqt=31883": "not an open port",
+    "ingress.enabled=true,ingress.hosts.websocket=ws.example.com": "no such port",
+    "externalKafka.enabled=true,externalKafka.host=kafka.example.com": "must contain {index}",
+    "externalKafka.enabled=true,tls.clients.issuer.name=ca": "host is required",
+}
+
+# Healthy releases by namespace. `helm test` cannot log in to most of them.
+UNUSUAL = {
+    "2024": "config.auth.users[0].name=1001",
+    "token": "config.auth.users=null,config.auth.token=tulip,config.admin.base_path=/mq",
+    "restricted": "config.auth.users[0].name=app,config.auth.users[0].permissions.publish.allow[0]=orders",
+    "public-ca": "tls.clients.secret=public,tls.clients.serverName=mq.example.com,config.admin.tls=true",
+    "mutual-tls": "tls.clients.secret=private,config.nats.tls.verify=true,config.auth.users=null",
+    "no-streams": "config.streams.others_enabled=false",
 }
 
 
 def every_file_works(world: World) -> None:
     expect(FILES, "there are no files")
-    issuer = Issuer(world.api)
-    issuer.start()
-    try:
-        with ThreadPoolExecutor(AT_ONCE) as pool:
-            helms = cycle([world, replace(world, helm_binary=world.helm_binary.parents[1] / "helm-3/bin/helm")])
-            outcomes = [pool.submit(_works, by, issuer, file) for by, file in zip(helms, FILES, strict=False)]
-            for outcome in outcomes:
-                outcome.result()
-    finally:
-        issuer.stop()
+    with Issuer(world.api, world.spaces) as issuer, ThreadPoolExecutor(AT_ONCE) as pool:
+        helms = cycle([world, world.with_helm_3()])
+        outcomes = [pool.submit(_works, by, issuer, file) for by, file in zip(helms, FILES, strict=False)]
+        for outcome in outcomes:
+            outcome.result()
 
 
 def _works(world: World, issuer: Issuer, file: Path) -> None:
@@ -48,7 +59,7 @@ def _works(world: World, issuer: Issuer, file: Path) -> None:
         values = ("--values", str(file), "--set", "config.reload_interval=1s")
         world.install(space, *values)
         world.await_rollout(space)
-        world.helm("test", RELEASE, "--namespace", space)
+        world.test(space)
         if "given-tls" in file.read_text():
             _renew(world, issuer, space)
         world.upgrade(space, *values, "--set", "serviceAccount.annotations.changed=yes")
@@ -75,7 +86,7 @@ def ports_can_be_off(world: World) -> None:
     def render(setting: str) -> str:
         return world.helm("template", RELEASE, str(CHART), "--set", f"usersSecret=users,config.{setting}")
 
-    for protocol in ("mqtt", "stomp", "amqp", "kafka", "http", "rest", "registry"):
+    for protocol in ("mqtt", "stomp", "amqp", "kafka", "http", "rest", "registry", "console"):
         expect(render(f"{protocol}.port=off") == render(f"{protocol}.enabled=false"), f"{protocol} is still enabled")
     for protocol in ("nats", "mqtt", "stomp"):
         expect("websocket" not in render(f"{protocol}.websocket.port=off"), f"{protocol} still has a WebSocket port")
@@ -84,9 +95,20 @@ def ports_can_be_off(world: World) -> None:
 
 def wrong_values_are_refused(world: World) -> None:
     for given, named in REFUSED.items():
-        try:
-            world.helm("template", RELEASE, str(CHART), "--set", given)
-        except Failed as refused:
-            expect(named in str(refused), f"{given}: {refused}")
-        else:
-            raise Failed(f"{given} is accepted")
+        expect_refusal(partial(world.helm, "template", RELEASE, str(CHART), "--set", given), named)
+
+
+def helm_test_follows_health(world: World) -> None:
+    with Issuer(world.api, world.spaces) as issuer:
+        for space, given in UNUSUAL.items():
+            world.namespace(space)
+            issuer.give(space, "public")
+            world.api.patch("Secret", space, "public", {"data": {"ca.crt": None}})
+            issuer.give(space, "private")
+            world.install(space, "--set", f"replicas=1,{given}")
+            world.await_rollout(space)
+            world.test(space)
+            if space == "no-streams":
+                world.kubelet.pod(space, "mainstem-0").cut()
+                expect_refusal(partial(world.test, space), "mainstem-test")
+            world.uninstall(space)

@@ -2,10 +2,14 @@
 
 import base64
 import os
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 from api import Api, Object
+
+# A storage class whose volumes have their claimed size, and follow it when it grows.
+EXPANDABLE = "expandable"
 
 
 class Missing(Exception):
@@ -17,10 +21,16 @@ def provide_claims(api: Api, folder: Path) -> None:
     for claim in api.list("PersistentVolumeClaim"):
         name, namespace = claim["metadata"]["name"], claim["metadata"]["namespace"]
         volume = f"{namespace}-{name}"
+        storage_class, wanted = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]
+        if storage_class == EXPANDABLE and claim["status"].get("capacity") != wanted:
+            _resize(folder / volume, wanted["storage"])
+            if claim["status"]["phase"] == "Bound":
+                api.patch("PersistentVolumeClaim", namespace, name, {"status": {"capacity": wanted}}, "/status")
         if claim["status"].get("phase") != "Pending" or api.find("PersistentVolume", "", volume):
             continue
         spec: Object = {
-            "capacity": claim["spec"]["resources"]["requests"],
+            "capacity": wanted,
+            "storageClassName": storage_class,
             "accessModes": claim["spec"]["accessModes"],
             "claimRef": {"namespace": namespace, "name": name},
             "hostPath": {"path": str(folder / volume)},
@@ -28,6 +38,17 @@ def provide_claims(api: Api, folder: Path) -> None:
         }
         item = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": volume}, "spec": spec}
         api.create("PersistentVolume", "", item)
+
+
+def _resize(folder: Path, size: str) -> None:
+    options = ("remount," if folder.exists() else "") + f"size={size.removesuffix('i')}"
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "volume", folder], check=True)
+
+
+def unmount(folder: Path) -> None:
+    for volume in filter(Path.is_mount, folder.glob("*")):
+        subprocess.run(["umount", "--lazy", volume], check=True)
 
 
 def mounts(api: Api, pod: Object, container: Object, folder: Path) -> list[str]:
@@ -55,9 +76,24 @@ def _source(api: Api, pod: Object, volume: Object, folder: Path) -> Path:
         _make(source, security)
     elif secret := volume.get("secret"):
         _fill(api, namespace, secret["secretName"], source)
+    elif projected := volume.get("projected"):
+        source.mkdir(parents=True, exist_ok=True)
+        for part in projected["sources"]:
+            for name, text in _projected(api, pod, part).items():
+                (source / name).write_text(text)
     else:
         raise NotImplementedError(f"volumes such as {volume}")
     return source
+
+
+def _projected(api: Api, pod: Object, source: Object) -> dict[str, str]:
+    namespace = pod["metadata"]["namespace"]
+    if token := source.get("serviceAccountToken"):
+        account = f"/api/v1/namespaces/{namespace}/serviceaccounts/{pod['spec']['serviceAccountName']}"
+        return {token["path"]: api.call("POST", f"{account}/token", {"spec": {}})["status"]["token"]}
+    if item := api.find("ConfigMap", namespace, source["configMap"]["name"]):
+        return item["data"]
+    raise Missing(source["configMap"]["name"])
 
 
 def refresh(api: Api, pod: Object, folder: Path) -> None:

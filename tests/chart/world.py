@@ -3,7 +3,8 @@
 import base64
 import os
 import subprocess
-from dataclasses import dataclass, field
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from api import Api, Object, until
@@ -13,6 +14,7 @@ from network import ready_addresses
 
 CHART = Path(__file__).parents[2] / "deploy/chart"
 RELEASE = "mainstem"
+SHORT_DRAIN = ("--set", "terminationGracePeriodSeconds=15,preStopSeconds=1")
 
 
 class Failed(Exception):
@@ -22,6 +24,15 @@ class Failed(Exception):
 def expect(is_so: object, what: str) -> None:
     if not is_so:
         raise Failed(what)
+
+
+def expect_refusal(action: Callable[[], object], words: str) -> None:
+    try:
+        action()
+    except Failed as refused:
+        expect(words in str(refused), f"{words!r} is not in: {refused}")
+    else:
+        raise Failed(f"no refusal with {words!r}")
 
 
 @dataclass
@@ -37,6 +48,9 @@ class World:
 
     def helm(self, *arguments: str) -> str:
         return self._run(self.helm_binary, *arguments)
+
+    def with_helm_3(self) -> "World":
+        return replace(self, helm_binary=self.helm_binary.parents[1] / "helm-3/bin/helm")
 
     def mainstem(self, namespace: str, *arguments: str) -> str:
         """The command line, as the operator."""
@@ -68,6 +82,12 @@ class World:
     def upgrade(self, namespace: str, *arguments: str) -> None:
         self.helm("upgrade", RELEASE, str(CHART), "--namespace", namespace, *arguments)
 
+    def test(self, namespace: str) -> None:
+        self.helm("test", RELEASE, "--namespace", namespace)
+
+    def uninstall(self, namespace: str) -> None:
+        self.helm("uninstall", RELEASE, "--namespace", namespace)
+
     def expect_no_problems(self, namespaces: list[str]) -> None:
         """No container ended by itself, and each that was told to ended in time."""
         found = self.kubelet.problems_of(namespaces)
@@ -85,11 +105,18 @@ class World:
 
     def await_rollout(self, namespace: str) -> None:
         until(f"all pods of {namespace} are ready", lambda: self.is_rolled_out(namespace))
+        service, count = f"{RELEASE}.{namespace}.svc", len(self.pods(namespace))
+        until(f"{service} resolves to all pods", lambda: len(self.kubelet.network.resolve(service)) == count)
 
     def pods(self, namespace: str) -> dict[str, Object]:
         """The nodes, by their names."""
         items = self.api.list("Pod", namespace)
-        return {item["metadata"]["name"]: item for item in items if item["metadata"].get("labels")}
+        return {item["metadata"]["name"]: item for item in items if item["spec"].get("subdomain")}
+
+    def pod_ids(self, namespace: str) -> set[str]:
+        """Those of the nodes that are not being deleted."""
+        pods = [pod["metadata"] for pod in self.pods(namespace).values()]
+        return {pod["uid"] for pod in pods if "deletionTimestamp" not in pod}
 
     def servers(self, namespace: str) -> list[str]:
         return ready_addresses(self.api, namespace, RELEASE)

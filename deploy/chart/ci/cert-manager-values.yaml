@@ -17,6 +17,12 @@ serviceMonitor:
   enabled: true
   labels:
     release: prometheus
+prometheusRule:
+  enabled: true
+  labels:
+    release: prometheus
+dashboards:
+  enabled: true
 networkPolicy:
   monitoringFrom:
     - namespaceSelector:

@@ -1,5 +1,11 @@
 # A large installation: custom users and accounts, strict placement, a load balancer and higher limits.
 replicas: 1
+commonLabels:
+  cost-center: 4711
+commonAnnotations:
+  example.com/team: messaging
+global:
+  imageRegistry: registry.example.com
 image:
   pullSecrets: [registry]
 usersSecret: given-users
@@ -17,11 +23,15 @@ config:
         account: $SYS
       - name: old
         password: $2a$04$abcdefghijklmnopqrstuuLRw3uD/Sse6gDDJrla7qCI.S4l9rPAO
+  management:
+    enabled: true
   nats:
+    websocket:
+      port: 8080
     max_connections: 1000000
     max_payload: 8MiB
   streams:
-    max_ack_pending: "off"
+    max_ack_pending: off
     max_store: 5GiB
 persistence:
   size: 20Gi
@@ -40,6 +50,19 @@ service:
   type: LoadBalancer
   annotations:
     example.com/internal: "true"
+  nodePorts:
+    mqtt: 30001
+  excludePorts: [management]
+ingress:
+  enabled: true
+  className: public
+  tls: true
+  hosts:
+    console: mq.example.com
+    http: api.mq.example.com
+    websocket: ws.mq.example.com
+podDisruptionBudget:
+  unhealthyPodEvictionPolicy: AlwaysAllow
 serviceAccount:
   annotations:
     example.com/role: mainstem

@@ -1,4 +1,4 @@
-# TLS on all ports, with certificates from existing Secrets.
+# TLS on all ports, with certificates from existing Secrets. MQTT also accepts plaintext.
 tls:
   clients:
     secret: given-tls
@@ -12,3 +12,5 @@ config:
       port: 8080
   mqtt:
     port: 8883
+    tls:
+      plaintext_port: 1883

@@ -1,135 +1,165 @@
-{{- /* The broker's file: what the chart sets, under what `config` says. Ports are read from here alone. */}}
+{{- /* The client listeners that are top-level configuration sections, with their default ports. */}}
+{{- define "mainstem.fronts" -}}
+nats: {port: 4222}
+mqtt: {port: 1883}
+stomp: {port: 61613}
+amqp: {port: 5672}
+kafka: {port: 9092}
+http: {port: 8090, http: true}
+rest: {port: 8082, http: true}
+registry: {port: 8081, http: true}
+console: {port: 9080, http: true}
+management: {port: 15672, http: true, optional: true}
+{{- end }}
+
+{{- /* The broker's configuration file: `config`, completed with the chart's defaults. */}}
 {{- define "mainstem.config" -}}
+{{- $config := deepCopy .Values.config -}}
+{{- include "mainstem.config.listeners" (list . $config) -}}
+{{- include "mainstem.config.clientTls" (list . $config) -}}
+{{- range $user := ($config.auth).users -}}
+  {{- if include "mainstem.needsPassword" $user -}}
+    {{- $_ := set $user "password_file" (print "/etc/mainstem/users/" (include "mainstem.text" $user.name)) -}}
+  {{- end -}}
+{{- end -}}
 {{- $name := include "mainstem.name" . -}}
-{{- $folder := "/etc/mainstem" -}}
-{{- $given := deepCopy .Values.config -}}
-{{- $nats := $given.nats | default dict -}}
-{{- $mqtt := $given.mqtt | default dict -}}
-{{- $stomp := $given.stomp | default dict -}}
-{{- $amqp := $given.amqp | default dict -}}
-{{- $kafka := $given.kafka | default dict -}}
-{{- $http := $given.http | default dict -}}
-{{- $rest := $given.rest | default dict -}}
-{{- $registry := $given.registry | default dict -}}
-{{- if eq "off" (toString $nats.port) -}}
-{{- fail "config.nats.port cannot be off: `mainstem cluster` and `helm test` need the NATS port" -}}
-{{- end -}}
-{{- if eq "off" (toString ($given.admin | default dict).port) -}}
-{{- fail "config.admin.port cannot be off: probes need the monitoring port" -}}
-{{- end -}}
-{{- /* Beside the chart's `enabled: true`, the broker would read `port: off` as the default port. */ -}}
-{{- range $front := list $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
-{{- if eq "off" (toString $front.port) -}}
-{{- $_ := set (unset $front "port") "enabled" false -}}
-{{- end -}}
-{{- if eq "off" (toString ($front.websocket | default dict).port) -}}
-{{- $_ := unset $front "websocket" -}}
-{{- end -}}
-{{- end -}}
 {{- $peers := list -}}
-{{- range $node := until (int .Values.replicas) -}}
-{{- $peers = append $peers (printf "%s-%d.%s-nodes.%s.svc:6222" $name $node $name $.Release.Namespace) -}}
+{{- range until (int .Values.replicas) -}}
+  {{- $peers = append $peers (printf "%s-%d.%s:6222" $name . (include "mainstem.domain" $)) -}}
 {{- end -}}
-{{- $drain := sub (int .Values.terminationGracePeriodSeconds) (add (int .Values.preStopSeconds) 10) -}}
-{{- if lt (int $drain) 2 -}}
-{{- fail "terminationGracePeriodSeconds must exceed preStopSeconds by at least 12: a node needs 2 seconds to drain and 10 to close its store" -}}
-{{- end -}}
-{{- $config := dict
+{{- $defaults := dict
   "data_dir" "/data"
-  "drain_timeout" (printf "%ds" $drain)
+  "drain_timeout" (printf "%ds" (sub .Values.terminationGracePeriodSeconds (add .Values.preStopSeconds 10)))
   "reload_interval" "30s"
-  "nats" (dict "port" 4222)
-  "mqtt" (dict "enabled" true "host" "0.0.0.0" "port" 1883)
-  "stomp" (dict "enabled" true "host" "0.0.0.0" "port" 61613)
-  "amqp" (dict "enabled" true "host" "0.0.0.0" "port" 5672)
-  "kafka" (dict "enabled" true "host" "0.0.0.0" "port" 9092)
   "admin" (dict "host" "0.0.0.0" "port" 8222)
   "cluster" (dict "name" $name "listen" "0.0.0.0:6222" "peers" $peers "founder" (first $peers))
 -}}
-{{- /* An HTTP API stays off if the values give its default port to another listener. */ -}}
-{{- $admin := $given.admin | default dict -}}
-{{- $taken := list (toString $admin.metrics_port) -}}
-{{- range $front := list $admin $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
-{{- $taken = concat $taken (list (toString $front.port) (toString ($front.websocket | default dict).port)) -}}
-{{- end -}}
-{{- range $api, $port := dict "http" 8090 "rest" 8082 "registry" 8081 -}}
-{{- $enabled := or (hasKey (get $given $api | default dict) "port") (not (has (toString $port) $taken)) -}}
-{{- $hosts := list (printf "%s.%s" $name $.Release.Namespace) -}}
-{{- $_ := set $config $api (dict "enabled" $enabled "host" "0.0.0.0" "port" $port "allowed_hosts" $hosts) -}}
-{{- end -}}
-{{- with (.Values.resources.limits | default dict).memory -}}
-{{- $_ := set $config "streams" (dict "max_memory" (printf "%dMiB" (div (include "mainstem.mebibytes" . | int64) 2))) -}}
-{{- end -}}
-{{- if include "mainstem.tlsSecret" (list . "clients") -}}
-{{- $files := dict "cert_file" (print $folder "/clients-tls/tls.crt") "key_file" (print $folder "/clients-tls/tls.key") -}}
-{{- range $front := list $nats $mqtt $stomp $amqp $kafka $http $rest $registry -}}
-{{- $checks := $front.tls | default dict -}}
-{{- $tls := deepCopy $files -}}
-{{- if or $checks.verify $checks.verify_and_map -}}
-{{- $_ := set $tls "ca_file" (print $folder "/clients-tls/ca.crt") -}}
-{{- end -}}
-{{- $_ := set $front "tls" (merge $checks $tls) -}}
-{{- with $front.websocket -}}
-{{- $_ := set . "tls" (merge (.tls | default dict) $files) -}}
-{{- end -}}
-{{- end -}}
-{{- $_ := set $given "nats" $nats -}}
-{{- $_ := set $given "mqtt" $mqtt -}}
-{{- $_ := set $given "stomp" $stomp -}}
-{{- $_ := set $given "amqp" $amqp -}}
-{{- $_ := set $given "kafka" $kafka -}}
-{{- $_ := set $given "http" $http -}}
-{{- $_ := set $given "rest" $rest -}}
-{{- $_ := set $given "registry" $registry -}}
+{{- with ((.Values.resources).limits).memory -}}
+  {{- $_ := set $defaults "streams" (dict "max_memory" (printf "%dMiB" (div (include "mainstem.mebibytes" .) 2))) -}}
 {{- end -}}
 {{- if include "mainstem.tlsSecret" (list . "nodes") -}}
-{{- $_ := set $config.cluster "tls" (dict "cert_file" (print $folder "/nodes-tls/tls.crt") "key_file" (print $folder "/nodes-tls/tls.key") "ca_file" (print $folder "/nodes-tls/ca.crt")) -}}
+  {{- $directory := "/etc/mainstem/nodes-tls/" -}}
+  {{- $_ := set $defaults.cluster "tls" (dict
+    "cert_file" (print $directory "tls.crt") "key_file" (print $directory "tls.key") "ca_file" (print $directory "ca.crt")
+  ) -}}
 {{- end -}}
-{{- range $user := ($given.auth | default dict).users -}}
-{{- if eq "true" (include "mainstem.needsPassword" $user) -}}
-{{- $_ := set $user "password_file" (print $folder "/users/" $user.name) -}}
-{{- end -}}
-{{- end -}}
-{{- toYaml (mergeOverwrite $config $given) -}}
+{{- toYaml (mergeOverwrite $defaults $config) -}}
 {{- end }}
 
+{{- /* (list ROOT CONFIG): gives every listener in CONFIG its host and port. */}}
+{{- define "mainstem.config.listeners" -}}
+{{- $root := index . 0 -}}
+{{- $config := index . 1 -}}
+{{- $taken := regexFindAll "port\":[0-9]+" (toJson $config) -1 -}}
+{{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}
+  {{- $front := get $config $name | default dict -}}
+  {{- if or $front (not $default.optional) -}}
+    {{- /* Beside the chart's `enabled: true`, the broker would read `port: off` as the default port. */ -}}
+    {{- if include "mainstem.isOff" $front.port -}}
+      {{- $_ := set (unset $front "port") "enabled" false -}}
+    {{- end -}}
+    {{- range $nested := list "websocket" "external" -}}
+      {{- if include "mainstem.isOff" (get $front $nested | default dict).port }}{{ $_ := unset $front $nested }}{{ end -}}
+    {{- end -}}
+    {{- $own := dict "port" $default.port -}}
+    {{- if ne $name "nats" }}{{ $_ := merge $own (dict "enabled" true "host" "0.0.0.0") }}{{ end -}}
+    {{- if $default.http -}}
+      {{- /* An HTTP API stays off if the values give its default port to another listener. */ -}}
+      {{- $isFree := not (has (printf "port\":%v" $default.port) $taken) -}}
+      {{- $_ := set $own "enabled" (or (hasKey $front "port") (and $isFree (not $default.optional))) -}}
+      {{- $hosts := $front.allowed_hosts | default (list (printf "%s.%s" (include "mainstem.name" $root) $root.Release.Namespace)) -}}
+      {{- with and ($root.Values.ingress).enabled (get ($root.Values.ingress.hosts | default dict) $name) -}}
+        {{- $hosts = append $hosts . -}}
+      {{- end -}}
+      {{- $_ := set $front "allowed_hosts" $hosts -}}
+    {{- end -}}
+    {{- $_ := set $config $name (mergeOverwrite $own $front) -}}
+  {{- end -}}
+{{- end -}}
+{{- if or ($root.Values.externalKafka).enabled $config.kafka.external -}}
+  {{- $own := dict "host" $config.kafka.host "port" 9094 -}}
+  {{- /* The external listener is no less strict than the internal one, unless the values say so. */ -}}
+  {{- with $config.kafka.tls }}{{ $_ := set $own "tls" (omit . "plaintext_port") }}{{ end -}}
+  {{- $_ := set $config.kafka "external" (mergeOverwrite $own ($config.kafka.external | default dict)) -}}
+{{- end -}}
+{{- end }}
+
+{{- /* (list ROOT CONFIG): gives every listener in CONFIG the certificate of tls.clients. */}}
+{{- define "mainstem.config.clientTls" -}}
+{{- $root := index . 0 -}}
+{{- $config := index . 1 -}}
+{{- $auth := $config.auth | default dict -}}
+{{- $isAnonymous := or $auth.no_auth_user (not (or $auth.users $auth.users_file $auth.token)) -}}
+{{- $directory := "/etc/mainstem/clients-tls/" -}}
+{{- if include "mainstem.tlsSecret" (list $root "clients") -}}
+  {{- range $name, $default := include "mainstem.fronts" $root | fromYaml -}}
+    {{- $front := get $config $name | default dict -}}
+    {{- range $listener := compact (list $front $front.websocket $front.external) -}}
+      {{- $tls := dict "cert_file" (print $directory "tls.crt") "key_file" (print $directory "tls.key") -}}
+      {{- /* If client certificates are the only authentication, the HTTP APIs that the chart enables require them too. */ -}}
+      {{- if and $default.http $isAnonymous -}}
+        {{- $_ := merge $tls (pick ($config.nats.tls | default dict) "verify" "verify_and_map" "ca_file" "pinned_certs") -}}
+      {{- end -}}
+      {{- $_ := mergeOverwrite $tls ($listener.tls | default dict) -}}
+      {{- if or $tls.verify $tls.verify_and_map }}{{ $_ := merge $tls (dict "ca_file" (print $directory "ca.crt")) }}{{ end -}}
+      {{- $_ := set $listener "tls" $tls -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{- /* Non-empty if a user's password comes from the users Secret. */}}
 {{- define "mainstem.needsPassword" -}}
 {{- if not (or .password .password_file .nkey .certificate) -}}
-{{- if not (regexMatch "^[-._a-zA-Z0-9]+$" (.name | default "")) -}}
-{{- fail (printf "config.auth.users: %q is not a valid Secret key: give the user a password, password_file, nkey or certificate" (.name | default "")) -}}
+{{- $name := include "mainstem.text" .name -}}
+{{- if not (regexMatch "^[-._a-zA-Z0-9]+$" $name) -}}
+{{- fail (printf "config.auth.users: %q is not a valid Secret key: give the user a password, password_file, nkey or certificate" $name) -}}
 {{- end -}}
 true
 {{- end -}}
 {{- end }}
 
-{{- /* Its ports for clients, by name. */}}
+{{- /*
+The open client ports by name, each with `port`, `appProtocol`, `tls`, and the name of its `plaintext` counterpart if it has one.
+A service mesh must not try to detect protocols: in NATS the server speaks first.
+*/}}
 {{- define "mainstem.clientPorts" -}}
 {{- $config := include "mainstem.config" . | fromYaml -}}
-nats: {{ $config.nats.port }}
-{{- with $config.nats.websocket }}
-websocket: {{ .port | default 8080 }}
+{{- $ports := dict -}}
+{{- range $section, $default := include "mainstem.fronts" . | fromYaml -}}
+  {{- $front := get $config $section | default dict -}}
+  {{- $websocket := print $section "-websocket" | trimPrefix "nats-" -}}
+  {{- range $name, $listener := dict $section $front $websocket $front.websocket "kafka-external" $front.external -}}
+    {{- if and $listener (or $front.enabled (eq $section "nats")) -}}
+      {{- $protocol := ternary "http" "tcp" (or $default.http (eq $name $websocket)) -}}
+      {{- $port := dict "port" (dig "port" 8080 $listener) "appProtocol" $protocol -}}
+      {{- with $listener.tls -}}
+        {{- $_ := mergeOverwrite $port (dict "tls" true "appProtocol" (replace "http" "https" $protocol)) -}}
+        {{- if regexMatch "^[0-9]" (toString .plaintext_port) -}}
+          {{- /* A port name has at most 15 characters. */ -}}
+          {{- $plain := print ($name | replace "-websocket" "-ws" | replace "external" "ext" | replace "management" "mgmt") "-plain" -}}
+          {{- $_ := set $ports $plain (dict "port" .plaintext_port "appProtocol" $protocol) -}}
+          {{- $_ := set $port "plaintext" $plain -}}
+        {{- end -}}
+      {{- end -}}
+      {{- $_ := set $ports $name $port -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{ toYaml $ports }}
 {{- end }}
-{{- if $config.mqtt.enabled }}
-mqtt: {{ $config.mqtt.port }}
-{{- with $config.mqtt.websocket }}
-mqtt-websocket: {{ .port | default 8080 }}
+
+{{- /* The client ports that the client Service has. */}}
+{{- define "mainstem.servicePorts" -}}
+{{- $ports := include "mainstem.clientPorts" . | fromYaml -}}
+{{- range .Values.service.excludePorts }}{{ $_ := unset $ports . }}{{ end -}}
+{{ toYaml $ports }}
 {{- end }}
-{{- end }}
-{{- if $config.stomp.enabled }}
-stomp: {{ $config.stomp.port }}
-{{- with $config.stomp.websocket }}
-stomp-websocket: {{ .port | default 8080 }}
-{{- end }}
-{{- end }}
-{{- if $config.amqp.enabled }}
-amqp: {{ $config.amqp.port }}
-{{- end }}
-{{- if $config.kafka.enabled }}
-kafka: {{ $config.kafka.port }}
-{{- end }}
-{{- range $api, $front := pick $config "http" "rest" "registry" }}
-{{- if $front.enabled }}
-{{ $api }}: {{ $front.port }}
-{{- end }}
-{{- end }}
+
+{{- /* All ports of a broker pod. */}}
+{{- define "mainstem.podPorts" -}}
+{{- $admin := (include "mainstem.config" . | fromYaml).admin -}}
+{{ include "mainstem.clientPorts" . }}
+nodes: {port: 6222, appProtocol: tcp}
+monitoring: {port: {{ toJson $admin.port }}, appProtocol: http{{ if $admin.tls }}s{{ end }}}
 {{- end }}

@@ -1,10 +1,15 @@
 {{- $name := include "mainstem.name" . }}
-{{- $nodes := printf "*.%s-nodes.%s.svc" $name .Release.Namespace }}
+{{- $nodes := print "*." (include "mainstem.domain" .) }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $hosts := dict
-  "clients" (concat (list $name $service (print $service ".svc") (print $service ".svc.cluster.local") $nodes) .Values.tls.clients.hosts)
-  "nodes" (list $nodes)
-}}
+{{- $domain := .Values.clusterDomain | default "cluster.local" }}
+{{- $clients := list $name $service (print $service ".svc") (print $service ".svc." $domain) $nodes (print $nodes "." $domain) }}
+{{- $clients = concat $clients (.Values.tls.clients.hosts | default list) (list .Values.tls.clients.serverName) }}
+{{- with and (.Values.externalKafka).enabled .Values.externalKafka.host }}
+{{- range $index := until (int $.Values.replicas) }}
+{{- $clients = append $clients (replace "{index}" (toString $index) $.Values.externalKafka.host) }}
+{{- end }}
+{{- end }}
+{{- $hosts := dict "clients" ($clients | compact | uniq) "nodes" (list $nodes) }}
 {{- range $side, $names := $hosts }}
 {{- $tls := index $.Values.tls $side }}
 {{- if and $tls.issuer (not $tls.secret) }}
@@ -17,8 +22,18 @@ spec:
   secretName: {{ include "mainstem.tlsSecret" (list $ $side) }}
   issuerRef:
     {{- toYaml $tls.issuer | nindent 4 }}
+  {{- $addresses := list }}
   dnsNames:
-    {{- toYaml $names | nindent 4 }}
+    {{- range $names }}
+    {{- if regexMatch "^[0-9.]+$|:" . }}
+    {{- $addresses = append $addresses . }}
+    {{- else }}
+    - {{ quote . }}
+    {{- end }}
+    {{- end }}
+  {{- with $addresses }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
   # Nodes prove themselves to each other.
   usages: [server auth, client auth]
   privateKey:

@@ -14,9 +14,16 @@ spec:
       from:
         - podSelector:
             matchLabels: {{ toJson $selector }}
+    # For `helm test`.
     - ports:
-        {{- range $port, $number := include "mainstem.clientPorts" . | fromYaml }}
-        - port: {{ $port }}
+        - port: nats
+        - port: monitoring
+      from:
+        - podSelector:
+            matchLabels: {{ include "mainstem.hookSelector" (list . "test") | fromYaml | toJson }}
+    - ports:
+        {{- range include "mainstem.clientPorts" . | fromYaml | keys | sortAlpha }}
+        - port: {{ . }}
         {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}
       from:
@@ -27,5 +34,8 @@ spec:
         - port: monitoring
       from:
         {{- toYaml . | nindent 8 }}
+    {{- end }}
+    {{- with .Values.networkPolicy.extraIngress }}
+    {{- toYaml . | nindent 4 }}
     {{- end }}
 {{- end }}

@@ -2,10 +2,6 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  {{- include "mainstem.metadata" (list . (include "mainstem.name" .)) | nindent 2 }}
-  {{- with .Values.serviceAccount.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "mainstem.metadata" (list . (include "mainstem.name" .) .Values.serviceAccount) | nindent 2 }}
 automountServiceAccountToken: false
 {{- end }}

@@ -7,11 +7,10 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- $metadata := include "mainstem.metadata" (list . $name) | fromYaml }}
-  {{- include "mainstem.merge" (list $metadata (dict "labels" .Values.serviceMonitor.labels)) | nindent 2 }}
+  {{- include "mainstem.metadata" (list . $name .Values.serviceMonitor) | nindent 2 }}
 spec:
   # The alerts ask for job="mainstem".
-  jobLabel: app.kubernetes.io/name
+  jobLabel: prometheus-job
   selector:
     matchLabels:
       {{- include "mainstem.selector" . | nindent 6 }}
@@ -22,10 +21,12 @@ spec:
       {{- if $admin.tls }}
       scheme: https
       tlsConfig:
-        serverName: {{ $name }}.{{ .Release.Namespace }}.svc
+        serverName: {{ .Values.tls.clients.serverName | default (printf "%s.%s.svc" $name .Release.Namespace) | quote }}
+        {{- if not .Values.serviceMonitor.publicCertificate }}
         ca:
           secret:
-            name: {{ include "mainstem.tlsSecret" (list . "clients") }}
+            name: {{ include "mainstem.tlsSecret" (list . "clients") | quote }}
             key: ca.crt
+        {{- end }}
       {{- end }}
 {{- end }}

@@ -1,38 +1,42 @@
-{{- $name := include "mainstem.name" . }}
-{{- $service := dict
-  "type" .Values.service.type
-  "selector" (include "mainstem.selector" . | fromYaml)
-  "ports" list
--}}
-{{- range $port, $number := include "mainstem.clientPorts" . | fromYaml }}
-{{- $_ := set $service "ports" (append $service.ports (dict "name" $port "port" $number "targetPort" $port)) }}
-{{- end }}
-# For clients: nodes that are ready.
-apiVersion: v1
-kind: Service
-metadata:
-  {{- include "mainstem.metadata" (list . $name) | nindent 2 }}
-  {{- with .Values.service.annotations }}
-  annotations:
-    {{- toYaml . | nindent 4 }}
+{{- define "mainstem.serviceSpec" }}
+type: {{ .Values.service.type }}
+selector:
+  {{- include "mainstem.selector" . | nindent 2 }}
+ports:
+  {{- range $name, $port := include "mainstem.servicePorts" . | fromYaml }}
+  - name: {{ $name }}
+    port: {{ $port.port }}
+    targetPort: {{ $name }}
+    appProtocol: {{ $port.appProtocol }}
+    {{- with get ($.Values.service.nodePorts | default dict) $name }}
+    nodePort: {{ . }}
+    {{- end }}
   {{- end }}
-spec:
-  {{- include "mainstem.merge" (list $service .Values.merge.service) | nindent 2 }}
----
-# For nodes: each by its own name, also while it is not ready. Otherwise none would find another, and none get ready.
+{{- end }}
+# For clients: the pods that are ready.
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "mainstem.metadata" (list . (printf "%s-nodes" $name)) | nindent 2 }}
+  {{- include "mainstem.metadata" (list . (include "mainstem.name" .) .Values.service) | nindent 2 }}
+spec:
+  {{- include "mainstem.merge" (list (include "mainstem.serviceSpec" . | fromYaml) .Values.merge.service) | nindent 2 }}
+---
+# Gives each pod a DNS name, even before it is ready: nodes must find each other to get ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- $labels := dict "prometheus-job" "mainstem" }}
+  {{- include "mainstem.metadata" (list . (print (include "mainstem.name" .) "-nodes") (dict "labels" $labels)) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
     {{- include "mainstem.selector" . | nindent 4 }}
+  # Kafka and NATS clients also connect to single pods, and a service mesh routes only declared ports.
   ports:
-    - name: nodes
-      port: 6222
-      targetPort: nodes
-    - name: monitoring
-      port: {{ (include "mainstem.config" . | fromYaml).admin.port }}
-      targetPort: monitoring
+    {{- range $name, $port := include "mainstem.podPorts" . | fromYaml }}
+    - name: {{ $name }}
+      port: {{ $port.port }}
+      targetPort: {{ $name }}
+      appProtocol: {{ $port.appProtocol }}
+    {{- end }}

@@ -1,53 +1,52 @@
-{{- $name := include "mainstem.name" . }}
-{{- $config := include "mainstem.config" . | fromYaml }}
-{{- $ports := include "mainstem.clientPorts" . | fromYaml }}
-{{- range $port, $number := set $ports "monitoring" $config.admin.port }}
-{{- if not (regexMatch "^[1-9]" (toString $number)) }}
-{{- fail (printf "config: the %s port is %v, but Services and probes require a fixed port number (to disable a protocol, set its `enabled` key to false)" $port $number) }}
+{{- define "mainstem.updateStrategy" }}
+{{- ((.Values.merge.statefulSet).updateStrategy).type | default (ternary "RollingUpdate" "OnDelete" (not (.Values.upgradeGuard).paused)) }}
 {{- end }}
-{{- end }}
-{{- if and $config.admin.tls (or $config.nats.tls.verify $config.nats.tls.verify_and_map) }}
-{{- fail "config.admin.tls: config.nats.tls.verify requires a client certificate, which probes cannot present" }}
-{{- end }}
-apiVersion: apps/v1
-kind: StatefulSet
-metadata:
-  {{- include "mainstem.metadata" (list . $name) | nindent 2 }}
+
 {{- define "mainstem.statefulSetSpec" }}
-{{- $name := include "mainstem.name" . }}
 replicas: {{ .Values.replicas }}
-serviceName: {{ $name }}-nodes
-# Nodes need each other to get ready. Upgrades still go from one to the next.
+serviceName: {{ include "mainstem.name" . }}-nodes
+# Nodes need each other to get ready. With this policy a rollout ignores lower-numbered pods that are down: see upgrade-guard.yaml.
 podManagementPolicy: Parallel
+updateStrategy:
+  type: {{ include "mainstem.updateStrategy" . }}
+  {{- if eq "RollingUpdate" (include "mainstem.updateStrategy" .) }}
+  # Explicit, so that Helm removes it for OnDelete.
+  rollingUpdate:
+    partition: 0
+  {{- else }}
+  rollingUpdate: null
+  {{- end }}
 selector:
   matchLabels:
     {{- include "mainstem.selector" . | nindent 4 }}
 template:
-  metadata:
-    {{- $metadata := dict
-      "labels" (include "mainstem.selector" . | fromYaml)
-      "annotations" (dict "checksum/config" (include "mainstem.checksum" .))
-    }}
-    {{- include "mainstem.merge" (list $metadata .Values.merge.podMetadata) | nindent 4 }}
-  spec:
-    {{- include "mainstem.merge" (list (include "mainstem.podSpec" . | fromYaml) .Values.merge.podSpec) | nindent 4 }}
+  {{- include "mainstem.podTemplate" . | nindent 2 }}
 {{- if .Values.persistence.enabled }}
+# Immutable, so without the common labels. The API server's defaults are explicit, or Argo CD would report a difference.
 volumeClaimTemplates:
-  - metadata:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata:
       name: data
       {{- with .Values.persistence.annotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
+        {{- include "mainstem.textMap" (list .) | nindent 8 }}
       {{- end }}
     spec:
       accessModes: [ReadWriteOnce]
+      volumeMode: Filesystem
       {{- with .Values.persistence.storageClass }}
-      storageClassName: {{ . }}
+      storageClassName: {{ include "mainstem.text" . | quote }}
       {{- end }}
       resources:
         requests:
-          storage: {{ .Values.persistence.size }}
+          storage: {{ include "mainstem.text" .Values.persistence.size | quote }}
 {{- end }}
 {{- end }}
+{{- include "mainstem.validate" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "mainstem.metadata" (list . (include "mainstem.name" .)) | nindent 2 }}
 spec:
   {{- include "mainstem.merge" (list (include "mainstem.statefulSetSpec" . | fromYaml) .Values.merge.statefulSet) | nindent 2 }}

@@ -1,17 +1,20 @@
 {{- if not .Values.usersSecret }}
 {{- $name := include "mainstem.usersSecret" . }}
 {{- $known := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
+{{- $passwords := dict }}
+{{- range (.Values.config.auth).users }}
+{{- if include "mainstem.needsPassword" . }}
+{{- $user := include "mainstem.text" .name }}
+{{- $_ := set $passwords $user (get $known $user | default (randAlphaNum 32 | b64enc)) }}
+{{- end }}
+{{- end }}
+# Like the volumes, the passwords outlive the release.
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "mainstem.metadata" (list . $name) | nindent 2 }}
-  # Disks outlive the release, and so do the passwords of those who use them.
-  annotations:
-    helm.sh/resource-policy: keep
+  {{- include "mainstem.metadata" (list . $name (dict "annotations" (dict "helm.sh/resource-policy" "keep"))) | nindent 2 }}
+{{- with $passwords }}
 data:
-  {{- range (.Values.config.auth | default dict).users }}
-  {{- if eq "true" (include "mainstem.needsPassword" .) }}
-  {{ .name }}: {{ get $known .name | default (randAlphaNum 32 | b64enc) }}
-  {{- end }}
-  {{- end }}
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- end }}

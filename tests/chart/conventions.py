@@ -1,0 +1,121 @@
+"""What parent charts, Argo CD, Istio and OpenShift need. These checks only read rendered manifests."""
+
+import shutil
+import tempfile
+from pathlib import Path
+
+import yaml
+from api import Object
+from world import CHART, World
+
+PARENT = """
+apiVersion: v2
+name: shop
+version: 1.0.0
+dependencies: [{name: mainstem, version: "*", alias: broker, condition: broker.enabled}]
+"""
+EVERYTHING = """
+global: {imageRegistry: mirror.example.com, imagePullSecrets: [{name: mirror}]}
+broker:
+  enabled: true
+  fullnameOverride: bus
+  usersSecret: users
+  commonLabels: {team: 12345678}
+  image: {repository: ghcr.io/shop/mainstem, tag: 20240101, pullSecrets: [own]}
+  externalKafka: {enabled: true}
+  zone: {nodeLabel: rack}
+  upgradeGuard: {admissionPolicy: true}
+  ingress: {enabled: true, hosts: {console: mq.example.com}}
+"""
+AS_TYPED = """
+resources: {limits: {memory: 2147483648}}
+persistence: {size: 10737418240}
+spread: {hosts: off, zones: off}
+podDisruptionBudget: {maxUnavailable: 0}
+config: {stomp: {port: off}, auth: {users: [{name: "007"}, {name: 12345678}]}}
+service: {type: NodePort, nodePorts: {nats: 30422}}
+merge:
+  service: {ports: [{name: mqtt, nodePort: 31883}]}
+  container: {env: [{name: MAINSTEM_CLUSTER_ZONE, value: a}]}
+  podSpec: {securityContext: {fsGroup: null}}
+"""
+TLS = """
+tls: {clients: {secret: given}}
+externalKafka: {enabled: true}
+ingress: {enabled: true, hosts: {console: a.example.com, rest: b.example.com}}
+config:
+  auth: {users: []}
+  nats: {tls: {verify: true}}
+  kafka: {tls: {verify: true, min_version: 1.3}}
+  rest: {tls: {verify: false, plaintext_port: 8083}}
+"""
+
+
+def conventions_hold(world: World) -> None:
+    for helm in (world, world.with_helm_3()):
+        _as_a_dependency(helm)
+        _values_as_typed(helm)
+        _tls_listeners(helm)
+
+
+def _render(world: World, values: str, *arguments: str, chart: Path = CHART, name: str = "mainstem") -> Object:
+    """The objects by KIND/NAME."""
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(values.encode())
+        text = world.helm("template", name, str(chart), "--kube-version=1.30.0", "--values", file.name, *arguments)
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
+
+
+def _as_a_dependency(world: World) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        parent = Path(folder)
+        shutil.copytree(CHART, parent / "charts/mainstem")
+        (parent / "Chart.yaml").write_text(PARENT)
+        openshift = "--api-versions=security.openshift.io/v1"
+        objects, again = (_render(world, EVERYTHING, openshift, chart=parent) for _ in range(2))
+    assert objects == again, "Argo CD would never be in sync"
+    pods = [objects[name]["spec"]["template"] for name in ("StatefulSet/bus", "Job/bus-upgrade-guard")]
+    for item in [*objects.values(), *pods]:
+        assert item["metadata"]["labels"]["team"] == "12345678", item
+        assert item["metadata"].get("name", "bus").startswith("bus"), item
+    for spec in (pod["spec"] for pod in [*pods, objects["Pod/bus-test"]]):
+        assert spec["imagePullSecrets"] == [{"name": "mirror"}, {"name": "own"}]
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(spec["securityContext"])
+        for container in spec["containers"] + spec.get("initContainers", []):
+            assert container["image"] == "mirror.example.com/shop/mainstem:20240101"
+    for service in ("Service/bus", "Service/bus-nodes"):
+        protocols = {port["name"]: port["appProtocol"] for port in objects[service]["spec"]["ports"]}
+        assert protocols.items() >= {"nats": "tcp", "kafka": "tcp", "console": "http"}.items(), protocols
+
+
+def _values_as_typed(world: World) -> None:
+    objects = _render(world, AS_TYPED, "--namespace=2024", name="7")
+    assert {item["metadata"]["namespace"] for item in objects.values()} == {"2024"}
+    assert set(objects["Secret/mainstem-7-users"]["data"]) == {"007", "12345678"}
+    config = yaml.safe_load(objects["Secret/mainstem-7-config"]["stringData"]["mainstem.yaml"])
+    assert config["streams"]["max_memory"] == "1024MiB"
+    assert config["auth"]["users"][1] == {"name": 12345678, "password_file": "/etc/mainstem/users/12345678"}
+    assert config["stomp"]["enabled"] is False
+    assert objects["PodDisruptionBudget/mainstem-7"]["spec"]["maxUnavailable"] == 0
+    ports = objects["Service/mainstem-7"]["spec"]["ports"]
+    assert [(port["port"], port["nodePort"]) for port in ports if "nodePort" in port] == [(1883, 31883), (4222, 30422)]
+    spec = objects["StatefulSet/mainstem-7"]["spec"]
+    assert spec["volumeClaimTemplates"][0]["spec"]["resources"]["requests"] == {"storage": "10737418240"}
+    pod = spec["template"]["spec"]
+    assert not {"affinity", "topologySpreadConstraints"} & set(pod)
+    assert "fsGroup" not in pod["securityContext"]
+    zones = [variable for variable in pod["containers"][0]["env"] if variable["name"] == "MAINSTEM_CLUSTER_ZONE"]
+    assert zones == [{"name": "MAINSTEM_CLUSTER_ZONE", "value": "a"}]
+
+
+def _tls_listeners(world: World) -> None:
+    objects = _render(world, TLS)
+    config = yaml.safe_load(objects["Secret/mainstem-config"]["stringData"]["mainstem.yaml"])
+    assert config["kafka"]["external"]["tls"] == config["kafka"]["tls"]
+    assert config["http"]["tls"]["verify"], "the HTTP gateway bypasses client certificates"
+    assert not config["rest"]["tls"]["verify"]
+    assert "b.example.com" in config["rest"]["allowed_hosts"]
+    for listener, port, protocol in (("console", "console", "HTTPS"), ("rest", "rest-plain", None)):
+        ingress = objects[f"Ingress/mainstem-{listener}"]
+        assert ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["port"] == {"name": port}
+        assert ingress["metadata"]["annotations"].get("nginx.ingress.kubernetes.io/backend-protocol") == protocol
