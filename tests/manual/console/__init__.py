@@ -1,0 +1,64 @@
+"""Drives the web console with Playwright. `smoke` is part of `make test`; `make test-console` runs the others."""
+
+import os
+import re
+import shutil
+import signal
+import sys
+from pathlib import Path
+
+from playwright.sync_api import expect
+from shell import ROOT, Job
+
+from . import access, changes, views
+from .driver import BIG, MARKUP, Console, launch
+
+HERE = Path(__file__).parent
+STEPS = [*views.STEPS, *changes.STEPS]
+
+
+def smoke() -> None:
+    listeners = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "admin", "console")
+    free_ports = " ".join(f"--{name}-port 0" for name in listeners)
+    broker = Job(f"exec bin/mainstem serve {free_ports} --set console.base_path=/ops/broker")
+    broker.until("the broker", lambda: "Server is ready" in broker.output and "Console: " in broker.output)
+    with launch(re.search(r"Console: (\S+/ops/broker/)", broker.output)[1], "smoke") as console:
+        console.visit("overview", "Standalone node")
+        console.create("queue", MARKUP)
+        console.act("Publish", {"Payload": f'{{"id":{BIG}}}'})
+        expect(console.inspect(BIG).locator("pre")).to_have_text(f'{{ "id": {BIG} }}')
+        console.follow("Trace")
+        expect(console.main.get_by_role("list", name="Flow")).to_contain_text(MARKUP)
+
+
+def demo() -> None:
+    os.environ["MAINSTEM_KAFKA_FIXTURES_DIR"] = str(HERE / "fixtures")
+    job = Job(f"make --old-file=clients-python demo ARGS=--free-ports CLIENTS='{Path(sys.prefix).parents[1]}'")
+    job.until("the demo", lambda: "The demo is ready" in job.output)
+    ports = {name: int(port) for name, port in re.findall(r"(\w+) (\d+)", re.search("Ports: (.*)", job.output)[1])}
+    with launch(f"http://127.0.0.1:{ports['console']}/", "demo", ports) as console:
+        console.run([*STEPS, views.demo_flow, views.overview, views.appearance])
+        job.stop()
+        console.sees("Showing the last known state")
+        console.screenshot("unreachable")
+
+
+def cluster() -> None:
+    # The script takes users.yaml from the directory above its own.
+    shutil.copytree(ROOT / "deploy/local", "local")
+    shutil.copy(HERE / "users.yaml", ".")
+    os.environ.update(MAINSTEM_FIXTURES_DIR=str(HERE / "fixtures"), MAINSTEM_CONSOLE_BASE_PATH="/ops")
+    job = Job("PORT=14000 local/cluster.sh bin/mainstem cluster")
+    job.until("the cluster", lambda: "The cluster is ready." in job.output)
+
+    def kill_node(console: Console) -> None:
+        console.visit("queue", "expired", name="refunds.dead")
+        console.visit("overview", "n3", "0 degraded")
+        os.kill(int(re.search(r"Started n3: pid (\d+)", job.output)[1]), signal.SIGKILL)
+        expect(console.row("n3")).to_contain_text("Offline")
+        console.sees(re.compile(r"[1-9]\d* degraded\s+0 unavailable"))
+        expect(console.page.get_by_role("link", name=re.compile(r"\d alarm"))).to_be_visible()
+        console.visit("queues", "n3 offline")
+
+    with launch("http://127.0.0.1:14900/ops/", "cluster", {"nats": 14000, "mqtt": 14200, "kafka": 14500}) as console:
+        console.run([access.login, kill_node, *STEPS, views.overview, access.viewer, access.accounts])
