@@ -18,15 +18,21 @@ FROM scratch AS debug
 COPY --from=build /out/mainstem.debug /
 
 FROM debian:bookworm-slim
-# A numeric user id lets Kubernetes verify runAsNonRoot.
-RUN useradd --system --uid 999 --create-home --home-dir /data mainstem
+# ca-certificates: MQTT bridges over TLS. tzdata: time zones of JetStream schedules. procps: `nats-server --signal`.
+# curl and jq: the Helm chart's scripts.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl jq procps tzdata && rm -rf /var/lib/apt/lists/*
+# Group 0 may write to /data, because OpenShift and `docker run --user UID` run an arbitrary user in that group.
+RUN useradd --system --uid 999 --home-dir /data mainstem && install -d -o 999 -g 0 -m 775 /data
 COPY --from=build /out/mainstem /usr/local/bin/mainstem
-# CA certificates, for MQTT bridges over TLS.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY LICENSE /usr/share/doc/mainstem/LICENSE
+COPY broker/console/dist/licenses.txt /usr/share/doc/mainstem/console-licenses.txt
+# A numeric user id lets Kubernetes verify runAsNonRoot.
 USER 999:999
+# Applies even if arguments replace CMD. A configured data_dir takes precedence.
+ENV MAINSTEM_DEFAULT_DATA_DIR=/data
 VOLUME /data
-# NATS, MQTT, STOMP, AMQP, Kafka, HTTP gateway, REST proxy, schema registry, cluster, monitoring.
-EXPOSE 4222 1883 61613 5672 9092 8090 8082 8081 6222 8222
+# NATS, MQTT, STOMP, AMQP, Kafka, HTTP gateway, REST proxy, schema registry, console, cluster, monitoring.
+EXPOSE 4222 1883 61613 5672 9092 8090 8082 8081 9080 6222 8222
 # SIGTERM drains the node: it transfers leadership and asks clients to reconnect to other nodes.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["mainstem"]

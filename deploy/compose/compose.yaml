@@ -4,10 +4,10 @@
 #
 # Ports are published on 127.0.0.1:
 #
-#         NATS  MQTT  AMQP  STOMP  Kafka  HTTP  REST  registry  monitoring
-#   n1    4222  1883  5672  61613  9092   8090  8082  8081      8222
-#   n2    4223  1884  5673  61614  9093   8190  8182  8181      8223
-#   n3    4224  1885  5674  61615  9094   8290  8282  8281      8224
+#         NATS  MQTT  AMQP  STOMP  Kafka  HTTP  REST  registry  console  monitoring
+#   n1    4222  1883  5672  61613  9092   8090  8082  8081      9080     8222
+#   n2    4223  1884  5673  61614  9093   8190  8182  8181      9180     8223
+#   n3    4224  1885  5674  61615  9094   8290  8282  8281      9280     8224
 #
 # NATS and Kafka clients discover nodes by their advertised addresses. For clients on other hosts or in other containers,
 # change `ports`, MAINSTEM_NATS_CLIENT_ADVERTISE and MAINSTEM_KAFKA_ADVERTISE.
@@ -16,14 +16,15 @@
 #
 #   docker compose -f deploy/compose/compose.yaml exec n1 mainstem cluster status --user sys --password sys
 #
+# The console is at http://localhost:9080/. Log in as sys/sys to see all accounts.
+#
 # Traffic between nodes is plaintext on the Compose network. Across hosts, set cluster.tls: see docs/clustering.md.
 name: mainstem
 
 x-node: &node
   image: mainstem
-  build:
-    context: ../..
-    dockerfile: deploy/compose/Dockerfile
+  # n1 builds the image for all nodes. Parallel builds of one tag can fail with "already exists".
+  pull_policy: never
   restart: unless-stopped
   # Must exceed --drain-timeout below, with time left to close the store.
   stop_grace_period: 45s
@@ -37,16 +38,21 @@ x-node: &node
       - -c
       - exec 3<>/dev/tcp/127.0.0.1/8222; printf 'GET /healthz HTTP/1.0\r\n\r\n' >&3; read -r line <&3; [[ $$line == *' 200 '* ]]
     interval: 5s
+    # Without this, `up --wait` fails if recovery takes longer than three checks.
+    start_period: 2m
 
 x-command: &serve >-
   serve --config /etc/mainstem.yaml --data-dir /data --nats-host 0.0.0.0 --admin-host 0.0.0.0 --admin-port 8222
   --mqtt-host 0.0.0.0 --amqp-host 0.0.0.0 --stomp-host 0.0.0.0 --kafka-host 0.0.0.0
-  --http-host 0.0.0.0 --rest-host 0.0.0.0 --registry-host 0.0.0.0
+  --http-host 0.0.0.0 --rest-host 0.0.0.0 --registry-host 0.0.0.0 --console-host 0.0.0.0
   --cluster-listen 0.0.0.0:6222 --cluster-peers n1:6222,n2:6222,n3:6222 --drain-timeout 30s
 
 services:
   n1:
     <<: *node
+    build:
+      context: ../..
+      dockerfile: deploy/compose/Dockerfile
     hostname: n1
     command: *serve
     environment:
@@ -63,6 +69,7 @@ services:
       - "127.0.0.1:8090:8090"
       - "127.0.0.1:8082:8082"
       - "127.0.0.1:8081:8081"
+      - "127.0.0.1:9080:9080"
       - "127.0.0.1:8222:8222"
     volumes: ["n1:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n2:
@@ -83,6 +90,7 @@ services:
       - "127.0.0.1:8190:8090"
       - "127.0.0.1:8182:8082"
       - "127.0.0.1:8181:8081"
+      - "127.0.0.1:9180:9080"
       - "127.0.0.1:8223:8222"
     volumes: ["n2:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
   n3:
@@ -103,6 +111,7 @@ services:
       - "127.0.0.1:8290:8090"
       - "127.0.0.1:8282:8082"
       - "127.0.0.1:8281:8081"
+      - "127.0.0.1:9280:9080"
       - "127.0.0.1:8224:8222"
     volumes: ["n3:/data", "../users.yaml:/etc/mainstem.yaml:ro"]
 

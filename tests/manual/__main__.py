@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import clusters
+import console
 import demo
 import pages
 import shell
@@ -22,13 +23,18 @@ import shell
 CASES = {
     "local_cluster_serves_five_protocols": clusters.local,
     "compose_serves_five_protocols": clusters.compose,
+    "image_keeps_its_data_directory": clusters.image_data_directory,
     "getting_started_commands_run": lambda: pages.run("docs/getting-started.md"),
     "demo_order_crosses_five_protocols": demo.order,
     "fixtures_commands_run": lambda: pages.run("docs/fixtures.md"),
     "http_commands_run": lambda: pages.run("docs/http.md"),
     "readme_commands_run": lambda: pages.run("README.md"),
     "configuration_examples_are_valid": pages.check_configurations,
+    "console_works_under_a_prefix": console.smoke,
 }
+# These take minutes, and run only by name.
+LONG_CASES = {"console_on_demo": console.demo, "console_on_degraded_cluster": console.cluster}
+ALL_CASES = CASES | LONG_CASES
 
 
 def passes(name: str, binary: Path) -> bool:
@@ -37,8 +43,10 @@ def passes(name: str, binary: Path) -> bool:
     command = [*isolated, sys.executable, "-B", Path(__file__).resolve(), "--inside", name]
     with tempfile.TemporaryDirectory() as directory:
         environment = shell.prepare(binary, Path(directory))
+        environment["SCREENSHOTS"] = os.environ.get("SCREENSHOTS", "")
+        limit = 1200 if name in LONG_CASES else 300
         try:
-            subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=300)
+            subprocess.check_output(command, cwd=directory, env=environment, stderr=subprocess.STDOUT, timeout=limit)
         except subprocess.SubprocessError as error:
             logs = [log.read_text()[-2000:] for log in Path(directory).glob("**/n?/log") if log.is_file()]
             output = "".join(logs) + (error.output or b"").decode(errors="replace")
@@ -62,8 +70,8 @@ def main(binary: Path, names: list[str]) -> int:
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--inside"]:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        CASES[sys.argv[2]]()
-    elif len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(CASES) or "MAINSTEM_CLIENTS" not in os.environ:
-        sys.exit(f"{__doc__}\nCases: {', '.join(CASES)}")
+        ALL_CASES[sys.argv[2]]()
+    elif len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(ALL_CASES) or "MAINSTEM_CLIENTS" not in os.environ:
+        sys.exit(f"{__doc__}\nCases: {', '.join(ALL_CASES)}")
     else:
         sys.exit(main(Path(sys.argv[1]).resolve(), sys.argv[2:] or list(CASES)))

@@ -1,5 +1,6 @@
 """`make cluster` and compose.yaml serve all five protocols on every node, on the documented loopback ports."""
 
+import base64
 import json
 import os
 import shlex
@@ -8,6 +9,7 @@ import subprocess
 import threading
 from contextlib import suppress
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import protocols
 import yaml
@@ -26,6 +28,8 @@ def local() -> None:
 def compose() -> None:
     """Each service is a process in its own network namespace. A TCP proxy publishes its ports, as Docker's does."""
     services = yaml.safe_load(COMPOSE.read_text().replace("$$", "$"))["services"]
+    built = [service["image"] for service in services.values() if "build" in service]
+    assert built == list({service["image"] for service in services.values()}), f"images that are built: {built}"
     addresses = {name: f"10.89.0.{number}" for number, name in enumerate(services, 2)}
     Path("hosts").write_text("".join(f"{address} {name}\n" for name, address in addresses.items()))
     assert Job("ip link add br0 up type bridge; ip address add 10.89.0.1/24 dev br0").wait() == 0
@@ -37,6 +41,25 @@ def compose() -> None:
             host, published, port = mapping.split(":")
             _spawn(_proxy, socket.create_server((host, int(published))), (addresses[name], int(port)))
     _check("localhost")
+    for port in (9080, 9180, 9280):
+        credentials = {"Authorization": f"Basic {base64.b64encode(b'sys:sys').decode()}"}
+        with urlopen(Request(f"http://127.0.0.1:{port}/api/v1/session", headers=credentials), timeout=TIMEOUT) as reply:
+            assert json.load(reply)["role"] == "administrator"
+
+
+def image_data_directory() -> None:
+    """With the image's variables, any arguments keep the data in its volume unless they name another directory."""
+    lines = (COMPOSE.parent / "Dockerfile").read_text().splitlines()
+    variables = [word for line in lines if line.startswith("ENV ") for word in shlex.split(line)[1:]]
+    for config, flags, expected in [
+        ("{}", [], "/data"),
+        ("data_dir: /file", [], "/file"),
+        ("{}", ["--data-dir", "/flag"], "/flag"),
+    ]:
+        Path("given.yaml").write_text(config)
+        command = ["env", *variables, "bin/mainstem", "serve", "--config", "given.yaml", "--print-config", *flags]
+        result = subprocess.run(command, capture_output=True, text=True, check=True)
+        assert (yaml.safe_load(result.stdout)["data_dir"], result.stderr) == (expected, "")
 
 
 def _check(nats_host: str) -> None:
