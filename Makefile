@@ -90,6 +90,12 @@ tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golde
 test-manual: build clients ## run the manual's examples, and all five protocols on `make cluster`, `make demo` and compose
 	MAINSTEM_CLIENTS=$(CLIENTS) PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem
 
+.PHONY: test-console
+test-console: build clients-python ## drive every console page on `make demo` and on three nodes with one killed; SCREENSHOTS=DIR saves pictures
+	@.ci/need ip chromium
+	MAINSTEM_CLIENTS=$(CLIENTS) SCREENSHOTS=$(abspath $(SCREENSHOTS)) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/manual bin/mainstem console_on_demo console_on_degraded_cluster
+
 LOOPS ?= 200
 SEED ?= 1
 
@@ -100,8 +106,23 @@ crash: build ## crash the broker LOOPS (200) times in each way, with SEED (1)
 
 .PHONY: test-chart
 test-chart: build clients-python $(KUBERNETES)/installed ## install the Helm chart on a Kubernetes of this machine, run its pods there; CASES="..." runs some
-	@.ci/need ip openssl unshare
-	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
+	@.ci/need curl ip jq openssl unshare
+	OLD_BIN=$(wildcard $(PREVIOUS)/4662c1f*/mainstem) PYTHONDONTWRITEBYTECODE=1 \
+	    $(CLIENTS)/python/venv/bin/python tests/chart bin/mainstem $(KUBERNETES) $(CASES)
+
+PROMTOOL := $(CACHE)/promtool
+
+.PHONY: test-monitoring
+test-monitoring: clients-python $(KUBERNETES)/installed $(PROMTOOL) ## test the alerts and dashboards with promtool and Helm
+	HELM=$(KUBERNETES)/bin/helm PROMTOOL=$(PROMTOOL) $(CLIENTS)/python/venv/bin/python -B tests/chart/monitoring.py
+
+# Extracted, because installing Debian's prometheus starts a server. Newer releases have a separate package.
+$(PROMTOOL):
+	@rm -rf $(CACHE)/prometheus && mkdir -p $(CACHE)/prometheus
+	@apt-cache show prometheus >/dev/null 2>&1 || apt-get update --quiet
+	cd $(CACHE)/prometheus && { apt-get download --quiet promtool 2>/dev/null || apt-get download --quiet prometheus; } && \
+	    dpkg-deb --extract ./*.deb .
+	@mv $(CACHE)/prometheus/usr/bin/promtool $@ && rm -r $(CACHE)/prometheus
 
 SCHEMATHESIS := $(CACHE)/schemathesis/4.32.5
 
@@ -183,7 +204,7 @@ loom: ## model the hand-over between workers: every schedule with up to three pr
 	    cargo test $(CARGO_FLAGS) --package mainstem-core --lib model
 
 .PHONY: lint
-lint: lint-python lint-javascript ## check formatting, lints, types and the manual's links
+lint: lint-python lint-javascript lint-console ## check formatting, lints, types and the manual's links
 	@.ci/need cargo cc c++ libclang python3
 	.ci/links
 	cargo fmt --all -- --check
@@ -207,7 +228,7 @@ $(LINTERS)/installed:
 
 JS_LINTERS := $(CACHE)/linters/javascript
 # Browser code (.js) is type-checked through JSDoc. The scripts for stock clients (.mjs) are only linted.
-javascript = $(shell git ls-files -co --exclude-standard $(1))
+javascript = $(shell git ls-files -co --exclude-standard $(1) ':!broker/console/dist')
 
 .PHONY: lint-javascript
 lint-javascript: $(JS_LINTERS)/installed
@@ -219,6 +240,22 @@ $(JS_LINTERS)/installed: $(wildcard .config/javascript/*)
 	@.ci/need node npm
 	@install -D -m 644 -t $(@D) $^
 	cd $(@D) && npm ci --no-audit --no-fund --loglevel=error
+	@touch $@
+
+CONSOLE_TOOLS := $(CACHE)/console
+
+.PHONY: console
+console: $(CONSOLE_TOOLS)/installed ## format the web console's sources and rebuild its committed bundle
+	broker/console/tool build $(CONSOLE_TOOLS)
+
+.PHONY: lint-console
+lint-console: $(CONSOLE_TOOLS)/installed
+	broker/console/tool lint $(CONSOLE_TOOLS)
+
+$(CONSOLE_TOOLS)/installed: $(addprefix broker/console/,package.json package-lock.json .npmrc)
+	@.ci/need node npm
+	@install -D -m 644 -t $(@D) $^
+	cd $(@D) && npm ci --include=dev --no-audit --no-fund --loglevel=error
 	@touch $@
 
 .PHONY: deny
@@ -288,6 +325,11 @@ bench-cross: build ## measure MQTT QoS 1 into a Kafka topic and into a queue aga
 bench-fixtures: build ## measure the rate and memory of fixtures on one core, with ARGS
 	@.ci/need python3
 	python3 benches/fixtures.py bin/mainstem $(ARGS)
+
+.PHONY: bench-console
+bench-console: build ## measure list pages at 100,000 queues and sessions, and what an open console costs, with ARGS
+	@.ci/need python3
+	python3 -B benches/console.py bin/mainstem $(ARGS)
 
 .PHONY: bench-events
 bench-events: build ## measure the memory and CPU time of 10,000 idle HTTP event streams, with ARGS
@@ -375,10 +417,11 @@ PEER_mqtt := clients-mosquitto
 PEER_kafka := $(KAFKA)/installed
 PEER_amqp := $(RABBITMQ)/installed
 PEER_stomp := $(RABBITMQ)/installed
+PEER_management := $(RABBITMQ)/installed
 
 .PHONY: differential
 differential: export PATH := $(PATH):/usr/sbin
-differential: build clients-python $(PEER_$(PROTOCOL)) ## compare PROTOCOL (mqtt, kafka, amqp, stomp) with its reference broker on SEQUENCES (50) random sequences from SEED (1)
+differential: build clients-python $(PEER_$(PROTOCOL)) ## compare PROTOCOL (mqtt, kafka, amqp, stomp, management) with its reference broker on SEQUENCES (50) random sequences from SEED (1)
 	PYTHONDONTWRITEBYTECODE=1 $(CLIENTS)/python/venv/bin/python tests/differential bin/mainstem $(PROTOCOL) \
 	    --seed $(SEED) --sequences $(SEQUENCES)
 
@@ -391,19 +434,11 @@ package: ## build a self-contained Debian package and tarball in bin/packages; c
 	deploy/package/build $(CARGO_TARGET_DIR)/release/mainstem bin/packages
 	@ls -sh bin/packages
 
-PROMTOOL := $(CACHE)/promtool
-
 .PHONY: test-package
-test-package: package $(PROMTOOL) ## install and run the packages in a container, and test the alerts; run it when packaging changes
+test-package: package ## install and run the packages in a container; run it when packaging changes
 	@.ci/need man systemd-nspawn
-	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages PROMTOOL=$(PROMTOOL) \
+	MAINSTEM_PACKAGES=$(CURDIR)/bin/packages \
 	    $(CARGO_TEST) $(WORKSPACE) --test package -- --ignored
-
-# Taken out of Debian's package: installed, that would start a server.
-$(PROMTOOL):
-	@mkdir -p $(CACHE)/prometheus
-	cd $(CACHE)/prometheus && apt-get download --quiet prometheus && dpkg-deb --extract prometheus_*.deb .
-	@mv $(CACHE)/prometheus/usr/bin/promtool $@ && rm -r $(CACHE)/prometheus
 
 ##@ Prepare
 CLIENT_SOURCES := tests/clients

@@ -92,7 +92,7 @@ def main() -> int:
     begun = time.monotonic()
     make(report, "build", "clients")
     with meanwhile(report, "test-programs", "lint"):
-        make(report, "test-chart", *BUILT)
+        make(report, "test-chart", "CASES=--quick", "test-monitoring", *BUILT)
     make(report, "test", *BUILT)
 
     suspects = [failure for failure in report.failures if failure.may_be_flaky]

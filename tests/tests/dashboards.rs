@@ -1,14 +1,17 @@
-//! Dashboards and alerts of `deploy/monitoring`: what they name is there.
+//! Dashboards and alerts of `deploy/chart/monitoring`: what they name is there.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::operator::until;
-use mainstem_tests::{package_folder, watch};
+use mainstem_tests::server::Server;
+use mainstem_tests::{amqp, binaries, kafka, package_folder, watch};
 use serde_json::{Value, json};
 
 fn checkout() -> PathBuf {
@@ -17,7 +20,7 @@ fn checkout() -> PathBuf {
 
 fn dashboards() -> Result<Vec<(PathBuf, String)>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(checkout().join("deploy/monitoring/dashboards"))? {
+    for entry in fs::read_dir(checkout().join("deploy/chart/monitoring/dashboards"))? {
         let path = entry?.path();
         let text = fs::read_to_string(&path)?;
         found.push((path, text));
@@ -28,7 +31,7 @@ fn dashboards() -> Result<Vec<(PathBuf, String)>> {
 
 fn alerts() -> Result<String> {
     Ok(fs::read_to_string(
-        checkout().join("deploy/monitoring/alerts.yaml"),
+        checkout().join("deploy/chart/monitoring/alerts.yaml"),
     )?)
 }
 
@@ -39,8 +42,73 @@ fn named(text: &str) -> BTreeSet<&str> {
         .collect()
 }
 
+fn cli(server: &Server, line: &str) -> Result<String> {
+    let mut command = Command::new(fs::canonicalize(binaries::broker()?)?);
+    let url = format!("nats://{}", server.nats_address()?);
+    command
+        .args(line.split(' '))
+        .args(["--server", &url, "--timeout", "60s"]);
+    kafka::run(&mut command, "")
+}
+
+/// A scrape of a broker with a queue backlog, a lagging consumer group and a bridge that cannot connect.
+async fn scrape_with_backlogs() -> Result<String> {
+    let silent_peer = TcpListener::bind("127.0.0.1:0")?;
+    let server = kafka::start(&format!(
+        "bridges: [{{name: hub, client_id: edge, address: '{}', topics: [{{filter: 'out/#', direction: out}}]}}]",
+        silent_peer.local_addr()?
+    ))?;
+    for line in [
+        "queue declare jobs.eu",
+        "queue declare history --arg x-queue-type=stream",
+        "queue publish jobs.eu a",
+        "topic create orders --partitions 1",
+        "topic produce orders a",
+    ] {
+        cli(&server, line)?;
+    }
+    // Through AMQP, so that an exchange has samples too.
+    let mut publisher = amqp::Client::connect(amqp::address(&server)?).await?;
+    publisher.confirm().await?;
+    ensure!(publisher.put("jobs.eu", "b").await?, "the publish was rejected");
+    kafka::kcat(
+        &server,
+        &[
+            "-G",
+            "billing",
+            "-X",
+            "auto.offset.reset=earliest",
+            "-e",
+            "orders",
+        ],
+        "",
+    )?;
+    kafka::kcat(&server, &["-P", "-t", "orders"], "b\nc\n")?;
+    until("the backlogs are reported", async || {
+        let scrape = watch::text(&server, "/metrics")?;
+        for sample in [
+            r#"mainstem_queue_depth{account="$G",queue="jobs.eu"} 2"#,
+            r#"mainstem_queue_attached_consumers{account="$G",queue="jobs.eu"} 0"#,
+            r#"mainstem_kafka_group_offset{account="$G",group="billing",topic="orders"} 1"#,
+            r#"mainstem_kafka_group_lag{account="$G",group="billing",topic="orders"} 2"#,
+            r#"mainstem_bridge_active{bridge="hub"} 1"#,
+            r#"mainstem_bridge_connected{bridge="hub"} 0"#,
+            r#"mainstem_bridge_waiting_messages{bridge="hub"} 0"#,
+        ] {
+            ensure!(scrape.lines().any(|line| line == sample), "missing {sample}");
+        }
+        ensure!(
+            !scrape.contains(r#"queue="history""#),
+            "a stream queue has a depth"
+        );
+        Ok(Some(scrape))
+    })
+    .await
+}
+
 #[tokio::test]
 async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
+    let backlogs = scrape_with_backlogs().await?;
     Cluster::run(2, async |cluster| {
         cluster
             .create_stream(0, "ORDERS", json!({"num_replicas": 2}))
@@ -52,7 +120,7 @@ async fn every_metric_that_is_shown_or_watched_is_there() -> Result<()> {
         texts.push(("alerts.yaml".into(), alerts()?));
         // Only a group's leader reports its consumers, and a new group transfers leadership to its preferred leader.
         until("every metric is served", async || {
-            let mut served = String::new();
+            let mut served = backlogs.clone();
             for node in 0..cluster.len() {
                 served += &watch::text(cluster.node(node), "/metrics")?;
             }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::package_folder;
 use mainstem_tests::server::{Launch, Signal};
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
 /// Names the folder that `make package` fills.
@@ -164,54 +164,5 @@ fn manual_pages_and_completions_can_be_read() -> Result<()> {
     let words = "source \"$1\"; COMP_WORDS=(mainstem str) COMP_CWORD=1; _mainstem mainstem str mainstem; echo \"${COMPREPLY[@]}\"";
     let completed = output(Command::new("bash").args(["-c", words, "bash"]).arg(&script))?;
     assert_eq!(completed.trim(), "stream");
-    Ok(())
-}
-
-/// Runs promtool in the folder of the alerts.
-fn promtool(arguments: &[&str]) -> Result<String> {
-    let program = std::env::var_os("PROMTOOL").context("PROMTOOL names no program")?;
-    output(Command::new(program).args(arguments).current_dir(monitoring()))
-}
-
-fn monitoring() -> PathBuf {
-    package_folder().join("../deploy/monitoring")
-}
-
-#[test]
-#[ignore = "needs promtool: make test-package"]
-fn alerts_fire_for_a_node_that_is_ill_and_for_no_other() -> Result<()> {
-    promtool(&["check", "rules", "alerts.yaml"])?;
-    promtool(&["test", "rules", "alerts_test.yaml"])?;
-    let alerts = std::fs::read_to_string(monitoring().join("alerts.yaml"))?;
-    let tests = std::fs::read_to_string(monitoring().join("alerts_test.yaml"))?;
-    for name in alerts
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "))
-    {
-        let seen = format!("alertname=\"{name}\"");
-        ensure!(tests.contains(&seen), "{name} is not seen to fire");
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "needs promtool: make test-package"]
-fn prometheus_understands_the_dashboards() -> Result<()> {
-    let mut rules = Vec::new();
-    for entry in std::fs::read_dir(monitoring().join("dashboards"))? {
-        let dashboard: Value = serde_json::from_slice(&std::fs::read(entry?.path())?)?;
-        let panels = dashboard["panels"].as_array().into_iter().flatten();
-        for target in panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten()) {
-            let query = target["expr"].as_str().context("a target has a query")?;
-            // What Grafana puts there.
-            let query = query.replace("$__rate_interval", "1m").replace("$instance", "n1");
-            rules.push(json!({"record": format!("query:{}", rules.len()), "expr": query}));
-        }
-    }
-    ensure!(!rules.is_empty(), "there are no queries");
-    let file = tempfile::NamedTempFile::new()?;
-    let groups = json!({"groups": [{"name": "dashboards", "rules": rules}]});
-    std::fs::write(&file, groups.to_string())?;
-    promtool(&["check", "rules", &file.path().to_string_lossy()])?;
     Ok(())
 }
