@@ -44,7 +44,7 @@ pub struct Client {
     /// Credentials file
     #[arg(long, global = true, value_name = "file", env = "NATS_CREDS")]
     pub creds: Option<PathBuf>,
-    /// CA certificates for verifying the server (PEM)
+    /// CA certificates for verifying the server (PEM). Default: the file that `NATS_CA_IF_PRESENT` names, or the system CAs
     #[arg(long, global = true, value_name = "file", env = "NATS_CA")]
     pub tls_ca: Option<PathBuf>,
     /// Client certificate (PEM)
@@ -68,6 +68,14 @@ pub struct Client {
 }
 
 impl Client {
+    /// `NATS_CA_IF_PRESENT` is for a mounted Kubernetes Secret, whose `ca.crt` may be missing or empty.
+    pub fn ca_file(&self) -> Option<PathBuf> {
+        self.tls_ca.clone().or_else(|| {
+            let file = PathBuf::from(std::env::var_os("NATS_CA_IF_PRESENT")?);
+            file.metadata().is_ok_and(|found| found.len() > 0).then_some(file)
+        })
+    }
+
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout)
     }

@@ -230,8 +230,8 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         (None, Some(token)) => options = options.token(token.clone()),
         (None, None) => {}
     }
-    if let Some(file) = &client.tls_ca {
-        options = options.add_root_certificates(file.clone());
+    if let Some(file) = client.ca_file() {
+        options = options.add_root_certificates(file);
     }
     if let Some((certificate, key)) = client.tls_cert.clone().zip(client.tls_key.clone()) {
         options = options.add_client_certificate(certificate, key);

@@ -90,7 +90,7 @@ impl Kind {
             }
             Self::Choice(words) if words.contains(&text) => Ok(Value::Text(text.to_owned())),
             Self::Choice(_) => Err(format!("{text:?} is not a valid choice")),
-            Self::Port | Self::ProtocolPort if text.eq_ignore_ascii_case("off") => Ok(Value::Off),
+            Self::Port | Self::ProtocolPort if self.is_off(text) => Ok(Value::Off),
             Self::Port | Self::ProtocolPort => match text.parse::<u16>() {
                 Ok(port) if is_digits(text) => Ok(Value::Number(port.into())),
                 _ => Err(format!("{text:?} is not a port")),
@@ -165,6 +165,11 @@ impl Kind {
                 )
             }
         }
+    }
+
+    /// Whether the text means `off`. YAML 1.1 tools, such as Helm, rewrite an unquoted `off` as `false`.
+    pub fn is_off(&self, text: &str) -> bool {
+        text.eq_ignore_ascii_case("off") || (text == "false" && !matches!(self, Self::Switch))
     }
 
     /// How an optional key of this kind is switched off. Texts could not be told from the word `off`.
@@ -263,6 +268,13 @@ mod tests {
     use super::*;
     use crate::config::yaml::{self, Body};
     use proptest::prelude::*;
+
+    #[test]
+    fn false_means_off_except_for_a_boolean() {
+        assert_eq!(Kind::Port.read("false"), Ok(Value::Off));
+        assert!(Kind::Duration { min: 0, max: 1 }.is_off("false"));
+        assert!(!Kind::Switch.is_off("false"));
+    }
 
     proptest! {
         #[test]

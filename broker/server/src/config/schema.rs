@@ -310,7 +310,7 @@ fn read_value<'n, T>(leaf: &Leaf<T>, node: &'n Node) -> Result<Value, (&'n Node,
         (Body::Scalar { .. }, _) if node.is_null() => Err((node, "no value".to_owned())),
         // Also in quotes, as templates write it: `off` alone is a switch to YAML 1.1.
         (Body::Scalar { text, .. }, kind)
-            if leaf.unset.is_some() && text.eq_ignore_ascii_case("off") && kind.unset_word() == "off" =>
+            if leaf.unset.is_some() && kind.is_off(text) && kind.unset_word() == "off" =>
         {
             Ok(Value::Unset)
         }

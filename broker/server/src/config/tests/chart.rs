@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Number, Value, json};
 
 use crate::config::default_entries;
 use crate::config::kind::Kind;
@@ -44,12 +44,23 @@ fn section(entries: &[Entry]) -> Value {
 /// What is allowed for a key. The broker itself says what is wrong with texts.
 fn leaf(kind: &Kind, is_optional: bool) -> Value {
     let number = |min: u64, max: u64| json!({"type": "integer", "minimum": min, "maximum": max});
-    let text = |pattern: &str| json!({"type": "string", "pattern": pattern});
-    let words = |words: &[&str]| json!({"enum": words});
+    // Without quotes, Helm reads `0`, `1001` and `1.3` as numbers, and `off` as false. Secrets need quotes: `007` would become 7.
+    let text = |pattern: &str| json!({"type": ["string", "integer"], "pattern": pattern, "minimum": 0, "maximum": 0});
+    let name = json!({"type": ["string", "integer"], "minLength": 1});
+    let words = |words: &[&str]| {
+        let numbers: Vec<Number> = words.iter().filter_map(|word| word.parse().ok()).collect();
+        if numbers.is_empty() {
+            json!({"enum": words})
+        } else {
+            // Helm 4 takes "1.3" and 1.3 in one enum for duplicates.
+            json!({"anyOf": [{"enum": words}, {"enum": numbers}]})
+        }
+    };
     let allowed = match kind {
         Kind::Switch => json!({"type": "boolean"}),
-        Kind::Text(_) | Kind::Secret => json!({"type": "string", "minLength": 1}),
-        Kind::Texts(_) => json!({"type": "array", "items": {"type": "string", "minLength": 1}}),
+        Kind::Text(_) => name,
+        Kind::Secret => json!({"type": "string", "minLength": 1}),
+        Kind::Texts(_) => json!({"type": "array", "items": name}),
         Kind::Choice(choices) => words(choices),
         Kind::Port | Kind::ProtocolPort => number(0, u16::MAX.into()),
         Kind::Count { min, max } => number(*min, *max),
@@ -58,10 +69,10 @@ fn leaf(kind: &Kind, is_optional: bool) -> Value {
         Kind::ChoiceOrDuration { words: choices, .. } => json!({"anyOf": [words(choices), text(DURATION)]}),
     };
     match (is_optional, kind.unset_word()) {
-        (false, _) if matches!(kind, Kind::Port) => json!({"anyOf": [allowed, {"enum": ["off"]}]}),
+        (false, _) if matches!(kind, Kind::Port) => json!({"anyOf": [allowed, {"enum": ["off", false]}]}),
         (false, _) => allowed,
         (true, word) if word == "off" || matches!(kind, Kind::ProtocolPort) => {
-            json!({"anyOf": [allowed, {"enum": ["off", null]}]})
+            json!({"anyOf": [allowed, {"enum": ["off", false, null]}]})
         }
         (true, _) => json!({"anyOf": [allowed, {"type": "null"}]}),
     }
