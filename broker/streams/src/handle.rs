@@ -192,6 +192,16 @@ impl StreamRef {
         self.0.has_transform.load(Ordering::Relaxed) && !self.0.is_transform_suspended.load(Ordering::Relaxed)
     }
 
+    /// The subject under which a publisher's message is stored, if the stream's transform renames it.
+    pub fn transformed(&self, subject: &[u8]) -> Option<Vec<u8>> {
+        self.0
+            .transform
+            .load()
+            .as_ref()
+            .filter(|_| self.transforms())?
+            .apply(subject)
+    }
+
     /// Appends the command that stores a publisher's message, under the stream's subject transform.
     #[inline]
     pub(crate) fn encode(&self, message: &(impl Storable + ?Sized), out: &mut Vec<u8>) {

@@ -42,7 +42,7 @@ pub use handle::{ConsumerRef, StreamRef};
 pub use keys::ledger::Period;
 pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
 pub use mainstem_raft::check_group;
-pub use meta::{NodeState, Start};
+pub use meta::{NodeState, Start, ZONE_TAG};
 pub use outlet::{
     Advisory, Asked, ClusterEvent, ConsumerEvent, Delivery, FrontId, Outlet, Published, Room, Selector,
     Status, Stored, Target,
@@ -56,6 +56,7 @@ pub use service::import::StoreBatch;
 pub use service::messages::{Batch, BatchEnd};
 pub use service::outbox::Outgoing;
 pub use service::replication::{Replication, UnderReplicated};
+pub use service::survey::{Definition, RosterNode};
 pub use service::tail::Tail;
 pub use service::{
     Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Level5, Member, MembersChanged,

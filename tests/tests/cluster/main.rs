@@ -18,3 +18,4 @@ mod replication;
 mod restart;
 mod shared;
 mod young;
+mod zones;

@@ -170,6 +170,14 @@ impl StreamConfig {
         self.mirror.as_deref().into_iter().chain(&self.sources)
     }
 
+    /// `republish`, unless it has no destination or a migration is filling the stream.
+    #[inline]
+    pub fn active_republish(&self) -> Option<&Republish> {
+        self.republish
+            .as_ref()
+            .filter(|republish| !republish.transform.dest().is_empty() && !self.is_importing())
+    }
+
     /// The user whose permissions apply to the mirror, sources, transform and republishing.
     pub fn owner(&self) -> Option<&str> {
         Some(&*self.owner).filter(|owner| !owner.is_empty())

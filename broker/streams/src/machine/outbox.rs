@@ -83,12 +83,7 @@ impl StreamState {
         timestamp_ns: u64,
         record: &Record<'_>,
     ) -> Result<(), StorageError> {
-        let Some(republish) = self
-            .config
-            .republish
-            .as_ref()
-            .filter(|republish| !republish.transform.dest().is_empty() && !self.config.is_importing())
-        else {
+        let Some(republish) = self.config.active_republish() else {
             return Ok(());
         };
         let (Record::Native(Native { subject, .. }) | Record::Batch(Batch { subject, .. })) = *record else {

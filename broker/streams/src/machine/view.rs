@@ -363,6 +363,25 @@ impl View {
         Ok((last.positions(rows, stream)?, next))
     }
 
+    /// The subjects alone, in the same steps.
+    pub(crate) fn some_subjects(
+        &self,
+        id: StreamId,
+        filters: &Filters,
+        step: (Option<&[u8]>, usize),
+        found: &mut Vec<Box<[u8]>>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let Some(stream) = self.streams.get(&id) else {
+            return Ok(None);
+        };
+        stream
+            .subjects
+            .scan_some(&self.cx.rows, id, filters, step, |subject, _| {
+                found.push(subject.into());
+                Ok(())
+            })
+    }
+
     /// The first message that came at or after a time; behind the last one, if there is none.
     pub fn seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
         let Some((stream, cx)) = self.parts(id) else {

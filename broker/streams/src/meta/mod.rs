@@ -10,6 +10,7 @@ mod mend;
 mod names;
 mod rows;
 pub(crate) mod totals;
+mod zones;
 
 pub(crate) use command::{Changed, MetaCommand, MetaOutcome};
 pub(crate) use machine::MetaMachine;
@@ -19,3 +20,4 @@ pub use members::{NodeState, Start};
 pub(crate) use mend::mend;
 pub(crate) use names::{Moves, Names, Placed};
 pub(crate) use rows::Invalid;
+pub use zones::ZONE_TAG;

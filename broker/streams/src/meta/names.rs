@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Staged;
 use super::totals::Totals;
@@ -54,6 +55,8 @@ pub(crate) struct Names {
     staged: BTreeMap<StreamId, Staged>,
     /// The move number of the last cluster restore that began.
     pub(crate) last_restore: u64,
+    /// Changes with any stream. Not replicated, and never repeats in a process, even after a snapshot replaces all names.
+    pub(crate) version: u64,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +96,8 @@ impl Names {
     }
 
     fn add_up(&mut self, placed: &Placed, sign: i64) {
+        static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
+        self.version = NEXT_VERSION.fetch_add(1, Ordering::Relaxed);
         let account = self.accounts.entry(Arc::clone(&placed.account)).or_default();
         let group = self
             .groups

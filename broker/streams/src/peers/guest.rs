@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use mainstem_rpc::Call;
 use mainstem_transport::{Answer, Handler, NodeId, Service, Transport};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 use super::codec::{Answered, Question, encode_answered};
 use super::{ask, serve};
 use crate::command::StreamId;
-use crate::service::Led;
+use crate::service::{Led, calls};
 use crate::{Error, ROUTE_LEASE};
 
 /// Streams of one answer.
@@ -67,6 +68,7 @@ pub struct Guest {
     storage: ArcSwap<Storage>,
     configured_peers: usize,
     started: Instant,
+    call: OnceLock<(u8, calls::Handler)>,
 }
 
 /// Which accounts have streams on other nodes.
@@ -98,6 +100,7 @@ impl Guest {
             storage: ArcSwap::from_pointee(Storage::Unknown),
             configured_peers,
             started: Instant::now(),
+            call: OnceLock::new(),
         })
     }
 
@@ -114,6 +117,17 @@ impl Guest {
     pub fn host(&self) -> Option<NodeId> {
         let host = self.host.load(Ordering::Relaxed);
         (host != 0 && self.transport.is_connected(host, Service::Ask)).then_some(host)
+    }
+
+    /// Like [`Streams::serve_call`](crate::Streams::serve_call), for the one call that such a node answers.
+    pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
+    where
+        C: Call,
+        T: Send + Sync + 'static,
+        F: Future<Output = Option<C::Response>> + Send + 'static,
+    {
+        self.call
+            .get_or_init(|| (C::NUMBER, calls::decoding(owner, handler)));
     }
 
     /// The format version that the host supports.
@@ -321,6 +335,19 @@ impl Handler for Desk {
         if let Ok(Question::Led) = question {
             // Unlike a node whose store is still opening, this one has no streams at all.
             return serve::send::<u64>(answer, &Answered::Refused(Error::StreamNotFound));
+        }
+        if let (Some(guest), Ok(Question::Front(request))) = (self.0.upgrade(), &question)
+            && let Some((number, handler)) = guest.call.get()
+            && request.first() == Some(number)
+            && let Some(response) = handler(request.clone())
+        {
+            tokio::spawn(async move {
+                serve::send::<Bytes>(
+                    answer,
+                    &response.await.map_or(Answered::NotLeader, Answered::Done),
+                )
+            });
+            return;
         }
         let (Some(guest), Ok(Question::Named(streams))) = (self.0.upgrade(), question) else {
             return serve::send::<u64>(answer, &Answered::NotLeader);

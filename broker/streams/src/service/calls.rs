@@ -26,8 +26,29 @@ pub enum Service {
     Topology = b'T',
 }
 
-type Handler = Arc<dyn Fn(Bytes) -> Option<Asked> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Bytes) -> Option<Asked> + Send + Sync>;
 pub(super) type Handlers = ArcSwap<HashMap<u8, Handler>>;
+
+/// Wraps the handler of a protobuf call.
+pub(crate) fn decoding<C, T, F>(owner: &Arc<T>, handler: fn(Arc<T>, C) -> F) -> Handler
+where
+    C: Call,
+    T: Send + Sync + 'static,
+    F: Future<Output = Option<C::Response>> + Send + 'static,
+{
+    const { assert!(C::NUMBER >= 128) };
+    let owner = Arc::downgrade(owner);
+    let decoding = move |request: Bytes| -> Option<Asked> {
+        let request = C::decode(request.slice(1..))
+            .inspect_err(|error| tracing::warn!(%error, "malformed request from peer"))
+            .ok()?;
+        let response = handler(owner.upgrade()?, request);
+        Some(Box::pin(async move {
+            Some(Bytes::from(response.await?.encode_to_vec()))
+        }))
+    };
+    Arc::new(decoding)
+}
 
 impl Streams {
     /// Handles a service's requests for as long as `owner` lives. The handler gets the whole request. It returns `None` if this node
@@ -51,18 +72,7 @@ impl Streams {
         T: Send + Sync + 'static,
         F: Future<Output = Option<C::Response>> + Send + 'static,
     {
-        const { assert!(C::NUMBER >= 128) };
-        let owner = Arc::downgrade(owner);
-        let decoding = move |request: Bytes| -> Option<Asked> {
-            let request = C::decode(request.slice(1..))
-                .inspect_err(|error| tracing::warn!(%error, "malformed request from peer"))
-                .ok()?;
-            let response = handler(owner.upgrade()?, request);
-            Some(Box::pin(async move {
-                Some(Bytes::from(response.await?.encode_to_vec()))
-            }))
-        };
-        self.set_handler(C::NUMBER, Arc::new(decoding));
+        self.set_handler(C::NUMBER, decoding(owner, handler));
     }
 
     fn set_handler(&self, number: u8, handler: Handler) {
@@ -84,6 +94,19 @@ impl Streams {
     /// # Errors
     /// [`Error::NotAvailable`]: nothing took effect. [`Error::OutcomeUnknown`]: no valid response arrived in time.
     pub async fn call<C: Call>(&self, _: Level4, node: u64, request: &C) -> Result<C::Response, Error> {
+        self.send_call(node, request).await
+    }
+
+    /// For a call of format 5 that stores nothing in that format. It does not activate it, so it needs no quorum and prevents no
+    /// downgrade, but it fails while an older node is connected.
+    pub async fn call_if_upgraded<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
+        if self.has_peer_below(5) {
+            return Err(Error::NotAvailable);
+        }
+        self.send_call(node, request).await
+    }
+
+    async fn send_call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
         let mut bytes = vec![C::NUMBER];
         request.encode(&mut bytes).map_err(|_| Error::BadRequest)?;
         let response = self

@@ -31,6 +31,7 @@ mod start;
 mod steward;
 mod streams;
 mod surplus;
+pub mod survey;
 pub mod tail;
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,15 @@
 //! Streams that have fewer replicas than they should: recording the wanted count, growing to it, and reporting.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde::Serialize;
 
 use super::Streams;
 use super::enforce::ROUTE_STREAMS;
+use super::lane::META;
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::meta::{MetaCommand, Placed};
+use crate::meta::{Members, MetaCommand, Placed};
 
 /// Replicas of the streams that frontends create.
 pub(super) const REPLICAS: i32 = 3;
@@ -40,6 +41,8 @@ pub struct Replication {
     pub single_replica_partitions: u64,
     /// The first of those partitions.
     pub partitions: Vec<UnderReplicated>,
+    /// Groups in use, with three or more replicas, that may lose their quorum with one zone. 0 unless there are several zones.
+    pub zone_dependent_groups: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -112,7 +115,10 @@ impl Streams {
         if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*placed.config.name) {
             let members = self.node_ids().len() as i32;
             if members >= MAX_REPLICAS && placed.config.num_replicas >= REPLICAS {
-                replicas = MAX_REPLICAS;
+                let three_are_safer = self.meta.with_members(|members| {
+                    members.three_are_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
+                });
+                replicas = if three_are_safer { REPLICAS } else { MAX_REPLICAS };
             } else if members < replicas {
                 replicas = REPLICAS;
             }
@@ -144,11 +150,31 @@ impl Streams {
         self.apply_newest_config(grown).await
     }
 
+    /// Counts by the groups' records, and by the actual voters of local replicas, which differ until a move is complete.
+    fn zone_dependent_groups(&self) -> u64 {
+        if !self.meta.with_members(Members::has_several_zones) {
+            return 0;
+        }
+        let local = self.groups_here().into_iter();
+        let local: Vec<_> = local
+            .map(|group| (group.id().0, group.members().voters))
+            .collect();
+        self.meta.with_all(|names, members| {
+            let recorded = members.groups().map(|group| (group.id, &group.members));
+            let dependent = recorded
+                .chain(local.iter().map(|(id, voters)| (*id, voters)))
+                .filter(|(id, voters)| *id == META || (voters.len() >= 3 && names.load(*id).streams > 0))
+                .filter(|(_, voters)| members.depends_on_a_zone(voters));
+            dependent.map(|(id, _)| id).collect::<HashSet<_>>().len() as u64
+        })
+    }
+
     pub fn replication(&self) -> Replication {
         let mut report = Replication::default();
         if !self.is_clustered() {
             return report;
         }
+        report.zone_dependent_groups = self.zone_dependent_groups();
         self.meta.with_all(|names, members| {
             let mut sizes = HashMap::new();
             for group in members.groups() {

@@ -207,6 +207,16 @@ impl Streams {
         self.remove(&lane, placed.id, &command).await.map(drop)
     }
 
+    /// Removes one message, and returns whether it existed.
+    pub async fn delete_if_present(&self, account: &str, name: &str, seq: u64) -> Result<bool, Error> {
+        match self.delete_message(account, name, seq, false).await {
+            Err(Error::SequenceNotFound { .. }) => Ok(false),
+            // A sequence below the first one.
+            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(false),
+            removed => removed.map(|()| true),
+        }
+    }
+
     async fn remove(&self, lane: &Lane, id: StreamId, command: &Command) -> Result<u64, Error> {
         let deleted = match command {
             Command::DeleteMessage { seq, .. } => Some(*seq),

@@ -97,16 +97,9 @@ impl Table<'_> {
 
     /// Removes the row with this version; `false`: it was already replaced or removed. Needs a local replica.
     pub async fn remove(self, version: u64) -> Result<bool, Error> {
-        match self
-            .streams
-            .delete_message(self.account, self.schema.stream, version, false)
+        self.streams
+            .delete_if_present(self.account, self.schema.stream, version)
             .await
-        {
-            Err(Error::SequenceNotFound { .. }) => Ok(false),
-            // A sequence below the first one.
-            Err(Error::DeleteFailed(why)) if why == Error::NoMessageFound.to_string() => Ok(false),
-            removed => removed.map(|()| true),
-        }
     }
 
     /// Removes the matching rows and returns their number. Needs a local replica.

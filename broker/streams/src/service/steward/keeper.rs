@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use mainstem_storage::Kept;
 
-use super::balance::{Change, Led, View};
+use super::balance::{Change, Led, View, badly_spread};
+use super::placement::pinned_groups;
 use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeRecord, NodeState};
 use crate::peers::{Answered, Question};
@@ -57,6 +58,31 @@ impl Streams {
             self.let_go(&seen).await?;
         }
         Ok(is_changing)
+    }
+
+    /// Starts the next moves that spread groups over zones. Sends nothing if they are spread as well as they can be.
+    pub(in crate::service) async fn spread_over_zones(&self) -> Result<(), Error> {
+        let due = || {
+            self.meta.with_all(|names, members| {
+                let groups = badly_spread(members, |group| names.load(group).streams > 0);
+                match groups.is_empty() {
+                    true => groups,
+                    false => &groups - &pinned_groups(names),
+                }
+            })
+        };
+        if due().is_empty() {
+            return Ok(());
+        }
+        let seen = self.look_around().await;
+        let groups = due();
+        let changes = self
+            .meta
+            .with_members(|members| seen.view(members).spreading(&groups));
+        for change in changes {
+            self.take_change(change).await?;
+        }
+        Ok(())
     }
 
     /// A node that can not be reached, while another one of its name is there at its address, is gone: its folder was lost,
@@ -169,7 +195,8 @@ impl Streams {
             let groups = names
                 .all()
                 .flat_map(|placed| [Some(placed.group), placed.moves.to]);
-            groups.flatten().collect()
+            let staged = names.staged().map(|staged| staged.placed.group);
+            groups.flatten().chain(staged).collect()
         })
     }
 

@@ -143,7 +143,7 @@ impl Streams {
     }
 
     /// Also counts nodes without streams, which are not members.
-    fn has_peer_below(&self, level: u32) -> bool {
+    pub(in crate::service) fn has_peer_below(&self, level: u32) -> bool {
         self.peers.as_ref().is_some_and(|peers| {
             let others = peers.transport().peers();
             others

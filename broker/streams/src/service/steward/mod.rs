@@ -173,7 +173,8 @@ impl Streams {
         for plan::Wanted { kept, members } in self.missing_groups(groups_per_node) {
             self.add_group(kept, members).await?;
         }
-        self.begin_moves(moves).await
+        self.begin_moves(moves).await?;
+        self.spread_over_zones().await
     }
 
     async fn add_group(&self, kept: Kept, members: BTreeSet<u64>) -> Result<u32, Error> {

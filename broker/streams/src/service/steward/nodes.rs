@@ -21,6 +21,7 @@ pub struct NodeInfo {
     /// Where other nodes reach it.
     pub address: Box<str>,
     pub tags: Vec<Box<str>>,
+    pub zone: Option<Box<str>>,
     pub state: NodeState,
     /// It can be reached from the node that was asked.
     pub is_connected: bool,
@@ -107,6 +108,7 @@ impl Streams {
                 name: node.name.clone(),
                 address: node.address.clone(),
                 tags: node.tags.clone(),
+                zone: node.zone().map(Box::from),
                 state: members.state(node.id),
                 is_connected: seen.connected.contains(&node.id),
                 replicas: view.replicas_on(node.id),

@@ -51,6 +51,26 @@ fn able(members: &Members, config: &StreamConfig) -> Vec<u64> {
     ids.filter(|id| takes(members, *id, config)).collect()
 }
 
+/// No other nodes that may hold the stream are spread better over zones.
+fn is_spread(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
+    members.zone_excess(&group.members) == 0
+        || !members.can_spread_better(&group.members, &able(members, config))
+}
+
+/// Groups with streams that are placed by tags. Spreading such a group over zones could break that placement, so its streams
+/// move individually instead.
+pub(super) fn pinned_groups(names: &Names) -> BTreeSet<u32> {
+    let has_tags = |placed: &&Arc<Placed>| {
+        let placement = placed.config.placement.as_ref();
+        placement.is_some_and(|placement| !placement.tags.is_empty())
+    };
+    let pinned = names.all().filter(has_tags);
+    pinned
+        .flat_map(|placed| [Some(placed.group), placed.moves.to])
+        .flatten()
+        .collect()
+}
+
 /// Replicas that a stream wants.
 pub(in crate::service) fn replicas(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas.max(1)).unwrap_or(1)
@@ -76,7 +96,7 @@ fn best(members: &Members, names: &Names, config: &StreamConfig, is_up: impl Fn(
     };
     let fitting = members.groups().filter(|group| fits(members, group, config));
     fitting
-        .filter(|group| has_room(group))
+        .filter(|group| has_room(group) && is_spread(members, group, config))
         .min_by_key(|group| (missing(group), names.load(group.id).streams, group.id))
         .map(|group| group.id)
 }
@@ -84,9 +104,15 @@ fn best(members: &Members, names: &Names, config: &StreamConfig, is_up: impl Fn(
 /// Streams in groups that do not fit them, and do not move yet. Where one is to be alone and is not, it goes and the others
 /// stay.
 fn misplaced(names: &Names, members: &Members) -> Vec<Arc<Placed>> {
+    let pinned = match members.all_have_zones() {
+        true => pinned_groups(names),
+        false => BTreeSet::new(),
+    };
     let fits_in = |group: &GroupRecord, config: &StreamConfig| {
         let is_alone = names.load(group.id).streams == 1;
-        fits(members, group, config) && (is_alone || !is_dedicated(config))
+        fits(members, group, config)
+            && (is_alone || !is_dedicated(config))
+            && (!pinned.contains(&group.id) || is_spread(members, group, config))
     };
     let is_misplaced = |placed: &&Arc<Placed>| {
         let group = members.group(placed.group);
@@ -164,7 +190,7 @@ impl Streams {
         }
     }
 
-    /// Nodes for a group of its own for a stream of this configuration: those with the fewest groups like it.
+    /// Nodes for a group of its own for a stream of this configuration: those with the fewest groups like it, across zones.
     pub(in crate::service) fn nodes_for(&self, config: &StreamConfig) -> Result<BTreeSet<u64>, Error> {
         self.check_cluster(config)?;
         let (wanted, kept) = (replicas(config), kept(config));
@@ -176,7 +202,7 @@ impl Streams {
             };
             able.sort_by_key(|id| (groups(id), *id));
             match able.len() >= wanted {
-                true => Ok(able.into_iter().take(wanted).collect()),
+                true => Ok(members.spread(&able, wanted)),
                 false => Err(Error::NoSuitablePeers),
             }
         })
@@ -331,6 +357,17 @@ mod tests {
         assert_eq!(best(3, &["az:2"]), None);
         assert_eq!(best(1, &["az:4"]), None);
         assert_eq!(able(&members, &config(1, &["az:3"], &[])), [3]);
+    }
+
+    #[test]
+    fn a_stream_that_is_pinned_to_a_zone_keeps_no_other_there() {
+        let mut members = cluster();
+        members.put_zones("aaabc");
+        let (pinned, free) = (config(3, &["mainstem.zone:a"], &[]), config(3, &[], &[]));
+        let names = names(&[(19, &pinned), (19, &free), (20, &free)]);
+        assert_eq!(moving(&names, &members), [2], "group 20 moves as a whole");
+        assert_eq!(best(&members, &names, &free, |_| true), None);
+        assert_eq!(best(&members, &names, &pinned, |_| true), Some(20));
     }
 
     #[test]

@@ -21,7 +21,7 @@ const REPLICAS: [usize; 2] = [3, 5];
 /// neighbours on the ring of nodes that are kept in memory, and that are written later. They are of those sets; which members
 /// a group has later does not matter.
 pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> {
-    let nodes: Vec<u64> = members.active().map(|node| node.id).collect();
+    let nodes = members.active_by_zone();
     let mut missing = Vec::new();
     for node in &nodes {
         for kept in [Kept::Synced, Kept::Memory, Kept::Async] {
@@ -29,8 +29,8 @@ pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> 
         }
     }
     for replicas in REPLICAS {
-        let sets = ring(&nodes, replicas);
-        if sets.is_empty() {
+        let sets = ring(members, &nodes, replicas);
+        if sets.is_empty() || members.three_are_safer(&nodes, replicas) {
             continue;
         }
         // Few streams have five replicas.
@@ -47,14 +47,14 @@ pub(crate) fn missing(members: &Members, groups_per_node: usize) -> Vec<Wanted> 
     missing
 }
 
-/// Sets of neighbours: each node begins one, and all nodes together are one.
-pub(crate) fn ring(nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
+/// Sets of neighbours: each node begins one, and all nodes together are one. A neighbour whose zone is full is skipped.
+fn ring(members: &Members, nodes: &[u64], size: usize) -> Vec<BTreeSet<u64>> {
     let begin = match nodes.len() {
         few if few < size => 0,
         same if same == size => 1,
         many => many,
     };
-    let set = |first: usize| (0..size).map(|at| nodes[(first + at) % nodes.len()]).collect();
+    let set = |first: usize| members.spread(&[&nodes[first..], &nodes[..first]].concat(), size);
     (0..begin).map(set).collect()
 }
 

@@ -94,7 +94,33 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
         }
         match voters.is_empty() {
             true => now.clone(),
-            false => voters,
+            false => self.across_zones(voters),
+        }
+    }
+
+    /// Exchanges voters, or keeps only three, if that spreads them better. The leader and current voters are preferred.
+    fn across_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
+        let (nodes, reach) = (self.nodes, &self.reach);
+        if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {
+            return voters;
+        }
+        let replicas = self.members.addresses.keys().copied();
+        let mut candidates: Vec<u64> = replicas
+            .filter(|id| voters.contains(id) || (nodes.is_active(*id) && reach.is_able(*id)))
+            .collect();
+        candidates.sort_by_key(|id| {
+            (
+                *id != reach.own,
+                !self.members.voters.contains(id),
+                !reach.is_able(*id),
+            )
+        });
+        if nodes.three_are_safer(&candidates, voters.len()) {
+            nodes.spread(&candidates, 3)
+        } else if nodes.can_spread_better(&voters, &candidates) {
+            nodes.spread(&candidates, voters.len())
+        } else {
+            voters
         }
     }
 }
@@ -273,6 +299,30 @@ mod tests {
             two.set_state(1, NodeState::Active);
             two.set_state(2, state);
             assert_eq!(step(&two, &membership(&[1, 2], &[]), &[]), voters(&[1]));
+        }
+    }
+
+    #[test]
+    fn voters_are_spread_over_zones_and_stay_there() {
+        let cases: [(&str, &[u64], &[u64]); 4] = [
+            ("aabc", &[1, 2, 3], &[1, 3, 4]),
+            ("aaabc", &[1, 2, 3, 4, 5], &[1, 4, 5]),
+            ("aaabbc", &[1, 2, 3, 4, 5], &[1, 2, 4, 5, 6]),
+            ("aaabcb", &[1, 4, 5], &[1, 2, 4, 5, 6]),
+        ];
+        for (zones, before, after) in cases {
+            let mut nodes = Members::default();
+            nodes.put_zones(zones);
+            let with_voters = |voters: &[u64]| {
+                let learners: Vec<u64> = (1..=zones.len() as u64)
+                    .filter(|id| !voters.contains(id))
+                    .collect();
+                membership(voters, &learners)
+            };
+            assert_eq!(step(&nodes, &with_voters(before), &[]), voters(after), "{zones}");
+            for down in [0, 2, 3, 4, 5] {
+                assert_eq!(step(&nodes, &with_voters(after), &[down]), None, "{zones}");
+            }
         }
     }
 

@@ -1,5 +1,5 @@
-//! Which groups get other members: because a node is gone or is to leave, because there are too few of them, or because one
-//! node has more than another. Pure.
+//! Which groups get other members: because a node is gone or is to leave, because there are too few of them, because one
+//! node has more than another, or because too many share a zone. Pure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +9,9 @@ use crate::meta::{GroupRecord, Members, NodeRecord, NodeState};
 
 #[cfg(test)]
 mod tests;
+mod zones;
+
+pub(super) use zones::badly_spread;
 
 /// Groups whose members change at once because a node is to leave: each copies what it holds.
 const AT_ONCE: usize = 4;
@@ -81,7 +84,7 @@ impl View<'_> {
         }
         while to.len() < group.replicas {
             let leaving = gone.iter().next().copied();
-            let Some(next) = self.substitute(&to, leaving, loads) else {
+            let Some(next) = self.substitute(&to, group.replicas, leaving, loads) else {
                 break;
             };
             to.insert(next);
@@ -117,7 +120,7 @@ impl View<'_> {
             return Some(Change::Remove { group: group.id });
         }
         let mut to = group.members.clone();
-        match self.substitute(&group.members, Some(leaving), loads) {
+        match self.substitute(&group.members, group.replicas, Some(leaving), loads) {
             Some(next) => drop(to.insert(next)),
             // Better fewer replicas than one on a node that is to be switched off.
             None if !is_single && state == NodeState::Leaving => {}
@@ -169,15 +172,13 @@ impl View<'_> {
                     group.replicas > 1
                         && members.contains(from)
                         && !members.contains(to)
+                        && self.keeps_spread(group, *from, *to)
                         && self.is_settled(group)
                 };
                 if let Some(group) = self.members.groups().find(fits) {
-                    let mut members = group.members.clone();
-                    members.remove(from);
-                    members.insert(*to);
                     return Some(Change::Members {
                         group: group.id,
-                        to: members,
+                        to: exchanged(group, *from, *to),
                     });
                 }
             }
@@ -185,13 +186,12 @@ impl View<'_> {
         None
     }
 
-    /// The group without a node, another one in its place; `None`: there is no other.
+    /// The group without a node, another one in its place; `None`: there is no other in a suitable zone.
     pub(crate) fn remap(&self, group: &GroupRecord, leaving: u64) -> Option<Change> {
-        let next = self.substitute(&group.members, Some(leaving), &self.loads())?;
-        let mut to = group.members.clone();
-        to.remove(&leaving);
-        to.insert(next);
-        Some(Change::Members { group: group.id, to })
+        let next = self.substitute(&group.members, group.replicas, Some(leaving), &self.loads())?;
+        let to = exchanged(group, leaving, next);
+        self.keeps_spread(group, leaving, next)
+            .then_some(Change::Members { group: group.id, to })
     }
 
     /// Groups that somebody leads, and that are not as they should be.
@@ -219,13 +219,20 @@ impl View<'_> {
         groups.filter(has).count()
     }
 
-    /// Who takes a replica: who is most like the node that leaves, by name and address and then by tags; then who has least.
+    /// The node that takes a replica: one whose zone has room, then the most similar to the leaving node (by name and address, then
+    /// by tags), then the least loaded.
     fn substitute(
         &self,
         members: &BTreeSet<u64>,
+        replicas: usize,
         leaving: Option<u64>,
         loads: &BTreeMap<u64, usize>,
     ) -> Option<u64> {
+        let staying: BTreeSet<u64> = members
+            .iter()
+            .copied()
+            .filter(|id| Some(*id) != leaving)
+            .collect();
         let leaving = leaving.and_then(|id| self.members.node(id));
         let able = self
             .members
@@ -238,7 +245,8 @@ impl View<'_> {
                 leaving.tags.iter().filter(|tag| node.tags.contains(tag)).count()
             });
             let load = loads.get(&node.id).copied().unwrap_or(0);
-            (Reverse(is_heir), Reverse(tags), load, node.id)
+            let is_full = self.members.is_zone_full(node.id, &staying, replicas);
+            (is_full, Reverse(is_heir), Reverse(tags), load, node.id)
         };
         able.min_by_key(rank).map(|node| node.id)
     }
@@ -254,6 +262,12 @@ impl View<'_> {
         }
         loads
     }
+}
+
+/// The group's members with `to` in place of `from`.
+fn exchanged(group: &GroupRecord, from: u64, to: u64) -> BTreeSet<u64> {
+    let staying = group.members.iter().copied().filter(|id| *id != from);
+    staying.chain([to]).collect()
 }
 
 /// Counts what changes, so that what comes next goes elsewhere.

@@ -99,6 +99,11 @@ impl Cluster {
         loop {
             let mut next = self.view().repairs();
             next.extend(self.view().departure().filter(|_| next.is_empty()));
+            if next.is_empty() {
+                next = self
+                    .view()
+                    .spreading(&badly_spread(&self.members, |group| self.used.contains(&group)));
+            }
             if next.is_empty() && is_evened {
                 next.extend(self.view().evening());
             }
@@ -110,6 +115,11 @@ impl Cluster {
             next.into_iter().for_each(|change| self.take(change));
             self.settle();
         }
+    }
+
+    fn survives_any_zone(&self) -> bool {
+        let mut replicated = self.members.groups().filter(|group| group.replicas > 1);
+        replicated.all(|group| !self.members.depends_on_a_zone(&group.members))
     }
 
     fn replicas_of(&self, id: u64) -> usize {
@@ -306,5 +316,31 @@ proptest! {
             let is_lost = there == 0;
             prop_assert!(is_lost || there == group.members.len(), "{:?}", group);
         }
+    }
+}
+
+proptest! {
+    #[test]
+    fn new_groups_survive_any_zone(zones in "[abc]{0,3}abc[abc]{0,3}") {
+        let mut cluster = Cluster::new(0);
+        cluster.members.put_zones(&zones);
+        cluster.fill();
+        prop_assert!(cluster.survives_any_zone());
+    }
+
+    #[test]
+    fn existing_groups_are_spread_and_stay_so(zones in "[abc]{1,3}abc[abc]{0,3}") {
+        let mut cluster = Cluster::new(zones.len() as u64);
+        let of_three = cluster.members.groups().filter(|group| group.replicas == 3);
+        cluster.used = of_three.map(|group| group.id).collect();
+        cluster.members.put_zones(&zones[..zones.len() - 1]);
+        prop_assert_eq!(cluster.run(false), 0, "one zone is unknown");
+        cluster.members.put_zones(&zones);
+        cluster.run(true);
+        prop_assert!(cluster.survives_any_zone());
+        cluster.members.set_state(1, NodeState::Draining);
+        cluster.run(true);
+        cluster.fill();
+        prop_assert!(cluster.survives_any_zone());
     }
 }

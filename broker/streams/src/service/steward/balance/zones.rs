@@ -1,0 +1,66 @@
+//! Moving replicas out of zones that hold too many of a group.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AT_ONCE, Change, View, count, exchanged};
+use crate::meta::{GroupRecord, Members};
+
+/// Groups that could be spread better, and unused ones of a size that cannot survive the loss of a zone.
+pub(crate) fn badly_spread(members: &Members, is_used: impl Fn(u32) -> bool) -> BTreeSet<u32> {
+    if !members.all_have_zones() {
+        return BTreeSet::new();
+    }
+    let nodes = members.active_by_zone();
+    let crowded = members
+        .groups()
+        .filter(|group| members.zone_excess(&group.members) > 0);
+    crowded
+        .filter(|group| {
+            members.can_spread_better(&group.members, &nodes)
+                || (!is_used(group.id) && members.three_are_safer(&nodes, group.replicas))
+        })
+        .map(|group| group.id)
+        .collect()
+}
+
+impl View<'_> {
+    /// The next changes to groups that are [`badly_spread`], those with streams first. A group with an offline member waits.
+    pub(crate) fn spreading(&self, groups: &BTreeSet<u32>) -> Vec<Change> {
+        let mut loads = self.loads();
+        let used_first = groups.intersection(self.used).chain(groups.difference(self.used));
+        used_first
+            .filter_map(|id| self.members.group(*id))
+            .filter(|group| self.is_settled(group) && group.members.is_subset(self.connected))
+            .filter_map(|group| {
+                let change = self.spread(group, &loads)?;
+                count(&mut loads, group, &change);
+                Some(change)
+            })
+            .take(AT_ONCE.saturating_sub(self.moving()))
+            .collect()
+    }
+
+    fn spread(&self, group: &GroupRecord, loads: &BTreeMap<u64, usize>) -> Option<Change> {
+        let nodes = self.members.active_by_zone();
+        if !self.used.contains(&group.id) && self.members.three_are_safer(&nodes, group.replicas) {
+            return Some(Change::Remove { group: group.id });
+        }
+        let excess = self.members.zone_excess(&group.members);
+        let (from, to) = nodes
+            .into_iter()
+            .filter(|to| self.connected.contains(to) && !group.members.contains(to))
+            .flat_map(|to| group.members.iter().map(move |from| (*from, to)))
+            .filter(|(from, to)| self.members.zone_excess(&exchanged(group, *from, *to)) < excess)
+            .min_by_key(|(from, to)| (loads.get(to), Reverse(loads.get(from))))?;
+        Some(Change::Members {
+            group: group.id,
+            to: exchanged(group, from, to),
+        })
+    }
+
+    /// Whether the group is spread at least as well with `to` in place of `from`.
+    pub(super) fn keeps_spread(&self, group: &GroupRecord, from: u64, to: u64) -> bool {
+        self.members.zone_excess(&exchanged(group, from, to)) <= self.members.zone_excess(&group.members)
+    }
+}

@@ -1,0 +1,117 @@
+//! Replicas are spread over zones, and stay so as nodes come and go.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, ensure};
+use mainstem_tests::cluster::Cluster;
+use mainstem_tests::operator::{CONFIG, check, ordered, publish, status, until};
+use mainstem_tests::server::Signal;
+use mainstem_tests::watch;
+use serde_json::{Value, json};
+
+fn tag(zone: &str) -> String {
+    format!("\nserver_tags: [\"mainstem.zone:{zone}\"]\n")
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn survives_any_zone<'a>(voters: impl Iterator<Item = &'a Value>) -> bool {
+    let zones: Vec<_> = voters.map(|node| &node["zone"]).collect();
+    let size = |zone| zones.iter().filter(|other| **other == zone).count();
+    zones.len() >= 3
+        && zones
+            .iter()
+            .all(|zone| zone.is_string() && 2 * size(*zone) < zones.len())
+}
+
+/// Waits until the actual members of all replicated groups are spread over this many nodes.
+async fn until_spread(cluster: &Cluster, at: usize, count: usize) -> Result<()> {
+    until("all groups are spread over zones", async || {
+        let status = status(cluster, at)?;
+        let nodes = || items(&status["nodes"]).filter(|node| node["state"] == "active");
+        ensure!(nodes().count() == count, "{status}");
+        ensure!(
+            survives_any_zone(nodes().filter(|node| node["voter"] == true)),
+            "{status}"
+        );
+        for group in items(&status["groups"]) {
+            let name = group["name"].as_str().context("name")?;
+            let members = nodes()
+                .filter(|node| items(&group["replicas"]).any(|replica| replica["node"] == node["name"]));
+            let is_settled =
+                group["leader"].is_string() && items(&group["replicas"]).all(|replica| replica["lag"] == 0);
+            ensure!(
+                name == "_meta_" || name.starts_with("R1") || (is_settled && survives_any_zone(members)),
+                "{group}"
+            );
+        }
+        Ok(Some(()))
+    })
+    .await?;
+    watch::until_metric(cluster.node(at), "mainstem_zone_dependent_groups 0").await
+}
+
+async fn fill(cluster: &Cluster) -> Result<BTreeMap<u64, String>> {
+    let config = json!({"subjects": ["s.>"], "num_replicas": 3});
+    cluster.create_stream(0, "s", config).await?;
+    publish(cluster, 0, "before", 10).await
+}
+
+/// Kills the nodes of a zone; the others keep what was acknowledged, and go on.
+async fn lose_zone(
+    cluster: &mut Cluster,
+    zone: &[usize],
+    at: usize,
+    mut acknowledged: BTreeMap<u64, String>,
+) -> Result<()> {
+    zone.iter().try_for_each(|node| cluster.kill(*node))?;
+    acknowledged.extend(publish(cluster, at, "after", 10).await?);
+    check(cluster, at, &acknowledged).await?;
+    cluster
+        .create_stream(at, "new", json!({"num_replicas": 3}))
+        .await?;
+    watch::until_metric(cluster.node(at), "mainstem_raft_groups_without_leader 0").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_gains_uneven_zones_survives_the_loss_of_the_largest() -> Result<()> {
+    let mut cluster = Cluster::start_with(5, CONFIG).await?;
+    let tested = async {
+        let acknowledged = fill(&cluster).await?;
+        for (node, zone) in ["a", "a", "a", "b", "c"].into_iter().enumerate() {
+            cluster.end(node, Signal::TERM)?;
+            let file = cluster.node(node).folder().join("server.conf");
+            std::fs::write(&file, std::fs::read_to_string(&file)? + tag(zone).as_str())?;
+            cluster.start_again(node)?;
+            let is_ready = async || watch::text(cluster.node(node), "/readyz").map(Some);
+            until("the node has caught up", is_ready).await?;
+        }
+        until_spread(&cluster, 3, 5).await?;
+        lose_zone(&mut cluster, &[0, 1, 2], 3, acknowledged).await
+    };
+    tested.await.map_err(|error| cluster.explain(error))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_return_to_a_zone_whose_only_node_was_replaced() -> Result<()> {
+    // An added node gets the first configuration.
+    let configs = ["c", "a", "a", "b"].map(|zone| format!("{CONFIG}{}", tag(zone)));
+    let mut cluster = Cluster::spawn_each("", &configs)?;
+    let tested = async {
+        let acknowledged = fill(&cluster).await?;
+        until_spread(&cluster, 3, 4).await?;
+        cluster.kill(0)?;
+        until("n0 is removed", async || {
+            ordered(&cluster, 3, &["remove", "n0", "--force"]).map(Some)
+        })
+        .await?;
+        // The metadata group and that of the stream now have two replicas in zone a.
+        watch::until_metric(cluster.node(3), "mainstem_zone_dependent_groups 2").await?;
+        cluster.add()?;
+        until_spread(&cluster, 3, 4).await?;
+        lose_zone(&mut cluster, &[1, 2], 3, acknowledged).await
+    };
+    tested.await.map_err(|error| cluster.explain(error))
+}
