@@ -107,6 +107,10 @@ impl Listener {
         shutdown: impl Future<Output = ()> + Send,
     ) -> io::Result<()> {
         let socket = tokio::net::TcpListener::from_std(self.socket)?;
+        let plaintext = self
+            .plaintext
+            .map(|(socket, _)| tokio::net::TcpListener::from_std(socket));
+        let plaintext = plaintext.transpose()?;
         let places = self.places;
         let front = Arc::new(Front {
             greeter,
@@ -120,9 +124,9 @@ impl Listener {
             let accept = async {
                 // Nobody closes the semaphore.
                 let place = Arc::clone(&places).acquire_owned().await.ok();
-                (place, socket.accept().await)
+                (place, accept_either(&socket, plaintext.as_ref()).await)
             };
-            let (place, accepted) = tokio::select! {
+            let (place, (accepted, is_plaintext)) = tokio::select! {
                 biased;
                 () = &mut shutdown => return Ok(()),
                 Some(_ended) = handshakes.join_next() => continue,
@@ -134,7 +138,10 @@ impl Listener {
                     let peer = canonical(peer);
                     // Only a socket whose peer is gone refuses; whoever reads it next will notice.
                     let _ = stream.set_nodelay(true);
-                    let security = security.load_full();
+                    let security = match is_plaintext {
+                        true => Arc::new(security.load().without_tls()),
+                        false => security.load_full(),
+                    };
                     if security.is_plain() {
                         front.hand_over(stream, place, peer, None);
                     } else {
@@ -154,6 +161,20 @@ impl Listener {
                 }
             }
         }
+    }
+}
+
+/// The next connection, and whether it came to the plaintext port.
+async fn accept_either(
+    main: &tokio::net::TcpListener,
+    plaintext: Option<&tokio::net::TcpListener>,
+) -> (io::Result<(tokio::net::TcpStream, SocketAddr)>, bool) {
+    let Some(plaintext) = plaintext else {
+        return (main.accept().await, false);
+    };
+    tokio::select! {
+        accepted = main.accept() => (accepted, false),
+        accepted = plaintext.accept() => (accepted, true),
     }
 }
 

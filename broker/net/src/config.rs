@@ -29,6 +29,15 @@ pub struct TlsConfig {
     pub min_version: Option<String>,
     /// SHA-256 (hex) of the public keys (SPKI) that are accepted; empty: all.
     pub pinned_certs: Vec<String>,
+    /// A second port on the listener's host that serves the same protocol without TLS.
+    pub plaintext_port: Option<u16>,
+}
+
+impl TlsConfig {
+    /// Whether these settings govern a connection of their listener: all do, except those of the plaintext port.
+    pub fn applies_to(&self, is_encrypted: bool) -> bool {
+        is_encrypted || self.plaintext_port.is_none()
+    }
 }
 
 impl Default for TlsConfig {
@@ -43,6 +52,7 @@ impl Default for TlsConfig {
             timeout_ms: 2_000,
             min_version: None,
             pinned_certs: Vec::new(),
+            plaintext_port: None,
         }
     }
 }

@@ -18,6 +18,8 @@ pub struct Listener {
     pub(crate) socket: TcpListener,
     local_addr: SocketAddr,
     pub(crate) places: Arc<Semaphore>,
+    /// A second socket whose connections skip TLS.
+    pub(crate) plaintext: Option<(TcpListener, SocketAddr)>,
 }
 
 impl Listener {
@@ -46,7 +48,30 @@ impl Listener {
             socket,
             local_addr: SocketAddr::new(wanted.ip(), port),
             places: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            plaintext: None,
         })
+    }
+
+    /// Like [`bind`](Self::bind), with an optional second port on the same host whose connections skip TLS.
+    ///
+    /// # Errors
+    /// The port that could not be bound, and the reason.
+    pub fn bind_with_plaintext(
+        addr: &ListenAddr,
+        plaintext_port: Option<u16>,
+    ) -> Result<Self, (u16, io::Error)> {
+        let bind = |port| {
+            let host = addr.host.clone();
+            Self::bind(&ListenAddr { host, port }).map_err(|error| (port, error))
+        };
+        let mut listener = bind(addr.port)?;
+        let plaintext = plaintext_port.map(bind).transpose()?;
+        listener.plaintext = plaintext.map(|second| (second.socket, second.local_addr));
+        Ok(listener)
+    }
+
+    pub fn plaintext_addr(&self) -> Option<SocketAddr> {
+        self.plaintext.as_ref().map(|(_, addr)| *addr)
     }
 
     /// Accepts no more sockets at once than there are places, which other listeners may share. Without this there is no bound.

@@ -76,6 +76,14 @@ impl Security {
         Arc::new(ArcSwap::from_pointee(self))
     }
 
+    /// The rules of the listener's plaintext port.
+    pub(crate) fn without_tls(&self) -> Self {
+        Self {
+            websocket: self.websocket.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Whether connections are handed over as they come.
     pub(crate) fn is_plain(&self) -> bool {
         self.tls.is_none() && self.websocket.is_none()

@@ -1,6 +1,9 @@
 //! Kafka: stock clients, and requests that no client sends.
 #![allow(clippy::unwrap_used, reason = "a test that can not go on may panic")]
 
+#[allow(dead_code, reason = "shared with the TLS tests")]
+#[path = "../common/mod.rs"]
+mod certificates;
 mod clients;
 mod cluster;
 mod common;
@@ -8,6 +11,7 @@ mod exact;
 mod groups;
 mod java;
 mod limits;
+mod listeners;
 mod malformed;
 mod parity;
 mod records;
