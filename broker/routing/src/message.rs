@@ -19,10 +19,14 @@ pub struct Message<'a> {
     pub forwarded: Option<(StreamId, SourceSeq)>,
     /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
     pub from_exchange: bool,
+    /// A NATS message that the core does not give to taps, so the table must supply its capturing stream.
+    pub bypasses_taps: bool,
     /// Its subject is a `CC` or `BCC` key. Queues get only the original, which the caller has routed to them.
     pub is_carbon_copy: bool,
     /// Its destinations are only being looked up, so they must not count it.
     pub is_probe: bool,
+    /// A probe that stands for any payload, so destinations must not validate it.
+    pub is_placeholder: bool,
     /// Streams that must not get a copy.
     pub exclude: &'a [StreamId],
     /// For a publisher that resends all unacknowledged messages after a transient failure.
@@ -57,6 +61,7 @@ impl OwnedMessage {
                 at_least_once: message.at_least_once,
                 forwarded: message.forwarded,
                 from_exchange: message.from_exchange,
+                bypasses_taps: message.bypasses_taps,
                 is_carbon_copy: message.is_carbon_copy,
                 may_be_set_aside: message.may_be_set_aside,
                 ..Message::default()

@@ -15,7 +15,7 @@ use crate::capture::{RouteTap, StreamTap};
 use crate::lease::Lease;
 use crate::router::Shared;
 use crate::table::Table;
-use crate::{Destination, Message, Sessions, Source, lock};
+use crate::{Destination, Message, Sessions, Source, Target, lock};
 
 /// The durable routes of one account on this node. Matching takes no lock.
 pub struct Routes {
@@ -115,6 +115,15 @@ impl Routes {
         };
         let (targets, _) = self.table.load().resolve(&probe);
         targets.into_iter().map(|target| target.stream).collect()
+    }
+
+    /// The copies that a message with any valid payload would get, and the first refusal of a destination.
+    pub fn probe(&self, message: &Message<'_>) -> (Vec<Target>, Result<(), Error>) {
+        self.table.load().resolve(&Message {
+            is_probe: true,
+            is_placeholder: true,
+            ..*message
+        })
     }
 
     /// False if nothing would get the message, whatever its headers and payload.

@@ -76,8 +76,15 @@ impl Tally {
         }
     }
 
+    /// Includes zeros: Prometheus cannot see the first increase of a series that starts at 1.
     pub(crate) fn counts(&self) -> Vec<(&'static str, &'static str, u64)> {
-        lock(&self.counts)
+        let mut counts = lock(&self.counts);
+        for source in ["bridge", "mqtt"] {
+            for outcome in ["discarded", "stored"] {
+                counts.entry((source, outcome)).or_default();
+            }
+        }
+        counts
             .iter()
             .map(|(&(source, outcome), &count)| (source, outcome, count))
             .collect()

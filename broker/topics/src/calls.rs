@@ -20,6 +20,41 @@ const ORDER: u8 = 1;
 /// Partitions are to be added to a transaction that the node coordinates.
 const ENLISTMENT: u8 = 2;
 
+/// What a node tells Kafka clients about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Advertised {
+    /// Host and port of the internal listener, its plaintext port, the external listener and its plaintext port.
+    /// The host is empty for all interfaces.
+    pub listeners: [Option<(String, u16)>; 4],
+    pub rack: Option<String>,
+}
+
+impl Advertised {
+    /// Before format 5, nodes write and read only the first listener. Port 0 stands for none.
+    fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        for listener in &self.listeners {
+            let (host, port) = listener.clone().unwrap_or_default();
+            out.put_bytes(host.as_bytes());
+            out.put_varint(port.into());
+        }
+        out.put_bytes(self.rack.as_deref().unwrap_or_default().as_bytes());
+        out.into()
+    }
+
+    /// Reads the response to [`address`].
+    pub fn decode(answer: &[u8]) -> Self {
+        let mut reader = Reader::new(answer);
+        let listeners = std::array::from_fn(|_| {
+            let host = text(&mut reader).ok()?;
+            let port = u16::try_from(reader.varint().ok()?).ok()?;
+            (port != 0).then_some((host, port))
+        });
+        let rack = text(&mut reader).ok().filter(|rack| !rack.is_empty());
+        Self { listeners, rack }
+    }
+}
+
 pub fn address() -> Bytes {
     Bytes::from_static(&[MARK, VERSION, ADDRESS])
 }
@@ -40,25 +75,14 @@ pub(crate) fn enlistment(enlistment: &Enlistment) -> Bytes {
 }
 
 /// Answers a question; `None`: nothing took effect here.
-/// `address` is where Kafka clients reach this node.
-pub async fn answer(
-    store: Option<&Topics>,
-    address: Option<(String, u16)>,
-    question: &[u8],
-) -> Option<Bytes> {
+pub async fn answer(store: Option<&Topics>, own: &Advertised, question: &[u8]) -> Option<Bytes> {
     let mut reader = Reader::new(question);
     let (MARK, VERSION) = (reader.u8().ok()?, reader.u8().ok()?) else {
         tracing::warn!("cannot decode a request from another node");
         return None;
     };
     match reader.u8().ok()? {
-        ADDRESS => {
-            let (host, port) = address?;
-            let mut out = Vec::new();
-            out.put_bytes(host.as_bytes());
-            out.put_varint(port.into());
-            Some(out.into())
-        }
+        ADDRESS => own.listeners.iter().any(Option::is_some).then(|| own.encode()),
         ORDER => {
             let mut next = || text(&mut reader).ok();
             let (account, stream, mark) = (next()?, next()?, next()?);
@@ -99,14 +123,24 @@ pub(crate) fn read_outcome(answer: &[u8]) -> Result<(), Refused> {
     }
 }
 
-pub fn read_address(answer: &[u8]) -> Option<(String, u16)> {
-    let mut reader = Reader::new(answer);
-    let host = text(&mut reader).ok()?;
-    let port = reader.varint().ok()?;
-    Some((host, u16::try_from(port).ok()?))
-}
-
 pub(crate) fn text(reader: &mut Reader<'_>) -> Result<String, Truncated> {
     let text = std::str::from_utf8(reader.bytes()?);
     text.map(str::to_owned).map_err(|_| Truncated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_response_extends_that_of_older_nodes() {
+        let old = b"\x02in\x07";
+        let mut advertised = Advertised::default();
+        advertised.listeners[0] = Some(("in".into(), 7));
+        assert_eq!(Advertised::decode(old), advertised);
+        advertised.listeners[2] = Some((String::new(), 9094));
+        advertised.rack = Some("a".into());
+        assert!(advertised.encode().starts_with(old));
+        assert_eq!(Advertised::decode(&advertised.encode()), advertised);
+    }
 }

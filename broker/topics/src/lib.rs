@@ -24,4 +24,6 @@ mod transactions;
 pub use admin::{Operation, TopicSpec};
 pub use scope::Scope;
 pub use service::{Counts, Options, Topics, broker_id, cluster_id, count};
-pub use topic::{Topic, TopicId, is_valid as is_valid_name};
+pub use topic::{
+    MARK_KEY, Topic, TopicId, is_valid as is_valid_name, partition_of, partitions_of, stream_of,
+};

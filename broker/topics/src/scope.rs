@@ -34,6 +34,14 @@ impl Scope<'_> {
         Topic::find(&self.store.streams, self.account(), name)
     }
 
+    /// The topic and the partition that a stream is. Like [`topic`](Self::topic), it checks no permission.
+    pub fn topic_of(&self, stream: &StreamRef) -> Option<(Topic, i32)> {
+        let (name, partition) = topic::partition_of(stream.name())?;
+        let topic = self.topic(&name)?;
+        topic.partition(&self.store.streams, self.account(), partition)?;
+        Some((topic, partition))
+    }
+
     /// The topic of that id, if the client may see it.
     pub fn topic_by_id(&self, id: &TopicId) -> Option<Topic> {
         let stream = self.store.streams.by_id(topic::first_of(id))?;

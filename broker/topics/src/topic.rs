@@ -20,7 +20,7 @@ use crate::routes::rules::{self, FROM};
 /// Says in the metadata of partition 0 how many there are.
 pub(crate) const PARTITIONS_KEY: &str = "mainstem.partitions";
 /// The mark in the metadata of all partitions of one topic.
-pub(crate) const MARK_KEY: &str = "mainstem.topic";
+pub const MARK_KEY: &str = "mainstem.topic";
 
 /// Longest name of a topic, as with Kafka.
 const MAX_NAME_BYTES: usize = 249;
@@ -34,7 +34,7 @@ pub fn is_valid(topic: &str) -> bool {
 }
 
 /// The stream of a partition.
-pub(crate) fn stream_of(topic: &str, partition: u32) -> String {
+pub fn stream_of(topic: &str, partition: u32) -> String {
     let name = topic.replace('.', "=");
     match partition {
         0 => name,
@@ -49,7 +49,7 @@ pub(crate) fn topic_of(stream: &str) -> Option<String> {
 }
 
 /// The topic and the partition that a stream is.
-pub(crate) fn partition_of(stream: &str) -> Option<(String, i32)> {
+pub fn partition_of(stream: &str) -> Option<(String, i32)> {
     let (first, partition) = stream.split_once(':').unwrap_or((stream, "0"));
     Some((topic_of(first)?, partition.parse().ok()?))
 }
@@ -122,12 +122,12 @@ impl Topic {
     }
 
     /// It was created as a topic, not as a stream.
-    pub(crate) fn is_own(&self) -> bool {
+    pub fn is_own(&self) -> bool {
         self.config.metadata.contains_key(CAPTURES_KEY)
     }
 
     /// What records that are produced to it have as their subject; `None`: the stream has several, and a record has none.
-    pub(crate) fn subject(&self) -> Option<Vec<u8>> {
+    pub fn subject(&self) -> Option<Vec<u8>> {
         match &*self.config.subjects {
             [] => Some(subject_of(&self.name)),
             [subject] if is_literal(subject) => Some(subject.as_bytes().to_vec()),
@@ -168,7 +168,7 @@ pub(crate) fn mark(config: &StreamConfig) -> Option<&str> {
 }
 
 /// How many partitions a topic has, by the configuration of its first one.
-pub(crate) fn partitions_of(config: &StreamConfig) -> u32 {
+pub fn partitions_of(config: &StreamConfig) -> u32 {
     let count = config.metadata.get(PARTITIONS_KEY);
     let count = count.and_then(|count| count.parse().ok()).unwrap_or(1);
     count.clamp(1, MAX_PARTITIONS)

@@ -1,7 +1,7 @@
 //! AMQP tables and properties as JSON.
 
 use serde_json::{Map, Value, json};
-use wire_amqp::{Array, MAX_DEPTH, Properties, Table, Value as Field};
+use wire_amqp::{Array, MAX_DEPTH, Properties, ShortBytes, Table, Value as Field};
 
 use super::short;
 use crate::{Kind, Message, Result, text};
@@ -60,10 +60,8 @@ fn decode(field: Field<'_>) -> Value {
     }
 }
 
-/// A header that is not text becomes its JSON text.
-pub(super) fn describe(message: &mut Message, of: &Properties<'_>) {
-    message.reply = of.reply_to.map(|to| text(to.0));
-    for (name, value) in [
+fn texts<'a>(of: &Properties<'a>) -> [(&'static str, Option<ShortBytes<'a>>); 8] {
+    [
         ("content_type", of.content_type),
         ("content_encoding", of.content_encoding),
         ("correlation_id", of.correlation_id),
@@ -72,7 +70,31 @@ pub(super) fn describe(message: &mut Message, of: &Properties<'_>) {
         ("type", of.kind),
         ("user_id", of.user_id),
         ("app_id", of.app_id),
-    ] {
+    ]
+}
+
+/// The properties that are present, under AMQP's names.
+pub(super) fn properties(of: &Properties<'_>) -> Value {
+    let texts = texts(of)
+        .into_iter()
+        .chain([("reply_to", of.reply_to), ("cluster_id", of.cluster_id)]);
+    let others = [
+        ("delivery_mode", json!(of.delivery_mode)),
+        ("priority", json!(of.priority)),
+        ("timestamp", json!(of.timestamp)),
+        ("headers", of.headers.map(Field::Table).map(decode).into()),
+    ];
+    texts
+        .map(|(name, value)| (name, json!(value.map(|value| text(value.0)))))
+        .chain(others)
+        .filter(|(_, value)| !value.is_null())
+        .collect()
+}
+
+/// A header that is not text becomes its JSON text.
+pub fn describe(message: &mut Message, of: &Properties<'_>) {
+    message.reply = of.reply_to.map(|to| text(to.0));
+    for (name, value) in texts(of) {
         message.set(name, value.map(|value| text(value.0)));
     }
     let binary_id = of.correlation_id.filter(|id| str::from_utf8(id.0).is_err());

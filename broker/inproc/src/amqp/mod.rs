@@ -15,7 +15,7 @@ use wire_amqp::{
 };
 
 pub use self::declare::{Binding, Counts, Exchange, Queue};
-pub use self::json::table;
+pub use self::json::{describe, table};
 use crate::link::{Link, WINDOW};
 use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
 
@@ -48,6 +48,8 @@ struct State {
     published: u64,
     unconfirmed: BTreeSet<u64>,
     counts: Counts,
+    /// The last `basic.get` found a message.
+    has_fetched: bool,
     expected: Expected,
     incoming: Message,
     body: Vec<u8>,
@@ -188,6 +190,25 @@ impl Client {
         .await
     }
 
+    /// Takes the next message, which must be settled, on a client without consumers. Its properties also have `message_count`, and
+    /// `amqp`: all AMQP properties, with typed headers.
+    pub async fn get(&mut self, queue: &str) -> Result<Option<Arc<Message>>> {
+        self.state.has_fetched = false;
+        self.call(
+            wire::BasicGet {
+                ticket: 0,
+                queue: short(queue)?,
+                no_ack: false,
+            }
+            .into(),
+        )
+        .await?;
+        match self.state.has_fetched {
+            true => in_time(self.next()).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
     /// Stops deliveries. Earlier ones can still be settled.
     pub async fn cancel(&mut self, queue: &str) -> Result<()> {
         self.call(
@@ -280,6 +301,10 @@ impl State {
             Part::Method(method) => return self.method(method),
             Part::Header(header) => {
                 json::describe(&mut self.incoming, &header.properties);
+                self.incoming.set(
+                    "amqp",
+                    self.has_fetched.then(|| json::properties(&header.properties)),
+                );
                 self.body.reserve_exact(header.body_bytes as usize);
             }
             Part::Body(part) => self.body.extend_from_slice(part),
@@ -330,6 +355,14 @@ impl State {
             answer => {
                 self.awaited = self.awaited.saturating_sub(1);
                 match answer {
+                    Method::BasicGetOk(ok) => {
+                        self.has_fetched = true;
+                        (self.incoming.address, self.incoming.tag) =
+                            (text(ok.routing_key.0), Some(ok.delivery_tag));
+                        self.incoming.redelivered = ok.redelivered;
+                        self.incoming.set("exchange", Some(text(ok.exchange.0)));
+                        self.incoming.set("message_count", Some(ok.message_count));
+                    }
                     Method::ConnectionTune(tune) => self.frame_max = tune.frame_max,
                     Method::QueueDeclareOk(ok) => {
                         self.counts = Counts {

@@ -13,7 +13,8 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 pub use mainstem_rpc::sources::{Problem, Status};
 use mainstem_streams::command::StreamId;
-use mainstem_streams::config::{Retention, StreamConfig};
+use mainstem_streams::config::{Retention, StreamConfig, StreamSource};
+use mainstem_streams::matching::Filters;
 use mainstem_streams::{StreamRef, Streams};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -42,6 +43,14 @@ pub struct Sources {
     batches: Semaphore,
     skipped: Failures,
     running: Mutex<Option<(Arc<Service>, AbortHandle)>>,
+}
+
+/// Where a mirror or a source stores a message of its origin.
+pub struct SourcedCopy {
+    pub stream: StreamRef,
+    pub source: StreamSource,
+    pub is_mirror: bool,
+    pub subject: Vec<u8>,
 }
 
 /// Exists while the stream service runs.
@@ -116,6 +125,35 @@ impl Sources {
         let mut mirrors: Vec<_> = lock(&self.destinations).values().filter_map(candidate).collect();
         mirrors.sort_by_key(|(is_partial, stream)| (*is_partial, stream.id()));
         mirrors.into_iter().map(|(_, stream)| stream).collect()
+    }
+
+    /// The copies of a message that `origin` stores under `subject`. Their [`status`](Self::status) tells whether they are made now.
+    pub fn copies(&self, origin: &StreamRef, subject: &[u8]) -> Vec<SourcedCopy> {
+        let account = self.node.accounts.get_or_create(origin.account());
+        let selects = |source: &&StreamSource| {
+            *source.name == **origin.name()
+                && source.external.is_none()
+                && Filters::new(filters(source)).matches(subject)
+        };
+        let (destinations, mut copies) = (lock(&self.destinations), Vec::new());
+        for (stream, config) in destinations
+            .values()
+            .filter(|(stream, _)| stream.account() == origin.account())
+        {
+            for source in config.origins().filter(selects) {
+                let owner = config
+                    .owner()
+                    .and_then(|user| self.access.owner(user, &account, None));
+                copies.push(SourcedCopy {
+                    stream: stream.clone(),
+                    source: source.clone(),
+                    is_mirror: config.mirror.is_some(),
+                    subject: rules::subject(config, source, owner.as_ref(), subject).into_owned(),
+                });
+            }
+        }
+        copies.sort_by_key(|copy| copy.stream.id());
+        copies
     }
 
     /// Messages that could never be stored in their destination, since the start.

@@ -47,7 +47,7 @@ impl Sources {
         self.statuses(account, &configs).await;
     }
 
-    async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
+    pub async fn status(&self, account: &str, stream: &str, source: &StreamSource) -> Status {
         if source.external.is_some() {
             return failed(&Fault::Paused(
                 "origins in other accounts or domains are not supported",

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::members::Members;
 use super::offsets;
 use crate::service::Topics;
-use crate::topic::stream_of;
+use crate::topic::{Topic, stream_of};
 
 /// Partitions whose ends are asked for at once.
 const AT_ONCE: usize = 1024;
@@ -18,11 +18,11 @@ const AT_ONCE: usize = 1024;
 pub struct GroupLag {
     pub account: String,
     pub group: String,
-    protocol: String,
-    state: String,
-    members: usize,
+    pub protocol: String,
+    pub state: String,
+    pub members: usize,
     /// Of all partitions whose ends are known.
-    lag: u64,
+    pub lag: u64,
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -51,8 +51,8 @@ impl GroupLag {
     }
 }
 
-/// The groups of an account in the order of their names, or one of them. None, unless this node coordinates them.
-pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+/// The groups of an account in the order of their names, or one of them, without ends and lag. None, unless this node coordinates them.
+pub async fn committed(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
     if store.load_groups(account).await.is_err() {
         return Ok(Vec::new());
     }
@@ -66,7 +66,6 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
         }
     }
 
-    let mut ids = BTreeSet::new();
     let read = offsets::each(
         &store.streams,
         account,
@@ -76,7 +75,6 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
                 .entry(group)
                 .or_insert_with_key(|group| GroupLag::new(account, group, &Members::default()));
             if store.streams.by_id(StreamId(committed.stream)).is_some() && committed.offset >= 0 {
-                ids.insert(StreamId(committed.stream));
                 group.partitions.push(PartitionLag {
                     topic,
                     partition,
@@ -88,15 +86,6 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
         },
     );
     read.await?;
-    let mut ends = BTreeMap::new();
-    for some in Vec::from_iter(ids).chunks(AT_ONCE) {
-        let infos = store.streams.infos(some).await;
-        ends.extend(
-            infos
-                .into_iter()
-                .map(|info| (info.config.name, info.state.last_seq)),
-        );
-    }
     for group in groups.values_mut() {
         // Of two the later one stays.
         group.partitions.reverse();
@@ -106,11 +95,54 @@ pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Re
         group
             .partitions
             .dedup_by(|one, other| (&one.topic, one.partition) == (&other.topic, other.partition));
+    }
+    Ok(groups.into_values().collect())
+}
+
+/// The same with ends and lag.
+pub async fn of_account(store: &Topics, account: &str, only: Option<&str>) -> Result<Vec<GroupLag>, Error> {
+    let mut groups = committed(store, account, only).await?;
+    let id = |of: &PartitionLag| {
+        Some(
+            store
+                .streams
+                .find(account, &stream_of(&of.topic, of.partition as u32))
+                .ok()?
+                .id(),
+        )
+    };
+    let ids: BTreeSet<_> = groups
+        .iter()
+        .flat_map(|group| &group.partitions)
+        .filter_map(id)
+        .collect();
+    let mut ends = BTreeMap::new();
+    for some in Vec::from_iter(ids).chunks(AT_ONCE) {
+        let infos = store.streams.infos(some).await;
+        ends.extend(
+            infos
+                .into_iter()
+                .map(|info| (info.config.name, info.state.last_seq)),
+        );
+    }
+    for group in &mut groups {
         for of in &mut group.partitions {
             of.end = ends.get(&*stream_of(&of.topic, of.partition as u32)).copied();
             of.lag = of.end.map(|end| end.saturating_sub(of.offset as u64));
             group.lag += of.lag.unwrap_or_default();
         }
     }
-    Ok(groups.into_values().collect())
+    Ok(groups)
+}
+
+/// The stable groups that this node coordinates and whose members subscribe to a topic, even if they have committed nothing.
+pub fn subscribed(store: &Topics, account: &str, topic: &str) -> BTreeSet<String> {
+    let topic = Topic::find(&store.streams, account, topic);
+    let groups = store.active_groups(account).into_iter().filter_map(|entry| {
+        let members = entry.members();
+        let listed = members.listed(&entry.name);
+        (listed.protocol_type == "consumer" && listed.state == "Stable" && members.reads(topic.as_ref()?))
+            .then_some(listed.group)
+    });
+    groups.collect()
 }

@@ -29,7 +29,7 @@ type Outcome = BoxFuture<'static, Result<Place, Error>>;
 /// A batch that awaits its commit.
 pub struct Appending {
     outcome: Outcome,
-    records: i64,
+    pub records: i64,
     numbered: Option<Numbered>,
     appended_ms: Option<i64>,
 }

@@ -44,10 +44,25 @@ struct Share {
 impl Scope<'_> {
     /// Returns about `max_bytes` of records, and at least one if there is any, with one result per cursor. Earlier cursors go first.
     pub async fn read(&self, cursors: &[Cursor], max_bytes: usize) -> Vec<PartitionRecords> {
+        self.read_or_peek(cursors, max_bytes, false).await
+    }
+
+    /// Like [`read`](Self::read), but the records do not count as consumed.
+    pub async fn peek(&self, cursors: &[Cursor], max_bytes: usize) -> Vec<PartitionRecords> {
+        self.read_or_peek(cursors, max_bytes, true).await
+    }
+
+    async fn read_or_peek(
+        &self,
+        cursors: &[Cursor],
+        max_bytes: usize,
+        is_peek: bool,
+    ) -> Vec<PartitionRecords> {
         let (shares, mut results) = self.by_leader(cursors);
         let max_bytes = (max_bytes / shares.len().max(1)) as u64;
         let reads = shares.into_iter().map(|(node, mut share)| async move {
             share.request.max_bytes = max_bytes;
+            share.request.is_peek = is_peek;
             (self.read_at(node, &share).await, share.indexes)
         });
         for (response, indexes) in join_all(reads).await {
@@ -236,11 +251,17 @@ impl Scope<'_> {
             if room == 0 {
                 break;
             }
-            response.partitions.push(
-                self.read_one(cursor, &mut room)
-                    .await
-                    .unwrap_or_else(|error| empty(cursor, error)),
-            );
+            let found = self
+                .read_one(cursor, &mut room)
+                .await
+                .unwrap_or_else(|error| empty(cursor, error));
+            if !request.is_peek && !found.records.is_empty() {
+                self.principal
+                    .account()
+                    .topics
+                    .consumed(&cursor.topic, found.records.len() as u64);
+            }
+            response.partitions.push(found);
         }
         response
     }
@@ -299,10 +320,6 @@ impl Scope<'_> {
             if let Some(last) = decoded.records.last().filter(|_| *room == 0) {
                 found.next_offset = last.offset + 1;
             }
-            self.principal
-                .account()
-                .topics
-                .consumed(&cursor.topic, decoded.records.len() as u64);
             found.records.extend(decoded.records);
         }
         Ok(found)

@@ -86,7 +86,9 @@ impl Destination for Capture {
             )?,
         };
         let headers: Option<bytes::Bytes> = key.map(|key| mainstem_message::with_key(headers, &key).into());
-        if let Some(schemas) = &self.schemas {
+        if let Some(schemas) = &self.schemas
+            && !message.is_placeholder
+        {
             schemas.check(headers.as_deref().unwrap_or(message.headers), message.payload)?;
         }
         if !message.is_probe {

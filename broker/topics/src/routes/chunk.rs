@@ -163,10 +163,9 @@ impl Chunk {
             Some(Some(marked)) => marked.into(),
             Some(None) => return self.skipped.push((seq, Skip::Loop, 1)),
         };
-        match outbound.template.subject_for(key) {
+        match outbound.subject_for(key) {
             Err(reason) => self.skipped.push((seq, reason, 1)),
             Ok(_) if bytes > MAX_MESSAGE_BYTES => self.skipped.push((seq, Skip::TooLarge, 1)),
-            Ok(subject) if !outbound.owner.may_publish(&subject) => self.skipped.push((seq, Skip::Denied, 1)),
             Ok(subject) => {
                 self.bytes += subject.len();
                 self.messages.push(Forwarded {

@@ -28,7 +28,7 @@ use self::capture::Capture;
 pub use self::partitioner::Partitioner;
 use self::pattern::Pattern;
 use self::rules::{FROM, Route, TO};
-use self::stats::Stats;
+use self::stats::{Skip, Stats};
 use crate::schemas::SchemaSource;
 use crate::topic::{self, Topic};
 
@@ -70,6 +70,16 @@ struct Outbound {
     via: Option<u64>,
     owner: Principal,
     chunks: Semaphore,
+}
+
+impl Outbound {
+    fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, Skip> {
+        let subject = self.template.subject_for(key)?;
+        self.owner
+            .may_publish(&subject)
+            .then_some(subject)
+            .ok_or(Skip::Denied)
+    }
 }
 
 /// Figures for monitoring.
@@ -184,6 +194,24 @@ impl TopicRoutes {
                 .for_each(|entry| self.apply(account, entry, &relays));
         }
         self.changes.send_replace(());
+    }
+
+    /// The subject to which `mainstem.to` sends a record with this key, or why it does not. `None` without that setting.
+    pub fn destination(
+        &self,
+        account: &str,
+        topic: &Topic,
+        key: Option<&[u8]>,
+    ) -> Option<Result<Vec<u8>, &'static str>> {
+        topic.config.metadata.get(TO)?;
+        let Some(outbound) = self.outbound(account, topic) else {
+            return Some(Err("it is suspended"));
+        };
+        Some(outbound.subject_for(key).map_err(|reason| match reason {
+            Skip::NoKey => "its subject needs a record key",
+            Skip::Denied => "its owner lacks permission",
+            _ => "the key is not valid in a subject",
+        }))
     }
 
     pub fn report(&self) -> Report {

@@ -89,7 +89,7 @@ pub(crate) async fn serve(
 
 impl Scope<'_> {
     /// Moving a forwarder's position skips or repeats records. Only those who may configure the topic can, while it is not forwarded.
-    pub(crate) fn check_forwarder_group(&self, group: &str) -> Result<(), ErrorCode> {
+    pub fn check_forwarder_group(&self, group: &str) -> Result<(), ErrorCode> {
         let Some(name) = group.strip_prefix(GROUP_PREFIX) else {
             return Ok(());
         };

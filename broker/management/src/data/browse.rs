@@ -1,0 +1,213 @@
+//! Pages and exports of stored messages. Reading creates no consumer and changes no delivery state.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use mainstem_core::auth::Actor;
+
+use super::entry::Entry;
+use super::log::{CHUNK, Log, decode_cursor, encode_cursor};
+use super::model::{Message, MessagePage, MessageQuery};
+use super::window::{Extent, Window, merge};
+use super::{parse_time, require};
+use crate::{Kind, Result, Service};
+
+const PAGE_BYTES: usize = 16 << 20;
+/// A page holds a message of each partition in memory, and its cursors have a position for each.
+const MAX_PARTITIONS: usize = 256;
+/// A call between nodes times out after ten seconds.
+const MAX_WAIT_MS: u64 = 5_000;
+
+/// Where reading starts.
+enum Start {
+    Default,
+    Position(u64),
+    Time(u64),
+    After(Vec<u64>),
+    Before(Vec<u64>),
+}
+
+impl Start {
+    fn of(query: &MessageQuery, logs: &[Log<'_>]) -> Result<Self> {
+        Ok(match (query.position, &query.time, &query.after, &query.before) {
+            (None, None, None, None) => Self::Default,
+            (Some(position), None, None, None) => Self::Position(position),
+            (None, Some(time), None, None) => Self::Time(parse_time(time)?),
+            (None, None, Some(cursor), None) => Self::After(decode_cursor(logs, cursor)?),
+            (None, None, None, Some(cursor)) => Self::Before(decode_cursor(logs, cursor)?),
+            _ => return Err(Kind::Invalid.with("pass only one of position, time, after and before")),
+        })
+    }
+
+    /// The bounds of a log, and the part of them to read.
+    async fn select(&self, index: usize, log: &Log<'_>) -> Result<(Range<u64>, Range<u64>)> {
+        let Range { start, end } = log.bounds(None).await?;
+        // A partition that was added later is not in the cursor.
+        let at = |positions: &[u64]| positions.get(index).copied().unwrap_or(0).clamp(start, end);
+        let selected = match self {
+            Self::Default => start..end,
+            Self::Position(position) => (*position).clamp(start, end)..end,
+            Self::Time(time_ns) => log.bounds(Some(*time_ns)).await?.start.clamp(start, end)..end,
+            Self::After(positions) => at(positions)..end,
+            Self::Before(positions) => start..at(positions),
+        };
+        Ok((start..end, selected))
+    }
+
+    async fn select_all(&self, logs: &[Log<'_>]) -> Result<(Vec<Range<u64>>, Vec<Range<u64>>)> {
+        let selections: Vec<_> = logs
+            .iter()
+            .enumerate()
+            .map(|(index, log)| self.select(index, log))
+            .collect();
+        Ok(try_join_all(selections).await?.into_iter().unzip())
+    }
+}
+
+impl Service {
+    /// Without a start, the page has the newest messages.
+    pub async fn messages(&self, actor: &Actor, query: &MessageQuery) -> Result<MessagePage> {
+        let logs = self.logs(actor.principal(), query).await?;
+        let page = self.message_page(actor, query, &logs).await?;
+        if query.wait_ms == 0 || page.more || !page.items.is_empty() {
+            return Ok(page);
+        }
+        Log::wait(
+            &logs,
+            &decode_cursor(&logs, &page.next)?,
+            Duration::from_millis(query.wait_ms.min(MAX_WAIT_MS)),
+        )
+        .await?;
+        let actor = actor.renew()?;
+        let logs = self.logs(actor.principal(), query).await?;
+        self.message_page(&actor, query, &logs).await
+    }
+
+    async fn message_page(
+        &self,
+        actor: &Actor,
+        query: &MessageQuery,
+        logs: &[Log<'_>],
+    ) -> Result<MessagePage> {
+        let (entries, max_bytes) = (query.limit.unwrap_or(50), query.max_bytes.unwrap_or(16 << 10));
+        require((1..=1000).contains(&entries), "limit must be between 1 and 1000")?;
+        require(
+            logs.len() <= MAX_PARTITIONS,
+            &format!("the topic has over {MAX_PARTITIONS} partitions: choose one"),
+        )?;
+        let start = Start::of(query, logs)?;
+        let (bounds, selected) = start.select_all(logs).await?;
+        let extent = Extent {
+            is_backward: matches!(start, Start::Default | Start::Before(_)),
+            entries,
+            bytes: PAGE_BYTES,
+        };
+        let (mut windows, count) = (Vec::new(), logs.len().max(1));
+        let share = Extent {
+            entries: entries.min(16 * CHUNK / count),
+            bytes: PAGE_BYTES / count,
+            ..extent
+        };
+        for (log, range) in logs.iter().zip(&selected) {
+            windows.push(Window::fill(range.clone(), share, |from, limit| log.read(from, limit)).await?);
+        }
+        let entries = merge(&mut windows, extent);
+        let (lows, highs): (Vec<_>, Vec<_>) = windows
+            .into_iter()
+            .zip(selected)
+            .map(|(window, range)| {
+                if extent.is_backward {
+                    (window.edge(), range.end)
+                } else {
+                    (range.start, window.edge())
+                }
+            })
+            .unzip();
+        Ok(MessagePage {
+            items: self
+                .render(
+                    actor,
+                    entries,
+                    max_bytes.min(PAGE_BYTES),
+                    query.decode != Some(false),
+                )
+                .await?,
+            next: encode_cursor(logs, &highs),
+            more: highs.iter().zip(&bounds).any(|(high, bounds)| *high < bounds.end),
+            previous: lows
+                .iter()
+                .zip(&bounds)
+                .any(|(low, bounds)| *low > bounds.start)
+                .then(|| encode_cursor(logs, &lows)),
+            restricted: logs.iter().any(Log::is_restricted),
+        })
+    }
+
+    /// The selected messages that exist now, oldest first and one partition after another.
+    pub async fn export_messages(self: &Arc<Self>, actor: &Actor, query: MessageQuery) -> Result<Export> {
+        let logs = self.logs(actor.principal(), &query).await?;
+        let (_, selected) = Start::of(&query, &logs)?.select_all(&logs).await?;
+        let parts = logs.iter().zip(selected).map(|(log, unread)| Part {
+            stream: log.stream.id().0,
+            partition: log.partition.map(|number| number as u16),
+            unread,
+        });
+        Ok(Export {
+            service: Arc::clone(self),
+            actor: actor.clone(),
+            remaining: query.limit.unwrap_or(usize::MAX),
+            parts: parts.collect(),
+            query,
+        })
+    }
+}
+
+pub struct Export {
+    service: Arc<Service>,
+    actor: Actor,
+    query: MessageQuery,
+    parts: VecDeque<Part>,
+    remaining: usize,
+}
+
+struct Part {
+    stream: u64,
+    partition: Option<u16>,
+    unread: Range<u64>,
+}
+
+impl Export {
+    /// The next messages, under the actor's current permissions. Empty at the end.
+    pub async fn read(&mut self) -> Result<Vec<Message>> {
+        let mut entries: Vec<Entry> = Vec::new();
+        while entries.is_empty() && self.remaining > 0 {
+            let Some(part) = self.parts.front_mut() else { break };
+            if part.unread.is_empty() {
+                self.parts.pop_front();
+                continue;
+            }
+            (self.actor, self.query.partition) = (self.actor.renew()?, part.partition);
+            let log = self
+                .service
+                .logs(self.actor.principal(), &self.query)
+                .await?
+                .pop();
+            let log = log
+                .filter(|log| log.stream.id().0 == part.stream)
+                .ok_or(mainstem_streams::Error::StreamNotFound)?;
+            let (found, next) = log.read(part.unread.start, self.remaining.min(CHUNK)).await?;
+            if next <= part.unread.start {
+                return Err(Kind::Unavailable.with("the replica is behind"));
+            }
+            entries.extend(found.into_iter().filter(|entry| entry.position < part.unread.end));
+            part.unread.start = next;
+        }
+        self.remaining -= entries.len();
+        self.service
+            .render(&self.actor, entries, usize::MAX, self.query.decode != Some(false))
+            .await
+    }
+}

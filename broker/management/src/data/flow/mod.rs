@@ -1,0 +1,143 @@
+//! The flow view: everything that a message would reach. Nothing is published.
+//!
+//! [`trace`] follows this node's routing tables to the durable destinations. Then each node [reports](observe) the consumers and
+//! counters that only it knows.
+
+mod clients;
+mod graph;
+mod observe;
+mod trace;
+
+use std::collections::HashMap;
+
+use futures_util::future::join_all;
+use mainstem_core::auth::Actor;
+
+use self::graph::{Graph, Link};
+pub(crate) use self::observe::Observe;
+use self::observe::{GroupOffsets, Measure, Observation};
+use self::trace::Trace;
+use super::model::{Flow, FlowKind, FlowNode, FlowQuery};
+use crate::model::{Protocol, U64};
+use crate::{Result, Service};
+
+impl Service {
+    /// The flow ends at subjects, queues and topics that the actor may not read.
+    pub async fn flow(&self, actor: &Actor, query: &FlowQuery) -> Result<Flow> {
+        let (store, mut survey) = (self.store()?, self.survey()?);
+        let Trace {
+            mut graph,
+            request,
+            partitions,
+            copies,
+            ..
+        } = Trace::run(self, &store, actor.principal(), query).await?;
+        let statuses: Vec<_> = copies
+            .iter()
+            .map(|copy| {
+                store
+                    .sources
+                    .status(&request.account, copy.stream.name(), &copy.source)
+            })
+            .collect();
+        let time_ms = store.streams.wall_ns() / 1_000_000;
+        let (observations, statuses) = tokio::join!(survey.ask(&request), join_all(statuses));
+
+        add_observations(&mut graph, &partitions, observations);
+        for (copy, status) in copies.iter().zip(statuses) {
+            let Some(node) = request
+                .streams
+                .get(&copy.stream.id().0)
+                .and_then(|site| graph.node(&site.node))
+            else {
+                continue;
+            };
+            if status.inactive_ns.is_some() {
+                node.lag.get_or_insert_default().0 += status.lag;
+            }
+            if !status.description.is_empty() {
+                graph.warn(format!(
+                    "{:?} is not copying {:?}: {}",
+                    copy.stream.name(),
+                    copy.source.name,
+                    status.description
+                ));
+            }
+        }
+        for node in survey.missing {
+            graph.warn(format!(
+                "node {node:?} did not answer, so its clients and counters are missing"
+            ));
+        }
+        Ok(Flow {
+            time_ms,
+            ..graph.finish()
+        })
+    }
+}
+
+/// `partitions` has the stream IDs of each durable destination.
+fn add_observations(
+    graph: &mut Graph,
+    partitions: &HashMap<String, Vec<u64>>,
+    observations: Vec<Observation>,
+) {
+    let mut all = Observation::default();
+    observations
+        .into_iter()
+        .for_each(|observation| all.extend(observation));
+    for (id, streams) in partitions {
+        // A sum that lacks a partition would show up as a jump in the rate.
+        let measures: Option<Vec<&Measure>> = streams.iter().map(|stream| all.measures.get(stream)).collect();
+        let (Some(node), Some(measures)) = (graph.node(id), measures) else {
+            continue;
+        };
+        node.total = Some(U64(measures.iter().map(|measure| measure.total).sum()));
+        node.stored = Some(U64(measures.iter().map(|measure| measure.stored).sum()));
+        if let [only] = measures[..] {
+            (node.node, node.lag) = (Some(only.leader.clone()), only.lag.map(U64));
+        }
+    }
+    for (id, total) in all.exchanges {
+        if let Some(node) = graph.node(&id) {
+            node.total.get_or_insert_default().0 += total;
+        }
+    }
+    for GroupOffsets {
+        parent,
+        group,
+        detail,
+        offsets,
+    } in all.groups
+    {
+        let lag = |&(partition, offset): &(usize, u64)| {
+            Some(
+                all.measures
+                    .get(partitions.get(&parent)?.get(partition)?)?
+                    .total
+                    .saturating_sub(offset),
+            )
+        };
+        let node = FlowNode {
+            protocol: Some(Protocol::Kafka),
+            detail: Some(detail),
+            total: offsets
+                .iter()
+                .map(|(_, offset)| *offset)
+                .reduce(u64::saturating_add)
+                .map(U64),
+            lag: offsets
+                .iter()
+                .map(lag)
+                .sum::<Option<u64>>()
+                .filter(|_| !offsets.is_empty())
+                .map(U64),
+            ..FlowNode::new(FlowKind::Group, &format!("{parent}/{group}"), &group)
+        };
+        graph.add(Link::new(&parent, None), node);
+    }
+    for (link, node) in all.connected.into_iter().chain(all.stored) {
+        graph.add(link, node);
+    }
+    all.warnings.into_iter().for_each(|warning| graph.warn(warning));
+}

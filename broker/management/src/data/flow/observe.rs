@@ -1,0 +1,308 @@
+//! One node's part of a flow: the streams that it leads with their consumers, and the groups that it coordinates.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use front_mqtt::admin::inspect::{MESSAGE_PREFIX, MESSAGE_STREAM};
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use mainstem_core::account::Account;
+use mainstem_core::address;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::matching::{Filters, matches};
+use mainstem_streams::{ConsumerInfo, Place, StreamRef};
+use mainstem_topics::groups::lag;
+use serde::{Deserialize, Serialize};
+
+use super::clients::{self, shared_subscription};
+use super::graph::{Link, node_id};
+use crate::calls::NodeCall;
+use crate::data::model::{FlowKind, FlowNode};
+use crate::data::text;
+use crate::model::{Protocol, U64};
+use crate::{Result, Service, Store};
+
+/// Receivers of one kind that a node lists for a subject or a destination.
+pub(super) const MAX_LISTED: usize = 100;
+/// Less than the caller waits, so that a slow part does not cost the others.
+const PART_TIMEOUT: Duration = Duration::from_millis(1500);
+
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(crate) struct Observe {
+    pub(super) account: String,
+    pub(super) exchange: Option<String>,
+    pub(super) subjects: BTreeSet<String>,
+    pub(super) queues: BTreeSet<String>,
+    /// The flow nodes by topic name.
+    pub(super) topics: BTreeMap<String, String>,
+    pub(super) streams: BTreeMap<u64, Site>,
+}
+
+/// A stream's flow node, and the subjects under which it stores the message.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub(super) struct Site {
+    pub(super) node: String,
+    pub(super) subjects: BTreeSet<String>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Observation {
+    pub(super) measures: HashMap<u64, Measure>,
+    pub(super) exchanges: Vec<(String, u64)>,
+    pub(super) groups: Vec<GroupOffsets>,
+    /// These are more recent than what is stored about the same receivers.
+    pub(super) connected: Vec<(Link, FlowNode)>,
+    pub(super) stored: Vec<(Link, FlowNode)>,
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Measure {
+    pub(super) leader: String,
+    pub(super) total: u64,
+    pub(super) stored: u64,
+    pub(super) lag: Option<u64>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct GroupOffsets {
+    pub(super) parent: String,
+    pub(super) group: String,
+    pub(super) detail: String,
+    /// By partition.
+    pub(super) offsets: Vec<(usize, u64)>,
+}
+
+impl Observation {
+    pub(super) fn extend(&mut self, other: Self) {
+        self.measures.extend(other.measures);
+        self.exchanges.extend(other.exchanges);
+        self.groups.extend(other.groups);
+        self.connected.extend(other.connected);
+        self.stored.extend(other.stored);
+        self.warnings.extend(other.warnings);
+    }
+
+    /// Applies [`MAX_LISTED`].
+    pub(super) fn limit<T>(&mut self, mut items: Vec<T>, what: &str, of: &str) -> Vec<T> {
+        if items.len() > MAX_LISTED {
+            items.truncate(MAX_LISTED);
+            self.warnings
+                .push(format!("{of:?} has more {what} than are shown"));
+        }
+        items
+    }
+}
+
+impl NodeCall for Observe {
+    const NAME: &'static str = "flow.observe";
+    type Reply = Observation;
+
+    async fn run(self, service: &Service) -> Result<Observation> {
+        let (account, store, mut all) = (
+            service.node.accounts.get_or_create(&self.account),
+            service.store(),
+            Observation::default(),
+        );
+        if let Some(name) = &self.exchange {
+            let produced = account
+                .exchanges
+                .snapshot(Instant::now())
+                .get(name)
+                .map_or(0, |totals| totals.produced);
+            all.exchanges.push((node_id(FlowKind::Exchange, name), produced));
+        }
+        let mut parts = vec![(
+            "clients",
+            clients::observe(service, &account, &self).map(Ok).boxed(),
+        )];
+        if let Ok(store) = &store {
+            parts.push(("streams", self.streams(store, &service.node_name).boxed()));
+            parts.push(("consumer groups", self.groups(store).boxed()));
+            if store.streams.place(&self.account, MESSAGE_STREAM) == Some(Place::Here) {
+                parts.push(("MQTT sessions", self.sessions(service, &account).boxed()));
+                parts.push(("shared subscriptions", self.shared_subscriptions(store).boxed()));
+            }
+        }
+        let (names, parts): (Vec<_>, Vec<_>) = parts
+            .into_iter()
+            .map(|(name, part)| (name, tokio::time::timeout(PART_TIMEOUT, part)))
+            .unzip();
+        for (part, name) in join_all(parts).await.into_iter().zip(names) {
+            match part.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(part) => all.extend(part),
+                Err(error) => all.warnings.push(format!(
+                    "{name} on node {:?} are missing: {error}",
+                    service.node_name
+                )),
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Observe {
+    async fn streams(&self, store: &Store, leader: &str) -> Result<Observation> {
+        let (streams, mut found) = (&store.streams, Observation::default());
+        let is_led = |stream: &StreamRef| streams.place_of(stream) == Place::Here;
+        for (id, site) in &self.streams {
+            let Some(stream) = streams.by_id(StreamId(*id)).filter(is_led) else {
+                continue;
+            };
+            let Ok(ends) = streams.ends(&self.account, stream.name()) else {
+                continue;
+            };
+            let is_queue = mainstem_queues::is_queue(&stream) && !store.queues.is_log(&stream);
+            found.measures.insert(
+                *id,
+                Measure {
+                    leader: leader.to_owned(),
+                    total: ends.last_seq,
+                    stored: ends.msgs,
+                    lag: is_queue.then_some(ends.msgs),
+                },
+            );
+            if is_queue || site.subjects.is_empty() {
+                continue;
+            }
+            let mut consumers = streams
+                .consumers_now(&self.account, stream.name(), 0, usize::MAX)
+                .await?
+                .items;
+            consumers.retain(|info| {
+                let filters = Filters::new(info.config.filters());
+                info.config.holder().is_none()
+                    && site
+                        .subjects
+                        .iter()
+                        .any(|subject| filters.matches(subject.as_bytes()))
+            });
+            for info in found.limit(consumers, "consumers", stream.name()) {
+                let filter = info.config.filters().find(|filter| {
+                    site.subjects
+                        .iter()
+                        .any(|subject| matches(subject.as_bytes(), filter.as_bytes()))
+                });
+                let state = match info.config.is_push() {
+                    _ if info.config.pause_until_ns > streams.wall_ns() => "paused",
+                    true if info.push_bound => "push",
+                    true => "push, no subscriber",
+                    false => "pull",
+                };
+                let node = FlowNode {
+                    protocol: Some(Protocol::Nats),
+                    detail: Some(state.into()),
+                    ..FlowNode::new(
+                        FlowKind::Consumer,
+                        &format!("{}/{}", info.stream, info.name),
+                        &info.name,
+                    )
+                };
+                found
+                    .stored
+                    .push((Link::new(&site.node, filter), with_progress(node, &info)));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn groups(&self, store: &Store) -> Result<Observation> {
+        let mut found = Observation::default();
+        if self.topics.is_empty() {
+            return Ok(found);
+        }
+        let groups = lag::committed(&store.topics, &self.account, None).await?;
+        for (topic, parent) in &self.topics {
+            let subscribed = lag::subscribed(&store.topics, &self.account, topic);
+            let reading = groups.iter().filter_map(|group| {
+                let partitions = group.partitions.iter().filter(|of| of.topic == *topic);
+                let offsets: Vec<_> = partitions
+                    .map(|of| (of.partition as usize, of.offset as u64))
+                    .collect();
+                let detail = format!("{}, members: {}", group.state, group.members);
+                (!offsets.is_empty() || subscribed.contains(&group.group)).then(|| GroupOffsets {
+                    parent: parent.clone(),
+                    group: group.group.clone(),
+                    detail,
+                    offsets,
+                })
+            });
+            let listed = found.limit(reading.collect(), "consumer groups", topic);
+            found.groups.extend(listed);
+        }
+        Ok(found)
+    }
+
+    async fn sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
+        let (mut found, count_until) = (Observation::default(), Instant::now() + clients::COUNTING_TIME);
+        for subject in &self.subjects {
+            let sessions = service
+                .mqtt
+                .stored_subscribers(account, subject.as_bytes(), MAX_LISTED + 1, count_until)
+                .await?;
+            for session in found.limit(sessions, "MQTT sessions", subject) {
+                let node = FlowNode {
+                    protocol: Some(Protocol::Mqtt),
+                    detail: session.is_offline.then(|| "offline".into()),
+                    lag: session.backlog.map(U64),
+                    ..FlowNode::new(FlowKind::Session, &session.client_id, &session.client_id)
+                };
+                found.stored.push((
+                    Link::new(&node_id(FlowKind::Subject, subject), Some(&session.filter)),
+                    node,
+                ));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn shared_subscriptions(&self, store: &Store) -> Result<Observation> {
+        let mut found = Observation::default();
+        let consumers = store
+            .streams
+            .consumers_now(&self.account, MESSAGE_STREAM, 0, usize::MAX)
+            .await?
+            .items;
+        for subject in &self.subjects {
+            let matching = consumers.iter().filter_map(|info| {
+                let mut filters = info
+                    .config
+                    .filters()
+                    .filter_map(|filter| filter.strip_prefix(MESSAGE_PREFIX));
+                let filter = filters.find(|filter| {
+                    matches(subject.as_bytes(), filter.as_bytes()) && !clients::skips_system(filter, subject)
+                })?;
+                let mut group = Vec::new();
+                address::to_token(
+                    info.config
+                        .description
+                        .strip_prefix("$share/")?
+                        .split('/')
+                        .next()?
+                        .as_bytes(),
+                    &mut group,
+                );
+                let link = Link::new(
+                    &node_id(FlowKind::Subject, subject),
+                    Some(&info.config.description),
+                );
+                Some((
+                    link,
+                    with_progress(shared_subscription(&text(&group), filter, Protocol::Mqtt), info),
+                ))
+            });
+            let listed = found.limit(matching.collect(), "shared subscriptions", subject);
+            found.stored.extend(listed);
+        }
+        Ok(found)
+    }
+}
+
+fn with_progress(node: FlowNode, info: &ConsumerInfo) -> FlowNode {
+    FlowNode {
+        total: Some(U64(info.delivered.consumer)),
+        lag: Some(U64(info.num_pending + info.num_ack_pending as u64)),
+        ..node
+    }
+}

@@ -1,0 +1,335 @@
+//! A stream, partition, queue, bucket or the retained messages, as a sequence of entries that one principal may read.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use front_mqtt::admin::inspect::{RETAINED_STREAM, retained_filters};
+use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::subject::is_valid_filter;
+use mainstem_queues::Wish;
+use mainstem_routing::UNDELIVERABLE_STREAM;
+use mainstem_streams::{StoredMessage, StreamRef};
+use mainstem_topics::Topic;
+use mainstem_topics::records::{BEGINNING, Cursor, END};
+use wire_kafka::ErrorCode;
+
+use super::entry::Entry;
+use super::model::{MessageQuery, SourceKind};
+use super::{Bounds, Read, Wait, authorize, require};
+use crate::{Error, Kind, Result, Service};
+
+/// Entries of one read.
+pub(super) const CHUNK: usize = 1024;
+/// Partitions are read by size, so a read assumes records of this size.
+const RECORD_BYTES: usize = 2048;
+
+pub(super) struct Log<'a> {
+    service: &'a Service,
+    principal: &'a Principal,
+    kind: SourceKind,
+    name: String,
+    filters: Vec<String>,
+    pub(super) stream: StreamRef,
+    /// Present for a topic.
+    pub(super) partition: Option<i32>,
+}
+
+impl Service {
+    /// One log for each partition. There is none if MQTT was never used, and retained messages are asked for.
+    pub(super) async fn logs<'a>(
+        &'a self,
+        principal: &'a Principal,
+        query: &MessageQuery,
+    ) -> Result<Vec<Log<'a>>> {
+        let (store, kind, name, filters) = (self.store()?, query.kind, &query.name, filters(query)?);
+        require(
+            query.partition.is_none() || kind == SourceKind::Topic,
+            "only topics have partitions",
+        )?;
+        let log = |stream, partition| Log {
+            service: self,
+            principal,
+            kind,
+            name: name.clone(),
+            filters: filters.clone(),
+            stream,
+            partition,
+        };
+        let stream = match kind {
+            SourceKind::Topic => {
+                let scope = store.topics.scope(principal);
+                let topic = scope.open_topic(name, false).await?;
+                let numbers = query
+                    .partition
+                    .map(i32::from)
+                    .map_or(0..topic.partitions as i32, |only| only..only + 1);
+                return numbers
+                    .map(|number| {
+                        Ok(log(
+                            scope.partition(Some(&topic), number, Topic::may_read)?,
+                            Some(number),
+                        ))
+                    })
+                    .collect();
+            }
+            SourceKind::Stream => {
+                // Their rows hold other users' messages, sessions and logins.
+                authorize(
+                    !front_nats::jetstream::is_managed(name) || name == UNDELIVERABLE_STREAM,
+                    "read the internal stream",
+                    name,
+                )?;
+                self.find_stream(principal, name, ("stream", name)).await?
+            }
+            SourceKind::Queue => {
+                store.queues.check_subscription(principal, &Wish::named(name))?;
+                self.find_stream(principal, &mainstem_queues::stream_of(name), ("queue", name))
+                    .await?
+            }
+            SourceKind::Bucket => {
+                self.find_stream(principal, &format!("KV_{name}"), ("bucket", name))
+                    .await?
+            }
+            SourceKind::Retained => match self
+                .find_stream(principal, RETAINED_STREAM, ("stream", RETAINED_STREAM))
+                .await
+            {
+                Err(error) if error.kind == Kind::NotFound => return Ok(Vec::new()),
+                found => found?,
+            },
+        };
+        Ok(vec![log(stream, None)])
+    }
+
+    /// The log of a stream or a queue.
+    pub(super) async fn log<'a>(
+        &'a self,
+        principal: &'a Principal,
+        kind: SourceKind,
+        name: &str,
+    ) -> Result<Log<'a>> {
+        let query = MessageQuery {
+            kind,
+            name: name.to_owned(),
+            ..MessageQuery::default()
+        };
+        self.logs(principal, &query)
+            .await?
+            .pop()
+            .ok_or_else(|| Error::not_found("stream", name))
+    }
+
+    /// Looks up the stream that holds a resource, whose kind and name an error reports.
+    pub(super) async fn find_stream(
+        &self,
+        principal: &Principal,
+        stream: &str,
+        (what, name): (&str, &str),
+    ) -> Result<StreamRef> {
+        let (store, account) = (self.store()?, &principal.account().name);
+        authorize(
+            store.streams.is_enabled(account),
+            "use streams in account",
+            account,
+        )?;
+        match store.streams.look_up(account, stream).await {
+            Err(mainstem_streams::Error::StreamNotFound) => Err(Error::not_found(what, name)),
+            found => Ok(found?),
+        }
+    }
+}
+
+fn filters(query: &MessageQuery) -> Result<Vec<String>> {
+    let Some(filter) = query.filter.as_deref().filter(|filter| !filter.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    let filters = match query.kind {
+        SourceKind::Stream => Some(vec![filter.to_owned()]),
+        // A mirrored bucket keeps its origin's subjects.
+        SourceKind::Bucket => Some(vec![format!("$KV.*.{filter}")]),
+        SourceKind::Retained => retained_filters(filter),
+        SourceKind::Topic | SourceKind::Queue => {
+            return Err(Kind::Invalid.with("topics and queues cannot be filtered"));
+        }
+    };
+    filters
+        .filter(|filters| filters.iter().all(|filter| is_valid_filter(filter.as_bytes())))
+        .ok_or_else(|| Kind::Invalid.with(format!("invalid filter {filter:?}")))
+}
+
+impl Log<'_> {
+    /// The positions that can be read, optionally only from a time on.
+    pub(super) async fn bounds(&self, since_ns: Option<u64>) -> Result<Range<u64>> {
+        let Some(partition) = self.partition else {
+            return self
+                .service
+                .ask_replica(
+                    &self.stream,
+                    &Bounds {
+                        stream: self.stream.id().0,
+                        since_ns,
+                    },
+                )
+                .await;
+        };
+        let store = self.service.store()?;
+        let scope = store.topics.scope(self.principal);
+        // The end comes first, so that a record that arrives in between is not skipped.
+        let end = scope.offset(&self.name, partition, END).await? as u64;
+        let start = scope
+            .offset(
+                &self.name,
+                partition,
+                since_ns.map_or(BEGINNING, |ns| ns.div_ceil(1_000_000) as i64),
+            )
+            .await?;
+        Ok(u64::try_from(start).unwrap_or(end).min(end)..end)
+    }
+
+    /// Up to `limit` entries, and the position at which to continue.
+    pub(super) async fn read(&self, from: u64, limit: usize) -> Result<(Vec<Entry>, u64)> {
+        // Reads from memory never wait, and a scan must not hold up other connections.
+        tokio::task::yield_now().await;
+        if let Some(cursor) = self.cursor(from) {
+            return self.read_records(cursor, limit).await;
+        }
+        let (messages, next) = self.read_stored(from, limit).await?;
+        let entries = messages.iter().filter_map(|message| match self.kind {
+            SourceKind::Queue => Entry::of_queue(message, &self.name, self.principal),
+            SourceKind::Bucket => Entry::of_bucket(message, self.principal),
+            SourceKind::Retained => Entry::of_retained(message, self.principal),
+            SourceKind::Stream | SourceKind::Topic => Entry::of_stream(message, self.principal),
+        });
+        Ok((entries.collect(), next))
+    }
+
+    /// Like [`read`](Self::read), but includes the messages that the principal may not see.
+    pub(super) async fn read_stored(&self, from: u64, limit: usize) -> Result<(Vec<StoredMessage>, u64)> {
+        let (rows, next) = self
+            .service
+            .ask_replica(&self.stream, &self.request(from, limit))
+            .await?;
+        Ok((rows.into_iter().map(|row| row.0).collect(), next))
+    }
+
+    async fn read_records(&self, cursor: Cursor, limit: usize) -> Result<(Vec<Entry>, u64)> {
+        let (store, partition) = (self.service.store()?, cursor.partition);
+        // The leader applies deny rules by user name, and a system user has none in another account.
+        let is_unfiltered = store.streams.is_clustered()
+            && self.principal.user().is_none()
+            && self.principal.denies_any(b">", Reach::All);
+        authorize(
+            !is_unfiltered,
+            "read another account's topic under deny rules; browse the stream",
+            self.stream.name(),
+        )?;
+        let found = store
+            .topics
+            .scope(self.principal)
+            .peek(&[cursor], limit * RECORD_BYTES)
+            .await
+            .pop()
+            .unwrap_or_default();
+        match ErrorCode(found.error as i16) {
+            ErrorCode::NONE => {}
+            // Retention has overtaken the reader.
+            ErrorCode::OFFSET_OUT_OF_RANGE => return Ok((Vec::new(), self.bounds(None).await?.start)),
+            error => return Err(error.into()),
+        }
+        let next = found
+            .records
+            .get(limit)
+            .map_or(found.next_offset, |record| record.offset);
+        let entries = found
+            .records
+            .into_iter()
+            .take(limit)
+            .map(|record| Entry::of_record(record, &self.name, partition));
+        Ok((entries.collect(), next as u64))
+    }
+
+    /// Waits until one of the logs may have an entry at its position.
+    pub(super) async fn wait(logs: &[Self], positions: &[u64], limit: Duration) -> Result<()> {
+        let cursors: Vec<_> = logs
+            .iter()
+            .zip(positions)
+            .filter_map(|(log, from)| log.cursor(*from))
+            .collect();
+        match logs.first().zip(positions.first()) {
+            Some((log, from)) if cursors.is_empty() => {
+                log.service
+                    .ask_replica(
+                        &log.stream,
+                        &Wait {
+                            read: log.request(*from, 1),
+                            limit,
+                        },
+                    )
+                    .await?
+            }
+            Some((log, _)) => {
+                log.service
+                    .store()?
+                    .topics
+                    .scope(log.principal)
+                    .wait(&cursors, limit)
+                    .await
+            }
+            None => tokio::time::sleep(limit).await,
+        }
+        Ok(())
+    }
+
+    /// Whether reads may leave messages out. It does not depend on what is stored, which it would reveal.
+    pub(super) fn is_restricted(&self) -> bool {
+        match self.kind {
+            SourceKind::Topic | SourceKind::Queue => self.principal.denies_any(b">", Reach::Topics),
+            SourceKind::Bucket => !self
+                .principal
+                .may_receive_all(format!("$KV.{}.>", self.name).as_bytes(), Reach::All),
+            SourceKind::Stream if self.name == UNDELIVERABLE_STREAM => self.principal.is_restricted(),
+            SourceKind::Stream | SourceKind::Retained => !self.principal.may_receive_all(b">", Reach::All),
+        }
+    }
+
+    fn request(&self, from: u64, limit: usize) -> Read {
+        Read {
+            stream: self.stream.id().0,
+            filters: self.filters.clone(),
+            from,
+            limit,
+        }
+    }
+
+    fn cursor(&self, offset: u64) -> Option<Cursor> {
+        Some(Cursor {
+            partition: self.partition?,
+            topic: self.name.clone(),
+            offset: offset as i64,
+        })
+    }
+}
+
+/// A token for positions in logs. It includes the first stream's ID.
+pub(super) fn encode_cursor(logs: &[Log<'_>], positions: &[u64]) -> String {
+    let id = logs.first().map(|log| log.stream.id().0);
+    let numbers: Vec<_> = id.iter().chain(positions).map(u64::to_string).collect();
+    format!("c{}", numbers.join("."))
+}
+
+pub(super) fn decode_cursor(logs: &[Log<'_>], cursor: &str) -> Result<Vec<u64>> {
+    let numbers: Option<Vec<u64>> = cursor.strip_prefix('c').and_then(|rest| {
+        rest.split_terminator('.')
+            .map(|number| number.parse().ok())
+            .collect()
+    });
+    match (
+        &numbers.ok_or_else(|| Kind::Invalid.with("invalid cursor"))?[..],
+        logs,
+    ) {
+        ([], _) => Ok(Vec::new()),
+        ([id, positions @ ..], [first, ..]) if *id == first.stream.id().0 => Ok(positions.to_vec()),
+        _ => Err(Kind::Conflict
+            .with("the cursor belongs to another source, or to one that was deleted: start again")),
+    }
+}

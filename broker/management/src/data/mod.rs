@@ -1,0 +1,49 @@
+//! Messages: browsing, publishing and replaying them, consumers' positions, schemas, and the flow view.
+//!
+//! The node that takes a request checks the caller's permissions. Other nodes only read and write for it.
+
+mod browse;
+mod entry;
+mod flow;
+mod http;
+mod log;
+pub mod model;
+mod offsets;
+mod payload;
+mod publish;
+mod replay;
+mod retained;
+mod schemas;
+mod stream_calls;
+mod window;
+
+pub use self::browse::Export;
+pub(crate) use self::flow::Observe;
+pub(crate) use self::http::routes;
+pub(crate) use self::offsets::Commit;
+pub(crate) use self::stream_calls::{Bounds, Read, Remove, Wait};
+use crate::{Kind, Result};
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Nanoseconds since the Unix epoch. Earlier times count as the epoch.
+fn parse_time(text: &str) -> Result<u64> {
+    let time: jiff::Timestamp = text.parse().map_err(|_| {
+        Kind::Invalid.with(format!(
+            "invalid time {text:?}: expected RFC 3339, such as 2026-01-31T12:00:00Z"
+        ))
+    })?;
+    Ok(time.as_nanosecond().clamp(0, u64::MAX.into()) as u64)
+}
+
+fn require(condition: bool, message: &str) -> Result<()> {
+    condition.then_some(()).ok_or_else(|| Kind::Invalid.with(message))
+}
+
+fn authorize(is_allowed: bool, action: &str, name: &str) -> Result<()> {
+    is_allowed
+        .then_some(())
+        .ok_or_else(|| Kind::Forbidden.with(format!("permission denied to {action} {name:?}")))
+}

@@ -1,0 +1,178 @@
+//! Returns dead letters to the queues that they came from.
+//!
+//! A letter is removed only after its copy is committed. The copy's ID is derived from the letter, so the destination drops it if an
+//! interrupted replay is repeated within its duplicate window.
+
+use std::ops::Range;
+use std::slice;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_message::deaths::Deaths;
+use mainstem_queues::{name_of, permissions, stream_of, subject_by_priority};
+use mainstem_record::{Origin, headers};
+use mainstem_streams::{StoredMessage, StreamRef};
+use tokio::time::Instant;
+
+use super::entry::is_from_denied_topic;
+use super::log::{Log, decode_cursor, encode_cursor};
+use super::model::{Replay, Replayed, SourceKind};
+use super::{Remove, authorize, text};
+use crate::{Error, Kind, Result, Service};
+
+const BATCH: usize = 256;
+/// After this time a request returns a cursor instead of starting another batch.
+const SLICE: Duration = Duration::from_secs(3);
+const MAX_REASONS: usize = 10;
+const COUNT_HEADER: &str = "x-replay-count";
+
+impl Service {
+    pub async fn replay_dead_letters(&self, actor: &Actor, request: &Replay) -> Result<Replayed> {
+        let target = request.position.map_or(request.queue.clone(), |position| {
+            format!("{} at {}", request.queue, position.0)
+        });
+        actor
+            .change(
+                Role::Operator,
+                "queue.replay",
+                &target,
+                self.replay(actor.principal(), request),
+            )
+            .await
+    }
+
+    async fn replay(&self, who: &Principal, request: &Replay) -> Result<Replayed> {
+        let log = self.log(who, SourceKind::Queue, &request.queue).await?;
+        let (mut unread, mut report, deadline) = (
+            selection(&log, request).await?,
+            Replayed::default(),
+            Instant::now() + SLICE,
+        );
+        while !unread.is_empty() && Instant::now() < deadline {
+            let (mut letters, next) = log.read_stored(unread.start, BATCH).await?;
+            letters.retain(|letter| letter.seq < unread.end);
+            unread.start = next;
+            for outcome in self.move_letters(who, &log.stream, &letters).await? {
+                match outcome {
+                    Ok(()) => report.replayed += 1,
+                    Err(error) if request.position.is_some() => return Err(error),
+                    Err(error) => report.skip(error.message),
+                }
+            }
+        }
+        if let (Some(position), 0) = (request.position, report.replayed) {
+            return Err(Error::not_found("message", &position.0.to_string()));
+        }
+        report.cursor =
+            (!unread.is_empty()).then(|| encode_cursor(slice::from_ref(&log), &[unread.start, unread.end]));
+        Ok(report)
+    }
+
+    async fn move_letters(
+        &self,
+        who: &Principal,
+        source: &StreamRef,
+        letters: &[StoredMessage],
+    ) -> Result<Vec<Result<()>>> {
+        let store = self.store()?;
+        if !letters.is_empty() && store.queues.counts(source).await?.held > 0 {
+            return Err(Kind::Conflict.with(
+                "a consumer holds messages of this queue, which would be processed twice: stop it first",
+            ));
+        }
+        let copies: Vec<_> = letters
+            .iter()
+            .map(|letter| self.copy_letter(who, source, letter))
+            .collect();
+        let outcomes = join_all(copies).await;
+        let sequences: Vec<_> = letters
+            .iter()
+            .zip(&outcomes)
+            .filter(|(_, outcome)| outcome.is_ok())
+            .map(|(letter, _)| letter.seq)
+            .collect();
+        // Reading never removes messages from a stream queue.
+        if !sequences.is_empty() && !store.queues.is_log(source) {
+            self.ask_leader(
+                source,
+                &Remove {
+                    stream: source.id().0,
+                    sequences,
+                },
+            )
+            .await?;
+        }
+        Ok(outcomes)
+    }
+
+    async fn copy_letter(&self, who: &Principal, source: &StreamRef, letter: &StoredMessage) -> Result<()> {
+        let (store, own_name, deaths) = (self.store()?, name_of(source), Deaths::read(&letter.headers));
+        authorize(
+            !is_from_denied_topic(letter, who),
+            "read some topics in queue",
+            &own_name,
+        )?;
+        let death = deaths
+            .0
+            .first()
+            .filter(|death| *death.queue != *own_name)
+            .ok_or_else(|| Kind::Conflict.with("the message is not a dead letter"))?;
+        permissions::publish(who, "", death.queue.as_bytes())?;
+        let queue = self
+            .find_stream(who, &stream_of(&death.queue), ("queue", &death.queue))
+            .await?;
+
+        let block = deaths.write(
+            &letter.headers,
+            (&death.exchange, death.routing_keys.first().map_or("", |key| key)),
+        );
+        let count = headers::value(&block, COUNT_HEADER)
+            .and_then(|count| text(count).parse::<u64>().ok())
+            .unwrap_or(0);
+        let block = mainstem_message::with_user_headers(
+            &block,
+            &[(COUNT_HEADER, &count.saturating_add(1).to_string())],
+        );
+        let subject = subject_by_priority(Some(&store.streams), &queue, mainstem_message::priority(&block));
+        // A queue in memory reuses its sequences after a restart, hence the time.
+        let id = format!("replay.{}.{}.{}", source.id().0, letter.seq, letter.timestamp_ns);
+        let mut copy = mainstem_queues::record(
+            Some(&store.streams),
+            Origin::AMQP,
+            subject.as_bytes(),
+            &block,
+            &letter.payload,
+        );
+        copy.conditions.msg_id = id.as_bytes();
+        let stored = store.streams.store(&queue, &copy).await.map_err(Error::from);
+        stored
+            .map(drop)
+            .map_err(|error| error.kind.with(format!("queue {:?}: {error}", death.queue)))
+    }
+}
+
+/// The first request fixes the end, so that letters that die again are not replayed forever.
+async fn selection(log: &Log<'_>, request: &Replay) -> Result<Range<u64>> {
+    let bounds = log.bounds(None).await?;
+    let cursor = request
+        .cursor
+        .as_deref()
+        .map(|cursor| decode_cursor(slice::from_ref(log), cursor))
+        .transpose()?;
+    match (request.position, cursor.as_deref()) {
+        (None, None) => Ok(bounds),
+        (Some(position), None) => Ok(position.0..position.0.saturating_add(1).min(bounds.end)),
+        (None, Some(&[start, end])) => Ok(start..end.min(bounds.end)),
+        _ => Err(Kind::Invalid.with("pass either a position or the cursor of an earlier replay")),
+    }
+}
+
+impl Replayed {
+    fn skip(&mut self, reason: String) {
+        self.skipped += 1;
+        if self.reasons.len() < MAX_REASONS && !self.reasons.contains(&reason) {
+            self.reasons.push(reason);
+        }
+    }
+}

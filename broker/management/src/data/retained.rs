@@ -1,0 +1,146 @@
+//! One level of the tree of retained topics.
+
+use std::collections::{BTreeMap, HashSet};
+use std::hash::BuildHasher as _;
+use std::time::Duration;
+
+use front_mqtt::admin::inspect::retained_value;
+use mainstem_core::auth::{Actor, Principal};
+use tokio::time::Instant;
+
+use super::entry::Entry;
+use super::log::{CHUNK, Log};
+use super::model::{MessageQuery, RetainedLevel, RetainedPage, RetainedQuery, SourceKind};
+use super::require;
+use crate::{Result, Service};
+
+const SCAN_TIME: Duration = Duration::from_secs(10);
+const MAX_TOPICS: usize = 4_000_000;
+const PAGE_BYTES: usize = 16 << 20;
+const PREVIEW_BYTES: usize = 256;
+
+/// The first levels in alphabetical order, collected from values in any order.
+#[derive(Default)]
+struct Levels {
+    prefix: String,
+    after: Option<String>,
+    limit: usize,
+    /// Each with its number of descendants and its own value.
+    kept: BTreeMap<String, (u64, Option<Entry>)>,
+    bytes: usize,
+    /// The first level of the next page.
+    cutoff: Option<String>,
+    /// Hashes of the topics. A value that is replaced during the scan appears twice.
+    counted: HashSet<u64>,
+}
+
+impl Service {
+    /// It reads the values, because the subject index also lists those that have expired or were cleared.
+    pub async fn retained_levels(&self, actor: &Actor, query: &RetainedQuery) -> Result<RetainedPage> {
+        let (limit, prefix) = (
+            query.limit.unwrap_or(200),
+            query.parent.as_ref().map(|parent| format!("{parent}/")),
+        );
+        require((1..=1000).contains(&limit), "limit must be between 1 and 1000")?;
+        require(
+            query
+                .parent
+                .as_ref()
+                .is_none_or(|parent| !parent.contains(['+', '#'])),
+            "parent must be a topic without wildcards",
+        )?;
+        let source = MessageQuery {
+            kind: SourceKind::Retained,
+            filter: prefix.as_ref().map(|prefix| format!("{prefix}#")),
+            ..MessageQuery::default()
+        };
+        let mut levels = Levels {
+            prefix: prefix.unwrap_or_default(),
+            after: query.after.clone(),
+            limit,
+            ..Levels::default()
+        };
+        let complete = match self.logs(actor.principal(), &source).await?.first() {
+            Some(log) => levels.scan(log, actor.principal()).await?,
+            None => true,
+        };
+        let next = levels.cutoff.and(levels.kept.keys().next_back().cloned());
+        let values = levels
+            .kept
+            .values_mut()
+            .filter_map(|(_, value)| value.take())
+            .collect();
+        let mut messages = self
+            .render(actor, values, PREVIEW_BYTES, true)
+            .await?
+            .into_iter()
+            .peekable();
+        let items = levels.kept.into_iter().map(|(level, (descendants, _))| {
+            let topic = format!("{}{level}", levels.prefix);
+            RetainedLevel {
+                message: messages.next_if(|message| message.address == topic),
+                level,
+                topic,
+                descendants,
+            }
+        });
+        Ok(RetainedPage {
+            items: items.collect(),
+            next,
+            complete,
+        })
+    }
+}
+
+impl Levels {
+    /// Returns whether it reached the end.
+    async fn scan(&mut self, log: &Log<'_>, who: &Principal) -> Result<bool> {
+        let (mut unread, deadline) = (log.bounds(None).await?, Instant::now() + SCAN_TIME);
+        // A value that is replaced during the scan moves behind its end, so shorter scans follow.
+        for _ in 0..3 {
+            while !unread.is_empty() {
+                if Instant::now() > deadline || self.counted.len() > MAX_TOPICS {
+                    return Ok(false);
+                }
+                let (rows, next) = log.read_stored(unread.start, CHUNK).await?;
+                for row in &rows {
+                    if let Some((topic, _)) = retained_value(row, who) {
+                        self.add(&topic, || Entry::of_retained(row, who));
+                    }
+                }
+                unread.start = next;
+                tokio::task::yield_now().await;
+            }
+            unread.end = log.bounds(None).await?.end;
+        }
+        Ok(true)
+    }
+
+    fn add(&mut self, topic: &str, entry: impl FnOnce() -> Option<Entry>) {
+        let Some(rest) = topic.strip_prefix(&self.prefix) else {
+            return;
+        };
+        let level = rest.split('/').next().unwrap_or_default();
+        if self.after.as_deref().is_some_and(|after| level <= after)
+            || self.cutoff.as_deref().is_some_and(|cutoff| level >= cutoff)
+        {
+            return;
+        }
+        let size = |value: &Option<Entry>| value.as_ref().map_or(0, Entry::bytes);
+        let (descendants, value) = self.kept.entry(level.to_owned()).or_default();
+        if level == rest {
+            self.bytes -= size(value);
+            *value = entry();
+            self.bytes += size(value);
+        } else {
+            let hash = self.counted.hasher().hash_one(topic);
+            *descendants += u64::from(self.counted.insert(hash));
+        }
+        while (self.kept.len() > self.limit || (self.bytes > PAGE_BYTES && self.kept.len() > 1))
+            && let Some((level, (_, value))) = self.kept.pop_last()
+        {
+            self.bytes -= size(&value);
+            self.cutoff = Some(level);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Calls to a node that has a replica of a stream. They name it by ID, so that they never reach a successor of the same name.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use mainstem_streams::command::StreamId;
+use mainstem_streams::matching::Filters;
+use mainstem_streams::{Error, StoredMessage, StreamRef, Streams, Tail};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::calls::NodeCall;
+use crate::{Kind, Result, Service};
+
+impl Service {
+    /// Prefers this node's replica.
+    pub(super) async fn ask_replica<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
+        if self.store()?.streams.has_replica(stream.account(), stream.name()) {
+            match call.clone().run(self).await {
+                Err(error) if error.kind == Kind::Unavailable => {}
+                result => return result,
+            }
+        }
+        self.ask_leader(stream, call).await
+    }
+}
+
+fn locate(service: &Service, id: u64) -> Result<(Arc<Streams>, StreamRef)> {
+    let streams = Arc::clone(&service.store()?.streams);
+    let stream = streams.by_id(StreamId(id)).ok_or(Error::StreamNotFound)?;
+    Ok((streams, stream))
+}
+
+/// The sequences that can be read, including every acknowledged one.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Bounds {
+    pub(super) stream: u64,
+    pub(super) since_ns: Option<u64>,
+}
+
+impl NodeCall for Bounds {
+    const NAME: &'static str = "messages.bounds";
+    type Reply = Range<u64>;
+
+    async fn run(self, service: &Service) -> Result<Range<u64>> {
+        let (streams, stream) = locate(service, self.stream)?;
+        let (account, name) = (stream.account(), stream.name());
+        streams.catch_up(account, name).await?;
+        let start = streams.seq_at(account, name, self.since_ns.unwrap_or(0)).await?;
+        let end = streams.ends(account, name)?.stable_seq + 1;
+        Ok(start.min(end)..end)
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Read {
+    pub(super) stream: u64,
+    pub(super) filters: Vec<String>,
+    pub(super) from: u64,
+    pub(super) limit: usize,
+}
+
+impl Read {
+    fn tail(&self, service: &Service) -> Result<Tail> {
+        let (streams, stream) = locate(service, self.stream)?;
+        let tail = streams.tail(stream.account(), stream.name(), self.from)?;
+        Ok(tail.matching(Arc::new(Filters::new(&self.filters))))
+    }
+}
+
+impl NodeCall for Read {
+    const NAME: &'static str = "messages.read";
+    /// About 512 KiB at most, and the sequence at which to continue.
+    type Reply = (Vec<Row>, u64);
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let mut tail = self.tail(service)?;
+        let messages = tail.try_next(self.limit).await?;
+        // If nothing else matches, this moves the position to the end.
+        tail.has_next().await?;
+        Ok((messages.into_iter().map(Row).collect(), tail.position()))
+    }
+}
+
+/// Waits until a read would find something.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Wait {
+    pub(super) read: Read,
+    pub(super) limit: Duration,
+}
+
+impl NodeCall for Wait {
+    const NAME: &'static str = "messages.wait";
+    type Reply = ();
+
+    async fn run(self, service: &Service) -> Result<()> {
+        let mut tail = self.read.tail(service)?;
+        // The next read reports any error.
+        let _ = tokio::time::timeout(self.limit, tail.readable()).await;
+        Ok(())
+    }
+}
+
+/// Removes those of the messages that still exist.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Remove {
+    pub(super) stream: u64,
+    pub(super) sequences: Vec<u64>,
+}
+
+impl NodeCall for Remove {
+    const NAME: &'static str = "messages.remove";
+    type Reply = ();
+
+    async fn run(self, service: &Service) -> Result<()> {
+        let id = self.stream;
+        let remove = |seq: u64| async move {
+            let (streams, stream) = locate(service, id)?;
+            Result::<bool>::Ok(
+                streams
+                    .delete_if_present(stream.account(), stream.name(), seq)
+                    .await?,
+            )
+        };
+        try_join_all(self.sequences.into_iter().map(remove))
+            .await
+            .map(drop)
+    }
+}
+
+/// A message whose bytes travel in base64.
+pub(crate) struct Row(pub(super) StoredMessage);
+
+impl Serialize for Row {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let StoredMessage {
+            seq,
+            timestamp_ns,
+            subject,
+            headers,
+            payload,
+            ..
+        } = &self.0;
+        let parts = [subject, headers, payload].map(|part| BASE64_STANDARD.encode(part));
+        (seq, timestamp_ns, parts).serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Row {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (seq, timestamp_ns, parts) = <(u64, u64, [String; 3])>::deserialize(deserializer)?;
+        let [subject, headers, payload] = parts.map(|part| {
+            BASE64_STANDARD
+                .decode(part)
+                .map(Bytes::from)
+                .map_err(<D::Error as serde::de::Error>::custom)
+        });
+        Ok(Self(StoredMessage {
+            seq,
+            timestamp_ns,
+            subject: subject?,
+            headers: headers?,
+            payload: payload?,
+            ..StoredMessage::default()
+        }))
+    }
+}
