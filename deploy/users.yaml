@@ -5,6 +5,7 @@ auth:
   users:
     - name: guest
       password: guest
+      admin_role: administrator
     # Administrator with full access. Change the password before exposing the ports.
     - name: sys
       password: sys

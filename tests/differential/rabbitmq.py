@@ -1,4 +1,4 @@
-"""What the AMQP and STOMP comparisons share: the peer, and waiting for asynchronous deliveries."""
+"""What the comparisons with RabbitMQ share: the peer, and waiting for asynchronous deliveries."""
 
 import os
 import threading
@@ -13,12 +13,12 @@ _meetings = {}
 
 
 @contextmanager
-def start(directory, plugins="rabbitmq_stomp"):
+def start(directory, plugins="rabbitmq_stomp", settings=""):
     """Yields the AMQP port, the STOMP port, and the environment for rabbitmqctl."""
     amqp, stomp, epmd = free_port(), free_port(), free_port()
     (directory / "plugins").write_text(f"[{plugins}].")
     (directory / "rabbitmq.conf").write_text(
-        f"listeners.tcp.1 = {HOST}:{amqp}\nstomp.listeners.tcp.1 = {HOST}:{stomp}\n"
+        f"listeners.tcp.1 = {HOST}:{amqp}\nstomp.listeners.tcp.1 = {HOST}:{stomp}\n{settings}"
     )
     env = {
         "PATH": f"{PREFIX}/bin:{os.environ['PATH']}",

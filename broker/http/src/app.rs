@@ -1,6 +1,7 @@
 //! An API's routes and its error format.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request};
@@ -10,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
 use tower_service::Service as _;
 
+use crate::administration::Sessions;
 use crate::content::media_type;
 
 /// Longer error messages, which quote a client's input, are truncated.
@@ -23,6 +25,8 @@ pub struct App {
     pub public: &'static [&'static str],
     /// Whether the handler reads and bounds this request's body itself. Other bodies are buffered before it runs.
     pub streams_body: fn(&request::Parts) -> bool,
+    /// Only an administration API can have them.
+    pub sessions: Option<Arc<dyn Sessions>>,
 }
 
 /// An error that [`App::error`] renders.
@@ -61,6 +65,7 @@ impl App {
             error,
             public: &[],
             streams_body: |_| false,
+            sessions: None,
         }
     }
 

@@ -8,11 +8,26 @@ pub enum Api {
     Gateway,
     RestProxy,
     SchemaRegistry,
+    /// The web console and the administration API.
+    Console,
+    /// RabbitMQ's management API.
+    Management,
 }
 
 impl Api {
     /// In the order of their discriminants.
-    pub const ALL: [Self; 3] = [Self::Gateway, Self::RestProxy, Self::SchemaRegistry];
+    pub const ALL: [Self; 5] = [
+        Self::Gateway,
+        Self::RestProxy,
+        Self::SchemaRegistry,
+        Self::Console,
+        Self::Management,
+    ];
+
+    /// Whether its users need a role.
+    pub fn is_administrative(self) -> bool {
+        matches!(self, Self::Console | Self::Management)
+    }
 
     /// The configuration section, metric label and connection type.
     pub fn section(self) -> &'static str {
@@ -20,6 +35,8 @@ impl Api {
             Self::Gateway => "http",
             Self::RestProxy => "rest",
             Self::SchemaRegistry => "registry",
+            Self::Console => "console",
+            Self::Management => "management",
         }
     }
 
@@ -29,6 +46,8 @@ impl Api {
             Self::Gateway => "HTTP",
             Self::RestProxy => "REST",
             Self::SchemaRegistry => "Registry",
+            Self::Console => "Console",
+            Self::Management => "Management",
         }
     }
 
@@ -37,6 +56,8 @@ impl Api {
             Self::Gateway => 8090,
             Self::RestProxy => 8082,
             Self::SchemaRegistry => 8081,
+            Self::Console => 9080,
+            Self::Management => 15672,
         }
     }
 }
@@ -64,13 +85,17 @@ pub struct HttpConfig {
     pub write_deadline_ms: u64,
     /// REST proxy only: an unused consumer instance is deleted after this time.
     pub instance_timeout_ms: u64,
+    /// Administration APIs only: a prefix that is removed from request paths that have it.
+    pub base_path: String,
+    /// Console only: the lifetime of a login.
+    pub session_timeout_ms: u64,
 }
 
 impl HttpConfig {
     pub fn new(api: Api) -> Self {
         Self {
             api,
-            enabled: true,
+            enabled: api != Api::Management,
             host: None,
             port: None,
             tls: None,
@@ -82,6 +107,8 @@ impl HttpConfig {
             idle_timeout_ms: 120_000,
             write_deadline_ms: 10_000,
             instance_timeout_ms: 300_000,
+            base_path: String::new(),
+            session_timeout_ms: 12 * 3_600_000,
         }
     }
 

@@ -12,22 +12,24 @@ use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_ENCODING, RETRY_AFTER, WWW_AUTHENTICATE,
     X_CONTENT_TYPE_OPTIONS,
 };
-use axum::http::{HeaderValue, Method, StatusCode, Uri};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, request};
 use axum::response::Response;
 use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use mainstem_core::budget::Charge;
 use mainstem_net::Accepted;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::{App, Rejection};
+use crate::caller::Caller;
 use crate::config::{Api, HttpConfig};
 use crate::front::Front;
 use crate::login::Client;
 use crate::socket::Socket;
-use crate::{body, origin};
+use crate::{administration, body, origin};
 
 /// Bounds a request head, and hyper's read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -38,13 +40,22 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
     let client = Client {
         front: Arc::clone(front),
         peer: accepted.peer,
+        registration: Arc::new(
+            front
+                .registry
+                .register(&front.node, accepted.peer, accepted.tls.is_some()),
+        ),
         tls: accepted.tls.take().map(Box::new),
         lifecycle: front.lifecycle(),
         connected: Mutex::default(),
     };
     let (config, open) = (front.config.load(), front.connections.subscribe());
     let is_excess = (1..front.connections.receiver_count()).contains(&config.max_connections);
-    let Ok(mut socket) = Socket::new(accepted, Duration::from_millis(config.write_deadline_ms)) else {
+    let Ok(mut socket) = Socket::new(
+        accepted,
+        Arc::clone(&client.registration),
+        Duration::from_millis(config.write_deadline_ms),
+    ) else {
         return;
     };
     tokio::spawn(async move {
@@ -83,6 +94,7 @@ async fn serve(client: &Client, socket: &mut Socket, is_excess: bool) -> hyper::
             reloaded = lifecycle.reloaded() => if reloaded.is_err() || !client.recheck() {
                 break;
             },
+            () = client.registration.kicked() => return Ok(()),
             ended = connection.as_mut() => return ended,
             () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
                 return Ok(());
@@ -106,6 +118,9 @@ async fn respond(client: &Client, request: Request, is_excess: bool) -> Response
             config.api.section(),
             config.max_connections
         ))),
+        false if config.api.is_administrative() => {
+            Box::pin(administration::handle(client, &config, &app, request)).await
+        }
         false => handle(client, &config, &app, request).await,
     };
     let is_unread = has_body && handled.is_err();
@@ -119,7 +134,16 @@ async fn respond(client: &Client, request: Request, is_excess: bool) -> Response
     };
     default(X_CONTENT_TYPE_OPTIONS, "nosniff");
     default(CACHE_CONTROL, "no-store");
+    if config.api.is_administrative() {
+        for (name, value) in administration::HEADERS {
+            default(name, value);
+        }
+    }
     match status {
+        // A Basic challenge would open the browser's own login dialog.
+        StatusCode::UNAUTHORIZED if config.api == Api::Console => {
+            default(WWW_AUTHENTICATE, r#"Bearer realm="mainstem""#)
+        }
         StatusCode::UNAUTHORIZED => default(WWW_AUTHENTICATE, r#"Basic realm="mainstem", charset="UTF-8""#),
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => default(RETRY_AFTER, "1"),
         _ => {}
@@ -131,6 +155,10 @@ async fn respond(client: &Client, request: Request, is_excess: bool) -> Response
         origin::share(response.headers_mut(), origin);
     }
     front.counts.record(status, started.elapsed());
+    client.registration.count(|traffic| {
+        traffic.in_msgs += 1;
+        traffic.out_msgs += 1;
+    });
     response
 }
 
@@ -140,8 +168,7 @@ async fn handle(
     app: &App,
     request: Request,
 ) -> Result<Response, Rejection> {
-    let (mut head, mut body) = request.into_parts();
-    let budget = &client.front.node.budget;
+    let (mut head, body) = request.into_parts();
     if client.tls.is_none() && client.front.access.users().admits_anonymous() {
         origin::check_host(config, &head.headers)?;
     }
@@ -159,6 +186,20 @@ async fn handle(
         return Ok(app.call(Request::from_parts(head, Body::empty())).await);
     }
     let mut caller = client.authenticate(config, authorization).await?;
+    let mut charge = caller.charge();
+    let body = buffer(&mut caller, config, app, &head, body, &mut charge).await?;
+    dispatch(app, caller, Request::from_parts(head, body)).await
+}
+
+/// Reads the body, unless the handler streams it.
+pub(crate) async fn buffer(
+    caller: &mut Caller,
+    config: &HttpConfig,
+    app: &App,
+    head: &request::Parts,
+    mut body: Body,
+    charge: &mut Charge,
+) -> Result<Body, Rejection> {
     // The gateway treats bodies as opaque payloads.
     if config.api != Api::Gateway
         && head
@@ -171,7 +212,6 @@ async fn handle(
             "compressed request bodies are not supported",
         ));
     }
-    let mut charge = budget.charge();
     if head.method == Method::GET {
         // A response cannot be refused once it has consumed messages, so room is checked beforehand.
         charge.set(2 * BUFFER_BYTES);
@@ -182,12 +222,18 @@ async fn handle(
         }
         charge.set(0);
     }
-    if !body.is_end_stream() && !(app.streams_body)(&head) {
-        body = body::read(body, config, &mut charge).await?.into();
+    if !body.is_end_stream() && !(app.streams_body)(head) {
+        body = body::read(body, config, charge).await?.into();
         caller.refresh()?;
     }
-    head.extensions.insert(caller);
-    let (head, mut body) = app.call(Request::from_parts(head, body)).await.into_parts();
+    Ok(body)
+}
+
+/// Runs the handler, and charges a large response to the memory budget.
+pub(crate) async fn dispatch(app: &App, caller: Caller, mut request: Request) -> Result<Response, Rejection> {
+    let charge = caller.charge();
+    request.extensions_mut().insert(caller);
+    let (head, mut body) = app.call(request).await.into_parts();
     if body
         .size_hint()
         .exact()
@@ -196,12 +242,12 @@ async fn handle(
         let bytes = axum::body::to_bytes(body, usize::MAX)
             .await
             .map_err(Rejection::unavailable)?;
-        body = body::charged(bytes, budget.charge()).into();
+        body = body::charged(bytes, charge).into();
     }
     Ok(Response::from_parts(head, body))
 }
 
-fn without_trailing_slash(uri: &Uri) -> Option<Uri> {
+pub(crate) fn without_trailing_slash(uri: &Uri) -> Option<Uri> {
     let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty())?;
     uri.query()
         .map_or_else(|| path.parse(), |query| format!("{path}?{query}").parse())

@@ -8,15 +8,19 @@ use axum::Router;
 use axum::response::IntoResponse;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_front::census::Registry;
 use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::app::{App, Rejection};
 use crate::config::HttpConfig;
 use crate::connection;
 use crate::forward::Relay;
 use crate::metrics::Counts;
+
+/// Administrative changes that run at once. Further ones wait.
+const MAX_CHANGES: usize = 256;
 
 pub struct Front {
     pub(crate) config: ArcSwap<HttpConfig>,
@@ -25,6 +29,8 @@ pub struct Front {
     pub(crate) app: ArcSwap<App>,
     pub(crate) relay: ArcSwapOption<Relay>,
     pub(crate) counts: Counts,
+    pub registry: Arc<Registry>,
+    pub(crate) changes: Arc<Semaphore>,
     /// Each open connection holds a receiver.
     pub(crate) connections: watch::Sender<()>,
     /// Incremented to close all connections. Also signals each reload.
@@ -60,6 +66,8 @@ impl Front {
             app: ArcSwap::from_pointee(App::new(unavailable(), IntoResponse::into_response)),
             relay: ArcSwapOption::empty(),
             counts: Counts::default(),
+            registry: Arc::default(),
+            changes: Arc::new(Semaphore::new(MAX_CHANGES)),
             connections: watch::Sender::default(),
             epoch: watch::Sender::default(),
         }

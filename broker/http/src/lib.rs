@@ -2,6 +2,7 @@
 //!
 //! An API supplies an [`App`], whose handlers extract the [`Caller`]. This crate must never know an API's routes.
 
+mod administration;
 mod app;
 mod body;
 mod caller;
@@ -15,6 +16,7 @@ mod metrics;
 mod origin;
 mod socket;
 
+pub use administration::{Acting, LoggedIn, SESSION_COOKIE, Sessions, Visitor, session_token};
 pub use app::{App, Rejection};
 pub use caller::Caller;
 pub use config::{Api, HttpConfig};

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use mainstem_core::auth::{AuthError, Connected, Credentials};
+use mainstem_core::auth::{AuthError, Connected, Credentials, Principal};
+use mainstem_front::census::Registration;
 use mainstem_front::login::Endpoint;
 use mainstem_net::tls::TlsInfo;
 
@@ -19,6 +20,7 @@ use crate::lock;
 pub(crate) struct Client {
     pub(crate) front: Arc<Front>,
     pub(crate) peer: SocketAddr,
+    pub(crate) registration: Arc<Registration>,
     pub(crate) tls: Option<Box<TlsInfo>>,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) connected: Mutex<Option<Connected>>,
@@ -62,13 +64,27 @@ impl Client {
                 login.wait().await?
             }
         };
+        self.admit(config, principal, generation)
+    }
+
+    pub(crate) fn admit(
+        &self,
+        config: &HttpConfig,
+        principal: Principal,
+        generation: u64,
+    ) -> Result<Caller, Rejection> {
         let mut connected = lock(&self.connected);
         let is_same = |before: &Connected| {
             before.user() == principal.user() && before.account().id == principal.account().id
         };
         if !connected.as_ref().is_some_and(is_same) {
             *connected = None;
-            *connected = Some(principal.clone().connect()?);
+            self.registration.identify(&principal, config.api.section());
+            // An account that is at its connection limit must stay manageable.
+            *connected = Some(match config.api.is_administrative() {
+                true => principal.clone().connect_exempt(),
+                false => principal.clone().connect()?,
+            });
         }
         Ok(Caller {
             principal,
@@ -90,7 +106,7 @@ impl Client {
         }
     }
 
-    fn endpoint<'a>(&'a self, config: &'a HttpConfig) -> Endpoint<'a> {
+    pub(crate) fn endpoint<'a>(&'a self, config: &'a HttpConfig) -> Endpoint<'a> {
         config
             .ports()
             .tcp_endpoint(config.api.section(), self.peer, self.tls.as_deref())

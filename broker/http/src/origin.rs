@@ -22,24 +22,64 @@ fn text(headers: &HeaderMap, name: impl AsHeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-/// A page can point its own DNS name at the broker, and so become same-origin. TLS or a required login defeats that too.
-pub(crate) fn check_host(config: &HttpConfig, headers: &HeaderMap) -> Result<(), Rejection> {
-    let authority = text(headers, HOST).unwrap_or("localhost").to_ascii_lowercase();
+/// The `Host` header in lower case, without a port or brackets.
+fn host(headers: &HeaderMap) -> String {
+    let authority = text(headers, HOST).unwrap_or("localhost");
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next(),
         None => authority.split(':').next(),
     };
-    let host = host.unwrap_or_default().trim_end_matches('.');
+    host.unwrap_or_default()
+        .trim_end_matches('.')
+        .to_ascii_lowercase()
+}
+
+/// Without users, an administration API serves only this machine, whatever address it is bound to.
+pub(crate) fn check_loopback(
+    config: &HttpConfig,
+    peer: IpAddr,
+    headers: &HeaderMap,
+) -> Result<(), Rejection> {
+    if !peer.to_canonical().is_loopback() {
+        let message = "a broker without users can be administered from loopback only: configure a user with an admin_role";
+        return Err(Rejection::new(StatusCode::FORBIDDEN, message));
+    }
+    let host = host(headers);
+    match host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) {
+        true => Ok(()),
+        false => check_listed(config, &host, ["localhost", "*.localhost"]),
+    }
+}
+
+/// A page can point its own DNS name at the broker, and so become same-origin. TLS or a required login defeats that too.
+pub(crate) fn check_host(config: &HttpConfig, headers: &HeaderMap) -> Result<(), Rejection> {
+    let host = host(headers);
+    match !host.contains('.') || host.parse::<IpAddr>().is_ok() {
+        true => Ok(()),
+        false => check_listed(
+            config,
+            &host,
+            config.host.as_deref().into_iter().chain(PRIVATE_HOSTS),
+        ),
+    }
+}
+
+fn check_listed<'a>(
+    config: &'a HttpConfig,
+    host: &str,
+    implied: impl IntoIterator<Item = &'a str>,
+) -> Result<(), Rejection> {
     let matches = |pattern: &str| match pattern.strip_prefix('*') {
         Some(suffix) => host.ends_with(&suffix.to_ascii_lowercase()),
         None => host.eq_ignore_ascii_case(pattern),
     };
-    let configured = config
+    if config
         .allowed_hosts
         .iter()
-        .chain(&config.host)
-        .map(String::as_str);
-    if !host.contains('.') || host.parse::<IpAddr>().is_ok() || configured.chain(PRIVATE_HOSTS).any(matches) {
+        .map(String::as_str)
+        .chain(implied)
+        .any(matches)
+    {
         return Ok(());
     }
     let message = format!(
@@ -65,22 +105,29 @@ pub(crate) fn check_site(config: &HttpConfig, headers: &HeaderMap) -> Result<(),
         return refuse("prefetching is not allowed: a GET may consume messages".into());
     }
     // The scheme is not compared, because a proxy may terminate TLS.
-    let is_own = |url: &str| {
+    let is_host = |url: &str, header: &str| {
+        let ours = text(headers, header).and_then(|hosts| hosts.split(',').next());
         url.split('/')
             .nth(2)
-            .zip(text(headers, HOST))
+            .zip(ours)
             .is_some_and(|(theirs, ours)| theirs.eq_ignore_ascii_case(ours))
     };
+    // The console's proxy may also rewrite `Host`. A foreign page can set neither header that is trusted instead.
+    let is_console = config.api == Api::Console;
+    let is_own = |url: &str| is_host(url, "host") || (is_console && is_host(url, "x-forwarded-host"));
     let is_browser = || {
         headers.contains_key(ACCEPT_LANGUAGE)
             && text(headers, USER_AGENT).is_some_and(|agent| agent.starts_with("Mozilla/"))
     };
     let is_same_origin = match (text(headers, "sec-fetch-site"), text(headers, ORIGIN)) {
+        (Some("same-origin"), _) if is_console => true,
         (Some("same-origin" | "none") | None, Some(origin)) => is_own(origin),
         (Some(site), _) => matches!(site, "same-origin" | "none"),
-        // Browsers send neither header with a plaintext GET to an address such as 0.0.0.0. Only the registry's GETs are harmless.
+        // Browsers send neither header with a plaintext GET to an address such as 0.0.0.0. Those of two APIs consume messages.
         (None, None) => {
-            config.api == Api::SchemaRegistry || !is_browser() || text(headers, REFERER).is_some_and(is_own)
+            !matches!(config.api, Api::Gateway | Api::RestProxy)
+                || !is_browser()
+                || text(headers, REFERER).is_some_and(is_own)
         }
     };
     if is_same_origin || allowed(config, headers).is_some() {
@@ -116,4 +163,21 @@ pub(crate) fn share(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
     headers.append(VARY, HeaderValue::from_static("origin"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loopback_host_header_does_not_admit_a_remote_peer() {
+        let config = HttpConfig {
+            host: Some("0.0.0.0".into()),
+            allowed_hosts: vec!["*".into()],
+            ..HttpConfig::new(Api::Console)
+        };
+        let headers = HeaderMap::from_iter([(HOST, HeaderValue::from_static("localhost:9080"))]);
+        assert!(check_loopback(&config, [127, 0, 0, 1].into(), &headers).is_ok());
+        assert!(check_loopback(&config, [192, 0, 2, 1].into(), &headers).is_err());
+    }
 }

@@ -2,15 +2,18 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use mainstem_front::census::Registration;
 use mainstem_net::{Accepted, Decoded, Transport, linger};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 pub(crate) struct Socket {
     transport: Transport,
+    registration: Arc<Registration>,
     /// Decrypted bytes that were not read yet.
     plain: Vec<u8>,
     is_closed: bool,
@@ -19,9 +22,14 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(accepted: Accepted<()>, write_deadline: Duration) -> io::Result<Self> {
+    pub(crate) fn new(
+        accepted: Accepted<()>,
+        registration: Arc<Registration>,
+        write_deadline: Duration,
+    ) -> io::Result<Self> {
         Ok(Self {
             transport: Transport::new(accepted.stream, accepted.layers, accepted.place)?,
+            registration,
             plain: accepted.early,
             is_closed: false,
             write_deadline,
@@ -31,6 +39,7 @@ impl Socket {
 
     /// Lets a client that is still sending read the last response.
     pub(crate) async fn close(mut self) {
+        drop(self.registration);
         if let Some((stream, place)) = self.transport.close(0, "") {
             linger(stream, place).await;
         }
@@ -70,7 +79,11 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.transport.is_wrapped() && this.plain.is_empty() {
-            return this.transport.poll_read_uninit(cx, buffer);
+            let room = buffer.remaining();
+            ready!(this.transport.poll_read_uninit(cx, buffer))?;
+            this.registration
+                .count(|traffic| traffic.in_bytes += (room - buffer.remaining()) as u64);
+            return Poll::Ready(Ok(()));
         }
         while this.plain.is_empty() && !this.is_closed {
             if this.transport.has_much_wire() {
@@ -84,6 +97,8 @@ impl AsyncRead for Socket {
         }
         let count = this.plain.len().min(buffer.remaining());
         buffer.put_slice(&this.plain[..count]);
+        this.registration
+            .count(|traffic| traffic.in_bytes += count as u64);
         this.plain = this.plain[count..].to_vec();
         Poll::Ready(Ok(()))
     }
@@ -99,10 +114,14 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
         // Flushing first keeps a TLS write from taking no bytes, which hyper would treat as the end.
-        self.get_mut().poll_io(cx, |transport| {
+        let count = ready!(this.poll_io(cx, |transport| {
             transport.flush_wire().and_then(|()| transport.try_write(slices))
-        })
+        }))?;
+        this.registration
+            .count(|traffic| traffic.out_bytes += count as u64);
+        Poll::Ready(Ok(count))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,0 +1,276 @@
+//! What the administration APIs require of every request, beyond the other APIs: a role, stricter origin checks, and an audit
+//! entry for anything but a read.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, Query, Request};
+use axum::http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, COOKIE, REFERRER_POLICY, X_FRAME_OPTIONS};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, request};
+use axum::response::{IntoResponse, Redirect, Response};
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::{Actor, AuditEntry, Denied, Outcome, Principal};
+
+use crate::app::{App, Rejection};
+use crate::caller::Caller;
+use crate::config::HttpConfig;
+use crate::connection::{buffer, dispatch, without_trailing_slash};
+use crate::login::Client;
+use crate::{body, origin};
+
+pub const SESSION_COOKIE: &str = "mainstem_session";
+/// A foreign page cannot send this header without a CORS preflight.
+const CSRF_HEADER: &str = "x-mainstem-console";
+/// Other paths are static pages.
+const API_PREFIX: &str = "/api/";
+const MAX_PUBLIC_BODY_BYTES: usize = 16 << 10;
+
+pub(crate) const HEADERS: [(HeaderName, &str); 4] = [
+    (
+        CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; \
+         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    (X_FRAME_OPTIONS, "DENY"),
+    (REFERRER_POLICY, "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
+];
+
+/// The login sessions of an [`App`].
+pub trait Sessions: Send + Sync {
+    /// `None`: the session has ended, or never existed.
+    fn resume<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<Principal>, Rejection>>;
+}
+
+/// An extension of requests to [public](App::public) paths, whose handlers write their own audit entries.
+#[derive(Clone)]
+pub struct Visitor {
+    pub peer: SocketAddr,
+    pub is_tls: bool,
+    pub config: Arc<HttpConfig>,
+}
+
+/// An extension of requests that a session authenticates.
+#[derive(Clone, Copy)]
+pub struct LoggedIn;
+
+/// Extracts the caller with its role, in the account that the `account` parameter names, or else in its own.
+pub struct Acting(pub Actor);
+
+impl<S: Sync> FromRequestParts<S> for Acting {
+    type Rejection = Rejection;
+
+    async fn from_request_parts(parts: &mut request::Parts, _: &S) -> Result<Self, Rejection> {
+        let caller: &Caller = parts
+            .extensions
+            .get()
+            .ok_or_else(|| Rejection::new(StatusCode::UNAUTHORIZED, "authentication required"))?;
+        let actor = match parts.extensions.get::<Actor>() {
+            Some(actor) => actor.clone(),
+            // Another node has forwarded the request.
+            None => Actor::new(
+                &caller.front.access,
+                caller.principal.clone(),
+                caller.config().api.section(),
+                None,
+            )?,
+        };
+        let query = Query::<HashMap<String, String>>::try_from_uri(&parts.uri)
+            .map_err(|error| Rejection::new(StatusCode::BAD_REQUEST, error.body_text()))?;
+        match query.get("account").filter(|name| !name.is_empty()) {
+            Some(name) => Ok(Self(actor.in_account(&caller.front.node.accounts, name)?)),
+            None => Ok(Self(actor)),
+        }
+    }
+}
+
+impl From<Denied> for Rejection {
+    fn from(denied: Denied) -> Self {
+        Self::new(StatusCode::FORBIDDEN, denied.to_string())
+    }
+}
+
+pub fn session_token(headers: &HeaderMap) -> Option<&str> {
+    let mut cookies = headers
+        .get_all(COOKIE)
+        .into_iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    cookies.find_map(|cookie| {
+        str::from_utf8(cookie)
+            .ok()?
+            .trim()
+            .strip_prefix(SESSION_COOKIE)?
+            .strip_prefix('=')
+    })
+}
+
+pub(crate) async fn handle(
+    client: &Client,
+    config: &Arc<HttpConfig>,
+    app: &Arc<App>,
+    mut request: Request,
+) -> Result<Response, Rejection> {
+    let base = &config.base_path;
+    if !base.is_empty() && request.uri().path() == base {
+        // The page's relative URLs need the slash.
+        return Ok(Redirect::temporary(&format!("{base}/")).into_response());
+    }
+    if let Some(uri) = without_base(request.uri(), base) {
+        *request.uri_mut() = uri;
+    }
+    let is_change = !request.method().is_safe();
+    let mut entry = AuditEntry {
+        address: Some(client.peer.ip().to_canonical()),
+        via: config.api.section(),
+        action: request.method().to_string(),
+        target: request
+            .uri()
+            .path_and_query()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        ..AuditEntry::default()
+    };
+    let handled = serve(client, config, app, request, &mut entry).await;
+    if let Err(rejection) = &handled
+        && is_change
+    {
+        client
+            .front
+            .access
+            .audit
+            .record(concluded(entry, rejection.status, &rejection.message));
+    }
+    handled
+}
+
+async fn serve(
+    client: &Client,
+    config: &Arc<HttpConfig>,
+    app: &Arc<App>,
+    request: Request,
+    entry: &mut AuditEntry,
+) -> Result<Response, Rejection> {
+    let (front, (mut head, body)) = (&client.front, request.into_parts());
+    let users = front.access.users();
+    if !users.is_required() {
+        origin::check_loopback(config, client.peer.ip(), &head.headers)?;
+    } else if client.tls.is_none() && users.admits_anonymous() {
+        origin::check_host(config, &head.headers)?;
+    }
+    if head.method.is_safe() && !head.uri.path().starts_with(API_PREFIX) {
+        return Ok(app.call(Request::from_parts(head, ().into())).await);
+    }
+    origin::check_site(config, &head.headers)?;
+    if let Some(response) = origin::preflight(&head) {
+        return Ok(response);
+    }
+    if let Some(uri) = without_trailing_slash(&head.uri) {
+        head.uri = uri;
+    }
+    let mut charge = front.node.budget.charge();
+    if app.public.contains(&head.uri.path()) {
+        check_csrf(&head)?;
+        let limits = HttpConfig {
+            max_body_bytes: MAX_PUBLIC_BODY_BYTES,
+            ..HttpConfig::clone(config)
+        };
+        let body = body::read(body, &limits, &mut charge).await?;
+        head.extensions.insert(Visitor {
+            peer: client.peer,
+            is_tls: client.tls.is_some(),
+            config: Arc::clone(config),
+        });
+        return Ok(app.call(Request::from_parts(head, body.into())).await);
+    }
+
+    let mut caller = authenticate(client, config, app, &mut head).await?;
+    entry.user = caller.principal.name().to_owned();
+    entry.account.clone_from(&caller.principal.account().name);
+    if head.extensions.get::<LoggedIn>().is_some() {
+        check_csrf(&head)?;
+    }
+    let body = buffer(&mut caller, config, app, &head, body, &mut charge).await?;
+    let actor = Actor::new(&front.access, caller.principal.clone(), entry.via, entry.address)?;
+    head.extensions.insert(actor.clone());
+    let request = Request::from_parts(head, body);
+    if request.method().is_safe() {
+        return dispatch(app, caller, request).await;
+    }
+
+    // A change runs to its end even if the client disconnects.
+    let permit = Arc::clone(&front.changes)
+        .acquire_owned()
+        .await
+        .map_err(Rejection::unavailable)?;
+    let (app, access, entry) = (Arc::clone(app), Arc::clone(&front.access), entry.clone());
+    let change = tokio::spawn(async move {
+        let response = dispatch(&app, caller, request).await.unwrap_or_else(app.error);
+        if !actor.is_audited() {
+            access.audit.record(concluded(
+                entry,
+                response.status(),
+                &format!("HTTP {}", response.status()),
+            ));
+        }
+        drop((permit, charge));
+        response
+    });
+    change.await.map_err(Rejection::unavailable)
+}
+
+/// An `Authorization` header or a mapped certificate takes precedence over a session.
+async fn authenticate(
+    client: &Client,
+    config: &HttpConfig,
+    app: &App,
+    head: &mut request::Parts,
+) -> Result<Caller, Rejection> {
+    let generation = client.front.access.generation();
+    if !head.headers.contains_key(AUTHORIZATION)
+        && !client.endpoint(config).maps_certificates()
+        && let Some((sessions, token)) = app.sessions.as_ref().zip(session_token(&head.headers))
+        && let Some(principal) = sessions.resume(token).await?
+    {
+        head.extensions.insert(LoggedIn);
+        return client.admit(config, principal, generation);
+    }
+    client
+        .authenticate(config, head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes))
+        .await
+}
+
+fn check_csrf(head: &request::Parts) -> Result<(), Rejection> {
+    match head.method.is_safe() || head.headers.contains_key(CSRF_HEADER) {
+        true => Ok(()),
+        false => Err(Rejection::new(
+            StatusCode::FORBIDDEN,
+            "this request needs the header X-Mainstem-Console: 1",
+        )),
+    }
+}
+
+fn concluded(entry: AuditEntry, status: StatusCode, error: &str) -> AuditEntry {
+    let outcome = match status.as_u16() {
+        ..=399 => Outcome::Ok,
+        401 | 403 => Outcome::Refused,
+        _ => Outcome::Failed,
+    };
+    AuditEntry {
+        outcome,
+        error: (outcome != Outcome::Ok).then(|| error.to_owned()),
+        ..entry
+    }
+}
+
+fn without_base(uri: &Uri, base: &str) -> Option<Uri> {
+    uri.path_and_query()?
+        .as_str()
+        .strip_prefix(base)
+        .filter(|rest| rest.starts_with('/'))?
+        .parse()
+        .ok()
+}

@@ -1,0 +1,198 @@
+//! The cluster's audit log: each node stores the requests that it received, and a read merges them by time.
+
+use std::cmp::Reverse;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use arc_swap::ArcSwapOption;
+use mainstem_core::auth::{Actor, AuditEntry, Role};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use utoipa::{IntoParams, ToSchema};
+
+use super::audit_file::AuditFile;
+use crate::calls::NodeCall;
+use crate::model::{self, U64};
+use crate::{Kind, Result, Service};
+
+const MAX_FILE_BYTES: u64 = 8 << 20;
+
+#[derive(Deserialize, Serialize, ToSchema)]
+pub(crate) struct AuditRecord {
+    /// Nanoseconds since 1970, unique on its node.
+    id: U64,
+    time: String,
+    node: String,
+    user: String,
+    /// The client's IP address, or its proxy's. Empty for operator subjects.
+    address: String,
+    /// `console`, `management` or `nats`.
+    via: String,
+    account: String,
+    action: String,
+    target: String,
+    /// `ok`, `refused`, `failed` or `unknown`.
+    outcome: String,
+    error: Option<String>,
+}
+
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct AuditQuery {
+    /// Only entries whose user, action, target or outcome contains this text, in any case.
+    q: String,
+    /// `next` of the previous page.
+    before: String,
+    /// 100 by default, and at most 1,000.
+    limit: Option<usize>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct AuditPage {
+    items: Vec<AuditRecord>,
+    next: Option<U64>,
+    /// Nodes that did not answer. Their entries are absent.
+    missing: Vec<String>,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Search {
+    /// `None`: all.
+    account: Option<String>,
+    text: String,
+    before: u64,
+    limit: usize,
+}
+
+type Request = (Search, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
+
+/// Reaches the task that owns the file.
+#[derive(Default)]
+pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<Request>>);
+
+impl Search {
+    fn matches(&self, record: &AuditRecord) -> bool {
+        record.id.0 < self.before
+            && self
+                .account
+                .as_ref()
+                .is_none_or(|account| *account == record.account)
+            && [&record.user, &record.action, &record.target, &record.outcome]
+                .iter()
+                .any(|field| field.to_lowercase().contains(&self.text))
+    }
+}
+
+impl NodeCall for Search {
+    const NAME: &'static str = "audit.search";
+    type Reply = Vec<AuditRecord>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Some(requests) = service.audit.0.load_full() else {
+            return Ok(Vec::new());
+        };
+        let (sender, found) = oneshot::channel();
+        // If it fails, the sender is dropped.
+        let _ = requests.send((self, sender)).await;
+        let found = found.await.unwrap_or_else(|closed| Err(io::Error::other(closed)));
+        found.map_err(|error| Kind::Unavailable.with(format!("cannot read the audit log: {error}")))
+    }
+}
+
+impl Service {
+    /// Stores this node's audit entries in `directory`, which is created for the first one.
+    pub fn open_audit_log(&self, directory: PathBuf) {
+        let (sender, requests) = mpsc::channel(1);
+        self.audit.0.store(Some(Arc::new(sender)));
+        let file = AuditFile {
+            directory,
+            max_bytes: MAX_FILE_BYTES,
+        };
+        self.runtime.spawn(serve(
+            file,
+            self.node_name.clone(),
+            self.access.audit.subscribe(),
+            requests,
+        ));
+    }
+
+    /// The entries of the actor's account; in the system account, those of all accounts.
+    pub(crate) async fn audit_log(&self, actor: &Actor, query: &AuditQuery) -> Result<AuditPage> {
+        actor.require(Role::Administrator)?;
+        let (account, limit) = (&actor.account().name, query.limit.unwrap_or(100).clamp(1, 1000));
+        let search = Search {
+            account: (!actor.sees_all() || *account != self.system_account).then(|| account.clone()),
+            text: query.q.to_lowercase(),
+            before: match query.before.as_str() {
+                "" => u64::MAX,
+                id => id
+                    .parse()
+                    .map_err(|_| Kind::Invalid.with("before must be the id of an entry"))?,
+            },
+            limit: limit + 1,
+        };
+        let mut survey = self.survey()?;
+        let mut items: Vec<_> = survey.ask(&search).await.into_iter().flatten().collect();
+        items.sort_by_key(|record| Reverse(record.id));
+        let next = (items.len() > limit).then(|| items[limit - 1].id);
+        items.truncate(limit);
+        Ok(AuditPage {
+            items,
+            next,
+            missing: survey.missing,
+        })
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "one blocking task at a time")]
+async fn serve(
+    file: AuditFile,
+    node: String,
+    mut entries: mpsc::Receiver<(SystemTime, AuditEntry)>,
+    mut requests: mpsc::Receiver<Request>,
+) {
+    let mut last_id = 0;
+    loop {
+        let (first, request) = tokio::select! {
+            Some(entry) = entries.recv() => (Some(entry), None),
+            Some(request) = requests.recv() => (None, Some(request)),
+            else => return,
+        };
+        // Waiting entries are written first, so that a search finds every change that has been answered.
+        let waiting = (0..entries.len()).map_while(|_| entries.try_recv().ok());
+        let records = first.into_iter().chain(waiting).map(|(time, entry)| {
+            let time_ns = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
+            last_id = time_ns.max(last_id + 1);
+            AuditRecord {
+                id: U64(last_id),
+                time: model::time(time_ns),
+                node: node.clone(),
+                user: entry.user,
+                address: entry
+                    .address
+                    .map(|address| address.to_string())
+                    .unwrap_or_default(),
+                via: entry.via.to_owned(),
+                account: entry.account,
+                action: entry.action,
+                target: entry.target,
+                outcome: entry.outcome.name().to_owned(),
+                error: entry.error,
+            }
+        });
+        let (records, file): (Vec<_>, _) = (records.collect(), file.clone());
+        let work = move || {
+            if let Err(error) = file.append(&records) {
+                let entries = serde_json::to_string(&records).unwrap_or_default();
+                tracing::error!(%error, %entries, "cannot write the audit log in {}", file.directory.display());
+            }
+            if let Some((search, sender)) = request {
+                let _ = sender.send(file.newest(search.limit, |record| search.matches(record)));
+            }
+        };
+        let _ = tokio::task::spawn_blocking(work).await;
+    }
+}

@@ -1,0 +1,104 @@
+//! A node's audit entries as JSON lines, in a few rotated files.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::PathBuf;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Newest first.
+const FILES: [&str; 4] = ["audit.jsonl", "audit.1.jsonl", "audit.2.jsonl", "audit.3.jsonl"];
+
+#[derive(Clone)]
+pub(super) struct AuditFile {
+    pub(super) directory: PathBuf,
+    /// A file is rotated once it has this size.
+    pub(super) max_bytes: u64,
+}
+
+impl AuditFile {
+    pub(super) fn append(&self, records: &[impl Serialize]) -> io::Result<()> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.directory)?;
+        let paths = FILES.map(|name| self.directory.join(name));
+        let mut file = OpenOptions::new()
+            .read(true)
+            .append(true)
+            .create(true)
+            .mode(0o640)
+            .open(&paths[0])?;
+        let (length, mut lines, mut last) = (file.metadata()?.len(), Vec::new(), *b"\n");
+        // A crash or a full disk may have left half a line.
+        if file.read_at(&mut last, length.saturating_sub(1))? == 1 && last != *b"\n" {
+            lines.push(b'\n');
+        }
+        for record in records {
+            serde_json::to_writer(&mut lines, record)?;
+            lines.push(b'\n');
+        }
+        file.write_all(&lines)?;
+        file.sync_all()?;
+        if length + lines.len() as u64 >= self.max_bytes {
+            for pair in paths.windows(2).rev() {
+                unless_missing(fs::rename(&pair[0], &pair[1]))?;
+            }
+        }
+        if length == 0 {
+            fs::File::open(&self.directory)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Newest first. Damaged lines are skipped.
+    pub(super) fn newest<T: DeserializeOwned>(
+        &self,
+        limit: usize,
+        matches: impl Fn(&T) -> bool,
+    ) -> io::Result<Vec<T>> {
+        let mut found = Vec::new();
+        for name in FILES {
+            let bytes = unless_missing(fs::read(self.directory.join(name)))?;
+            let records = bytes
+                .rsplit(|byte| *byte == b'\n')
+                .filter_map(|line| serde_json::from_slice::<T>(line).ok());
+            found.extend(records.filter(&matches).take(limit - found.len()));
+            if found.len() == limit {
+                break;
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rotation_keeps_the_newest_and_a_torn_line_costs_no_other() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let file = AuditFile {
+            directory: directory.path().into(),
+            max_bytes: 6,
+        };
+        for number in 10..21 {
+            file.append(&[number])?;
+        }
+        assert_eq!(file.newest(99, |_: &u32| true)?, [20, 19, 18, 17, 16, 15, 14]);
+        fs::write(directory.path().join(FILES[0]), "20\n{\"to")?;
+        file.append(&[22])?;
+        assert_eq!(file.newest(3, |number: &u32| *number != 19)?, [22, 20, 18]);
+        Ok(())
+    }
+}

@@ -1,0 +1,194 @@
+//! The overview, nodes, probes and virtual hosts.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use mainstem_core::auth::Role;
+use serde_json::{Value, json};
+
+use super::queues::{self, Row};
+use super::request::Request;
+use super::{Reply, VERSION, connections, merged, stored};
+use crate::model::{Alarm, ListQuery, Node, Overview, QueueCounts, Severity};
+use crate::{Error, Kind, Result};
+
+/// Above this many queues in a virtual host, the overview does not read each one.
+const MAX_SUMMED_QUEUES: u64 = 10_000;
+
+pub(super) fn versions() -> Value {
+    json!({ "rabbitmq_version": VERSION, "product_name": "Mainstem", "product_version": env!("CARGO_PKG_VERSION") })
+}
+
+fn cluster_name(overview: &Overview) -> &str {
+    if overview.cluster.is_empty() {
+        &overview.node
+    } else {
+        &overview.cluster
+    }
+}
+
+pub(super) async fn name(request: Request) -> Reply {
+    let overview = request.service.overview(&request.actor).await?;
+    Ok(request.one(json!({ "name": cluster_name(&overview) })))
+}
+
+pub(super) async fn overview(request: Request) -> Reply {
+    let (service, vhosts) = (&request.service, request.vhosts()?);
+    let (mut overview, mut sum, mut rates) = (Overview::default(), QueueCounts::default(), [0.0; 3]);
+    let (mut connections, mut queues, mut exchanges) = (0, 0, 0);
+    for vhost in &vhosts {
+        overview = service.overview(&vhost.actor).await?;
+        connections += overview.totals.connections;
+        queues += overview.totals.queues;
+        exchanges += 1 + service
+            .exchanges(&vhost.actor, &ListQuery::default())
+            .await?
+            .total;
+        if overview.totals.queues > MAX_SUMMED_QUEUES {
+            sum.ready += overview.totals.queue_messages;
+            continue;
+        }
+        for queue in service.queues(&vhost.actor, &ListQuery::all()).await?.items {
+            let row = Row::new(&request, vhost, queue);
+            let counts = row.queue.counts.unwrap_or_default();
+            sum.ready += counts.ready;
+            sum.unacknowledged += counts.unacknowledged;
+            sum.consumers += counts.consumers;
+            sum.published += counts.published;
+            sum.delivered += counts.delivered;
+            sum.settled += counts.settled;
+            rates
+                .iter_mut()
+                .zip(row.rates.unwrap_or_default())
+                .for_each(|(sum, rate)| *sum += rate);
+        }
+    }
+    let channels = connections::count_channels(&request, &vhosts).await?;
+    let fields = json!({
+        "node": service.node_name,
+        "cluster_name": cluster_name(&overview),
+        "management_version": VERSION,
+        "erlang_version": "",
+        "erlang_full_version": "",
+        "disable_stats": false,
+        "rates_mode": "basic",
+        "object_totals": { "connections": connections, "channels": channels, "queues": queues, "exchanges": exchanges, "consumers": sum.consumers },
+        "queue_totals": queues::depth(&sum),
+        "message_stats": queues::message_stats(&sum, rates),
+    });
+    Ok(request.one(merged(fields, versions())))
+}
+
+fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
+    let item = json!({ "name": node.name, "type": "disc", "running": node.online, "being_drained": node.state == "draining", "partitions": [] });
+    let Some(stats) = &node.stats else { return item };
+    let started_ms = stats
+        .started
+        .parse::<jiff::Timestamp>()
+        .unwrap_or_default()
+        .as_millisecond();
+    let fields = json!({
+        "uptime": stats.time_ms.saturating_sub(started_ms.unsigned_abs()),
+        "processors": stats.cores,
+        "mem_used": stats.memory_bytes,
+        "mem_alarm": false,
+        "disk_free": stats.disk_free_bytes,
+        "disk_free_alarm": alarms.iter().any(|alarm| alarm.kind == "disk_full" && alarm.node.as_ref() == Some(&node.name)),
+        "fd_used": stats.open_files,
+        "fd_total": stats.max_open_files,
+        "rates_mode": "basic",
+        "enabled_plugins": [],
+    });
+    // Typed clients require these, which have no counterpart.
+    let absent = [
+        "mem_limit",
+        "disk_free_limit",
+        "os_pid",
+        "proc_total",
+        "run_queue",
+    ]
+    .map(|name| (name, 0));
+    merged(merged(item, fields), absent.into_iter().collect())
+}
+
+pub(super) async fn nodes(request: Request) -> Reply {
+    let overview = request.service.overview(&request.actor).await?;
+    let mut nodes = overview
+        .nodes
+        .iter()
+        .map(|node| render_node(node, &overview.alarms));
+    Ok(match request.optional("node") {
+        Some(name) => request.one(
+            nodes
+                .find(|node| node["name"] == name)
+                .ok_or_else(|| Error::not_found("node", name))?,
+        ),
+        None => request.listing()?.respond(nodes)?,
+    })
+}
+
+/// Fails for what stops publishers. A node that is down while the others keep a quorum does not.
+pub(super) async fn health(request: Request) -> Reply {
+    let check = request.optional("check").unwrap_or("local-alarms");
+    if !["alarms", "local-alarms", "virtual-hosts"].contains(&check) {
+        return Err(Error::not_found("health check", check).into());
+    }
+    let overview = request.service.overview(&request.vhost()?.actor).await?;
+    let is_relevant =
+        |alarm: &Alarm| check == "alarms" || alarm.node.as_ref().is_none_or(|node| *node == overview.node);
+    let mut alarms = overview
+        .alarms
+        .iter()
+        .filter(|alarm| alarm.severity == Severity::Critical && alarm.kind != "node_down");
+    Ok(match alarms.find(|alarm| is_relevant(alarm)) {
+        None => Json(json!({ "status": "ok" })).into_response(),
+        Some(alarm) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            Json(json!({ "status": "failed", "reason": alarm.message })),
+        )
+            .into_response(),
+    })
+}
+
+pub(super) async fn feature_flags(request: Request) -> Reply {
+    let flags = [("quorum_queue", "Quorum queues"), ("stream_queue", "Stream queues")].map(|(name, description)| {
+        json!({ "name": name, "desc": description, "state": "enabled", "stability": "required", "provided_by": "rabbit", "doc_url": "" })
+    });
+    Ok(request.listing()?.respond(flags)?)
+}
+
+pub(super) async fn whoami(request: Request) -> Reply {
+    let tag = match request.actor.role() {
+        Role::Viewer => "monitoring",
+        Role::Operator => "management",
+        Role::Administrator => "administrator",
+    };
+    Ok(request.one(json!({ "name": request.actor.name(), "tags": [tag] })))
+}
+
+pub(super) async fn vhosts(request: Request) -> Reply {
+    let render = |name: String| json!({ "name": name, "description": "", "tags": [], "default_queue_type": "classic", "tracing": false });
+    Ok(match request.optional("vhost") {
+        Some(_) => request.one(render(request.vhost()?.name)),
+        None => request
+            .listing()?
+            .respond(request.vhosts()?.into_iter().map(|vhost| render(vhost.name)))?,
+    })
+}
+
+pub(super) async fn create_vhost(request: Request) -> Reply {
+    let before = request.vhost();
+    provide_vhost(&request, request.path("vhost")).await?;
+    Ok(stored(&before))
+}
+
+pub(super) async fn provide_vhost(request: &Request, name: &str) -> Result<()> {
+    request.actor.require(Role::Administrator)?;
+    match request.enter(name) {
+        Ok(_) => Ok(()),
+        Err(_) if request.service.access.users().is_required() => Err(Kind::Invalid.with(format!(
+            "virtual host {name:?} must be configured in auth.accounts, and in the user's virtual_hosts"
+        ))),
+        Err(_) => request.service.create_vhost(&request.actor, name).await,
+    }
+}

@@ -1,0 +1,136 @@
+//! Connections of the protocols that RabbitMQ has, and their consumers. A connection's name is the service's ID for it.
+
+use std::net::SocketAddr;
+
+use serde_json::{Value, json};
+
+use super::request::{Request, Vhost};
+use super::{Reply, no_content};
+use crate::model::{Connection, ConnectionFilter, ListQuery, Protocol};
+use crate::{Error, Kind, Result};
+
+async fn all<'a>(
+    request: &Request,
+    vhosts: &'a [Vhost],
+    protocols: &[Protocol],
+    subscriptions: bool,
+) -> Result<Vec<(&'a Vhost, Connection)>> {
+    let mut all = Vec::new();
+    for vhost in vhosts {
+        for protocol in protocols {
+            let filter = ConnectionFilter {
+                protocol: Some(*protocol),
+                subscriptions,
+                ..ConnectionFilter::default()
+            };
+            let page = request
+                .service
+                .connections(&vhost.actor, &ListQuery::all(), &filter)
+                .await?;
+            all.extend(
+                page.items
+                    .into_iter()
+                    .filter(|connection| subscriptions || !connection.embedded)
+                    .map(|connection| (vhost, connection)),
+            );
+        }
+    }
+    Ok(all)
+}
+
+pub(super) async fn count_channels(request: &Request, vhosts: &[Vhost]) -> Result<usize> {
+    Ok(all(request, vhosts, &[Protocol::Amqp], false)
+        .await?
+        .iter()
+        .map(|(_, connection)| connection.channels)
+        .sum())
+}
+
+fn render(vhost: &Vhost, connection: &Connection) -> Value {
+    let peer = connection.address.parse::<SocketAddr>().ok();
+    let protocol = match connection.protocol {
+        Protocol::Amqp => "AMQP 0-9-1".to_owned(),
+        other => format!("{other:?}").to_uppercase(),
+    };
+    json!({
+        "name": connection.id,
+        "vhost": vhost.name,
+        "node": connection.node,
+        "user": connection.user.as_deref().unwrap_or_default(),
+        "state": "running",
+        "type": "network",
+        "protocol": protocol,
+        "ssl": connection.tls,
+        "peer_host": peer.map(|peer| peer.ip()),
+        "peer_port": peer.map(|peer| peer.port()),
+        "connected_at": connection.since.parse::<jiff::Timestamp>().unwrap_or_default().as_millisecond(),
+        "channels": connection.channels,
+        "recv_oct": connection.bytes_in,
+        "send_oct": connection.bytes_out,
+        "send_pend": connection.pending_bytes,
+        "user_provided_name": connection.name,
+        "client_properties": { "connection_name": connection.name, "product": connection.client },
+    })
+}
+
+pub(super) async fn list(request: Request) -> Reply {
+    let vhosts = request.vhosts()?;
+    let all = all(
+        &request,
+        &vhosts,
+        &[Protocol::Amqp, Protocol::Mqtt, Protocol::Stomp],
+        false,
+    )
+    .await?;
+    Ok(request
+        .listing()?
+        .respond(all.iter().map(|(vhost, connection)| render(vhost, connection)))?)
+}
+
+pub(super) async fn consumers(request: Request) -> Reply {
+    let vhosts = request.vhosts()?;
+    let all = all(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
+    let consumers = all.iter().flat_map(|(vhost, connection)| {
+        connection
+            .subscription_list
+            .iter()
+            .filter(|consumer| consumer.queue)
+            .map(move |consumer| {
+                json!({
+                    "consumer_tag": consumer.id,
+                    "ack_required": consumer.acknowledges,
+                    "queue": { "name": consumer.target, "vhost": vhost.name },
+                    "channel_details": {
+                        "name": format!("{} ({})", connection.id, consumer.channel),
+                        "number": consumer.channel,
+                        "connection_name": connection.id,
+                        "node": connection.node,
+                        "user": connection.user,
+                    },
+                })
+            })
+    });
+    Ok(request.listing()?.respond(consumers)?)
+}
+
+async fn find(request: &Request) -> Result<(Vhost, Connection)> {
+    let id = request.path("connection");
+    for vhost in request.vhosts()? {
+        match request.service.connection(&vhost.actor, id).await {
+            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Invalid) => {}
+            found => return Ok((vhost, found?)),
+        }
+    }
+    Err(Error::not_found("connection", id))
+}
+
+pub(super) async fn show(request: Request) -> Reply {
+    let (vhost, connection) = find(&request).await?;
+    Ok(request.one(render(&vhost, &connection)))
+}
+
+pub(super) async fn close(request: Request) -> Reply {
+    let (vhost, connection) = find(&request).await?;
+    request.service.disconnect(&vhost.actor, &connection.id).await?;
+    Ok(no_content())
+}

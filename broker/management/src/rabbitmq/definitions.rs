@@ -1,0 +1,134 @@
+//! Export and import of virtual hosts, policies, exchanges, queues and bindings.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use mainstem_core::auth::Role;
+use serde_json::json;
+
+use super::request::{DEFAULT_VHOST, Fields, Request};
+use super::{Reply, bindings, cluster, exchanges, merged, no_content, policies, queues};
+use crate::model::{DestinationType, ListQuery};
+use crate::{Kind, Result};
+
+/// In the order of their import.
+const KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
+/// These belong in the configuration, or have no counterpart.
+const SKIPPED: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
+
+fn is_predeclared(exchange: &str) -> bool {
+    exchange.is_empty() || exchange.starts_with("amq.")
+}
+
+pub(super) async fn export(request: Request) -> Reply {
+    let mut lists = KINDS.map(|_| Vec::new());
+    for vhost in &request.vhosts()? {
+        let [vhost_list, policy_list, exchange_list, queue_list, binding_list] = &mut lists;
+        let all_exchanges = request
+            .service
+            .exchanges(&vhost.actor, &ListQuery::all())
+            .await?
+            .items;
+        let mut all_queues = request
+            .service
+            .queues(&vhost.actor, &ListQuery::all())
+            .await?
+            .items;
+        let mut all_bindings = bindings::declared(&request, vhost).await?;
+        // The others belong to a connection or to the broker, and cannot be declared.
+        all_queues.retain(|queue| !queue.exclusive && !queue.name.starts_with("amq."));
+        let names: HashSet<_> = all_queues.iter().map(|queue| &queue.name).collect();
+        all_bindings.retain(|binding| {
+            binding.destination_type == DestinationType::Exchange || names.contains(&binding.destination)
+        });
+
+        vhost_list.push(json!({ "name": vhost.name }));
+        policy_list.extend(policies::of(&request, vhost)?);
+        exchange_list.extend(
+            all_exchanges
+                .iter()
+                .filter(|exchange| !is_predeclared(&exchange.name))
+                .map(|exchange| exchanges::render(vhost, exchange)),
+        );
+        queue_list.extend(all_queues.iter().map(|queue| queues::definition(vhost, queue)));
+        binding_list.extend(
+            all_bindings
+                .iter()
+                .map(|binding| bindings::render(vhost, binding)),
+        );
+    }
+    if request.optional("vhost").is_some() {
+        lists[0].clear();
+        for item in lists.iter_mut().flatten().filter_map(|item| item.as_object_mut()) {
+            item.remove("vhost");
+        }
+    }
+    let all = KINDS
+        .into_iter()
+        .zip(lists)
+        .chain(SKIPPED.map(|kind| (kind, Vec::new())));
+    Ok(request.one(merged(all.collect(), cluster::versions())))
+}
+
+/// Stops at the first error. Repeating an import is harmless.
+pub(super) async fn import(request: Request, body: Bytes) -> Reply {
+    request.actor.require(Role::Administrator)?;
+    let (all, mut skipped) = (Fields::parse(&body)?, Vec::new());
+    for kind in SKIPPED {
+        skipped.extend((!all.objects(kind)?.is_empty()).then_some(kind));
+    }
+    let lists = KINDS
+        .iter()
+        .map(|kind| all.objects(kind))
+        .collect::<Result<Vec<_>>>()?;
+    for (kind, items) in KINDS.into_iter().zip(lists) {
+        for (index, item) in items.iter().enumerate() {
+            import_one(&request, kind, item).await.map_err(|error| {
+                let status = if error.kind == Kind::NotFound {
+                    Kind::Invalid
+                } else {
+                    error.kind
+                };
+                status.with(format!("{kind}[{index}]: {error}"))
+            })?;
+        }
+    }
+    if skipped.is_empty() {
+        return Ok(no_content());
+    }
+    let warning = format!(
+        "not imported: {}; `mainstem definitions import` converts users to configuration",
+        skipped.join(", ")
+    );
+    tracing::warn!("definitions {warning}");
+    Ok(request.one(json!({ "warning": warning })))
+}
+
+async fn import_one(request: &Request, kind: &str, item: &Fields) -> Result<()> {
+    let (service, only) = (&request.service, request.optional("vhost"));
+    let actor = request
+        .enter(only.or(item.text("vhost")?).unwrap_or(DEFAULT_VHOST))?
+        .actor;
+    let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
+    match kind {
+        "vhosts" if only.is_none() => cluster::provide_vhost(request, name).await,
+        "policies" => service.set_policy(&actor, policies::parse(name, item)?).await,
+        "exchanges" if !is_predeclared(name) => {
+            service
+                .create_exchange(&actor, &exchanges::parse(name, item)?)
+                .await
+        }
+        "queues" => service.create_queue(&actor, &queues::parse(name, item)?).await,
+        "bindings" if !name.is_empty() => {
+            let destination_type = serde_json::from_value(json!(item.required("destination_type")?))
+                .map_err(|error| Kind::Invalid.with(error))?;
+            service
+                .create_binding(
+                    &actor,
+                    &bindings::parse(name, (destination_type, item.required("destination")?), item)?,
+                )
+                .await
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,173 @@
+//! The query parameters that all lists share: pages, a name filter, sorting and columns.
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use mainstem_queues::Pattern;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+use tokio::task::block_in_place;
+
+use super::request::Request;
+use crate::{Kind, Result};
+
+const MAX_PAGE_SIZE: usize = 500;
+const MAX_COLUMNS: usize = 128;
+
+pub(super) struct Listing<'a> {
+    request: &'a Request,
+    /// The number, from 1, and the size.
+    page: Option<(usize, usize)>,
+    text: String,
+    pattern: Option<Pattern>,
+}
+
+#[derive(Serialize)]
+struct Page {
+    page: usize,
+    page_size: usize,
+    page_count: usize,
+    total_count: usize,
+    filtered_count: usize,
+    item_count: usize,
+    items: Vec<Box<RawValue>>,
+}
+
+impl Request {
+    pub(super) fn listing(&self) -> Result<Listing<'_>> {
+        let mut listing = Listing {
+            request: self,
+            page: None,
+            text: String::new(),
+            pattern: None,
+        };
+        // As in RabbitMQ, only pages are filtered.
+        let Some(page) = self.query("page") else {
+            return Ok(listing);
+        };
+        let (Ok(page @ 1..), Ok(size @ 1..=MAX_PAGE_SIZE)) = (
+            page.parse::<usize>(),
+            self.query("page_size").unwrap_or("100").parse::<usize>(),
+        ) else {
+            return Err(Kind::Invalid.with(format!(
+                "page must be at least 1, and page_size from 1 to {MAX_PAGE_SIZE}"
+            )));
+        };
+        listing.page = Some((page, size));
+        match self.query("name").unwrap_or_default() {
+            name if self.flag("use_regex") => {
+                // Patterns with look-around take no flags.
+                let pattern = Pattern::new(&format!("(?i){name}")).or_else(|_| Pattern::new(name));
+                listing.pattern = Some(pattern.map_err(|error| Kind::Invalid.with(error))?);
+            }
+            name => listing.text = name.to_lowercase(),
+        }
+        Ok(listing)
+    }
+
+    pub(super) fn one(&self, item: Value) -> Response {
+        Json(self.columns(item)).into_response()
+    }
+
+    fn columns(&self, item: Value) -> Value {
+        let Some(columns) = self.query("columns") else {
+            return item;
+        };
+        let mut picked = json!({});
+        for column in columns.split(',').take(MAX_COLUMNS) {
+            if let Some(value) = lookup(&item, column) {
+                // Each step is an object in `item`, so it is one or absent here.
+                *column
+                    .split('.')
+                    .fold(&mut picked, |parent, name| &mut parent[name]) = value.clone();
+            }
+        }
+        picked
+    }
+}
+
+fn lookup<'a>(item: &'a Value, dotted: &str) -> Option<&'a Value> {
+    dotted.split('.').try_fold(item, |parent, name| parent.get(name))
+}
+
+impl Listing<'_> {
+    pub(super) fn matches(&self, name: &str) -> bool {
+        match &self.pattern {
+            Some(pattern) => pattern.is_match(name),
+            None => self.text.is_empty() || name.to_lowercase().contains(&self.text),
+        }
+    }
+
+    /// The offset and size of the page.
+    pub(super) fn window(&self) -> Option<(usize, usize)> {
+        self.page
+            .map(|(page, size)| ((page - 1).saturating_mul(size), size))
+    }
+
+    /// Filters, sorts and pages all items. Each is encoded at once, because a `Value` takes many times its text's memory.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "handlers share the multi-threaded services runtime with Kafka clients"
+    )]
+    pub(super) fn respond(&self, items: impl IntoIterator<Item = Value>) -> Result<Response> {
+        block_in_place(|| {
+            let (mut rows, mut total) = (Vec::new(), 0);
+            for item in items {
+                total += 1;
+                if self.matches(item["name"].as_str().unwrap_or_default()) {
+                    let key = self
+                        .request
+                        .query("sort")
+                        .and_then(|sort| lookup(&item, sort))
+                        .unwrap_or(&Value::Null);
+                    let text = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
+                    rows.push((key.as_f64().unwrap_or(f64::MIN), text, self.encode(item)));
+                }
+            }
+            rows.sort_by(|one, other| one.0.total_cmp(&other.0).then_with(|| one.1.cmp(&other.1)));
+            if self.request.flag("sort_reverse") {
+                rows.reverse();
+            }
+            let (filtered, (offset, size)) = (rows.len(), self.window().unwrap_or((0, usize::MAX)));
+            self.page(
+                rows.into_iter()
+                    .skip(offset)
+                    .take(size)
+                    .map(|row| row.2)
+                    .collect(),
+                filtered,
+                total,
+            )
+        })
+    }
+
+    pub(super) fn encode(&self, item: Value) -> Box<RawValue> {
+        to_raw_value(&self.request.columns(item)).unwrap_or_default()
+    }
+
+    /// `items` are those of the [window](Self::window).
+    pub(super) fn page(
+        &self,
+        items: Vec<Box<RawValue>>,
+        filtered_count: usize,
+        total_count: usize,
+    ) -> Result<Response> {
+        let Some((page, page_size)) = self.page else {
+            return Ok(Json(items).into_response());
+        };
+        let page_count = filtered_count.div_ceil(page_size);
+        if self.window().is_some_and(|(offset, _)| offset > filtered_count) {
+            return Err(Kind::Invalid.with(format!("page {page} is out of range: there are {page_count}")));
+        }
+        Ok(Json(Page {
+            page,
+            page_size,
+            page_count,
+            total_count,
+            filtered_count,
+            item_count: items.len(),
+            items,
+        })
+        .into_response())
+    }
+}

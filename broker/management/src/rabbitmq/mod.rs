@@ -1,0 +1,159 @@
+//! RabbitMQ's management HTTP API, as an adapter of the service. A virtual host is an account.
+
+mod bindings;
+mod cluster;
+mod connections;
+mod definitions;
+mod exchanges;
+mod list;
+mod messages;
+mod policies;
+mod queues;
+mod rates;
+mod request;
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, post};
+use axum::{Json, Router};
+use mainstem_http::{App, Rejection};
+use serde_json::{Value, json};
+
+use self::rates::Rates;
+use crate::{Error, Kind, Result, Service};
+
+/// The release whose API this is. Clients enable features by it.
+const VERSION: &str = "4.2.5";
+
+#[derive(Clone)]
+struct State {
+    service: Arc<Service>,
+    rates: Arc<Rates>,
+}
+
+type Reply = Result<Response, Failure>;
+
+struct Failure(Error);
+
+pub fn app(service: &Arc<Service>) -> App {
+    let mut router = Router::new();
+    for (kind, list) in [
+        ("queues", get(queues::list)),
+        ("exchanges", get(exchanges::list)),
+        ("bindings", get(bindings::list)),
+        ("policies", get(policies::list)),
+        ("consumers", get(connections::consumers)),
+        ("definitions", get(definitions::export).post(definitions::import)),
+    ] {
+        router = router
+            .route(&format!("/{kind}"), list.clone())
+            .route(&format!("/{kind}/{{vhost}}"), list);
+    }
+    for end in ["q/{queue}", "e/{destination}"] {
+        let path = format!("/bindings/{{vhost}}/e/{{exchange}}/{end}");
+        router = router
+            .route(&path, get(bindings::list).post(bindings::create))
+            .route(
+                &format!("{path}/{{key}}"),
+                get(bindings::show).delete(bindings::delete),
+            );
+    }
+    let router = router
+        .route("/overview", get(cluster::overview))
+        .route("/cluster-name", get(cluster::name))
+        .route("/nodes", get(cluster::nodes))
+        .route("/nodes/{node}", get(cluster::nodes))
+        .route("/feature-flags", get(cluster::feature_flags))
+        .route("/whoami", get(cluster::whoami))
+        .route("/health/checks/{check}", get(cluster::health))
+        .route("/aliveness-test/{vhost}", get(cluster::health))
+        .route("/vhosts", get(cluster::vhosts))
+        .route("/vhosts/{vhost}", get(cluster::vhosts).put(cluster::create_vhost))
+        .route("/vhosts/{vhost}/connections", get(connections::list))
+        .route("/connections", get(connections::list))
+        .route(
+            "/connections/{connection}",
+            get(connections::show).delete(connections::close),
+        )
+        .route(
+            "/queues/{vhost}/{queue}",
+            get(queues::show).put(queues::declare).delete(queues::delete),
+        )
+        .route("/queues/{vhost}/{queue}/bindings", get(bindings::list))
+        .route("/queues/{vhost}/{queue}/contents", delete(queues::purge))
+        .route("/queues/{vhost}/{queue}/get", post(messages::get))
+        .route(
+            "/exchanges/{vhost}/{exchange}",
+            get(exchanges::show)
+                .put(exchanges::declare)
+                .delete(exchanges::delete),
+        )
+        .route(
+            "/exchanges/{vhost}/{exchange}/bindings/source",
+            get(bindings::list),
+        )
+        .route(
+            "/exchanges/{vhost}/{destination}/bindings/destination",
+            get(bindings::list),
+        )
+        .route("/exchanges/{vhost}/{exchange}/publish", post(messages::publish))
+        .route(
+            "/policies/{vhost}/{policy}",
+            get(policies::show).put(policies::set).delete(policies::delete),
+        )
+        .with_state(State {
+            service: Arc::clone(service),
+            rates: Arc::default(),
+        });
+    let unknown = "Mainstem does not implement this part of RabbitMQ's management API. Its web console is on console.port, and users are defined in its configuration.";
+    App::new(
+        Router::new()
+            .nest("/api", router)
+            .fallback((StatusCode::NOT_FOUND, unknown)),
+        error,
+    )
+}
+
+fn error(Rejection { status, message }: Rejection) -> Response {
+    let (status, error) = match status.as_u16() {
+        401 | 403 => (StatusCode::UNAUTHORIZED, "not_authorised"),
+        400 | 409 | 422 => (StatusCode::BAD_REQUEST, "bad_request"),
+        404 => (status, "Object Not Found"),
+        _ => (status, status.canonical_reason().unwrap_or_default()),
+    };
+    (status, Json(json!({ "error": error, "reason": message }))).into_response()
+}
+
+impl<E: Into<Error>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self(error.into())
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        error(self.0.into())
+    }
+}
+
+/// The response to a PUT, given a lookup that preceded the change.
+fn stored<T>(before: &Result<T>) -> Response {
+    match before {
+        Err(error) if error.kind == Kind::NotFound => StatusCode::CREATED.into_response(),
+        _ => no_content(),
+    }
+}
+
+fn no_content() -> Response {
+    StatusCode::NO_CONTENT.into_response()
+}
+
+/// The fields of two objects.
+fn merged(mut object: Value, more: Value) -> Value {
+    if let (Some(object), Value::Object(more)) = (object.as_object_mut(), more) {
+        object.extend(more);
+    }
+    object
+}

@@ -1,0 +1,260 @@
+//! Queues, with their counts and rates.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use mainstem_queues::{policy_of, stream_of};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::list::Listing;
+use super::rates::MIN_SPAN;
+use super::request::{Fields, Request, Vhost};
+use super::{Reply, merged, no_content, stored};
+use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
+use crate::{Kind, Result};
+
+/// A longer list is not read twice to get its first rates.
+const MAX_RESAMPLED: usize = 500;
+
+pub(super) struct Row<'a> {
+    vhost: &'a Vhost,
+    pub(super) queue: Queue,
+    pub(super) rates: Option<[f64; 3]>,
+}
+
+impl<'a> Row<'a> {
+    pub(super) fn new(request: &Request, vhost: &'a Vhost, queue: Queue) -> Self {
+        let counters = queue
+            .counts
+            .as_ref()
+            .map(|counts| [counts.published, counts.delivered, counts.settled]);
+        let rates = counters.and_then(|counters| {
+            request
+                .rates
+                .observe(&vhost.actor.account().name, &queue.name, Instant::now(), counters)
+        });
+        Self { vhost, queue, rates }
+    }
+}
+
+/// Waits until a second read will have rates, if the first lacks some. A rate of zero would make an autoscaler scale down.
+async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
+    let is_wanted = !request.flag("disable_stats")
+        && request
+            .query("columns")
+            .is_none_or(|columns| columns.contains("message_stats"));
+    let lacks_rates = |row: &Row<'_>| {
+        row.rates.is_none()
+            && row
+                .queue
+                .counts
+                .as_ref()
+                .is_some_and(|counts| counts.published > 0)
+    };
+    let must_wait = is_wanted && rows.len() <= MAX_RESAMPLED && rows.iter().any(lacks_rates);
+    if must_wait {
+        sleep(MIN_SPAN).await;
+    }
+    must_wait
+}
+
+pub(super) async fn list(request: Request) -> Reply {
+    let (listing, vhosts) = (request.listing()?, request.vhosts()?);
+    // In the service's order, only the queues on the page are read.
+    let is_in_order = !request.flag("sort_reverse")
+        && request
+            .query("sort")
+            .is_none_or(|key| key == "name" && vhosts.len() == 1);
+    let window = listing.window().filter(|_| is_in_order);
+    let (mut rows, mut filtered, mut total) = read(&request, &vhosts, &listing, window).await?;
+    if await_rates(&request, &rows).await {
+        (rows, filtered, total) = read(&request, &vhosts, &listing, window).await?;
+    }
+    if request.query("name").is_some() && window.is_some() {
+        rows.iter().try_for_each(require_counts)?;
+    }
+    let render = renderer(&request, &vhosts)?;
+    let items = rows.iter().map(render);
+    Ok(match window {
+        Some(_) => listing.page(items.map(|item| listing.encode(item)).collect(), filtered, total)?,
+        None => listing.respond(items)?,
+    })
+}
+
+/// The rows of the window, or all, and the numbers of matching and of all queues.
+async fn read<'a>(
+    request: &Request,
+    vhosts: &'a [Vhost],
+    listing: &Listing<'_>,
+    window: Option<(usize, usize)>,
+) -> Result<(Vec<Row<'a>>, usize, usize)> {
+    let (mut rows, mut filtered, mut total) = (Vec::new(), 0, 0);
+    for vhost in vhosts {
+        let slice = |offset, limit| ListQuery {
+            offset,
+            limit: Some(limit),
+            ..ListQuery::default()
+        };
+        let page = match window {
+            Some((offset, size)) => {
+                total += request.service.queues(&vhost.actor, &slice(0, 1)).await?.total;
+                request
+                    .service
+                    .queues_where(
+                        &vhost.actor,
+                        &slice(offset.saturating_sub(filtered), size),
+                        &|name| listing.matches(name),
+                    )
+                    .await?
+            }
+            None => request.service.queues(&vhost.actor, &ListQuery::all()).await?,
+        };
+        filtered += page.total;
+        let room = window.map_or(usize::MAX, |(_, size)| size - rows.len());
+        rows.extend(
+            page.items
+                .into_iter()
+                .take(room)
+                .map(|queue| Row::new(request, vhost, queue)),
+        );
+    }
+    Ok((rows, filtered, total))
+}
+
+/// Autoscalers, which ask for queues by name or pattern, would take absent counts for an empty queue.
+fn require_counts(row: &Row<'_>) -> Result<()> {
+    match row.queue.counts {
+        Some(_) => Ok(()),
+        None => Err(Kind::Unavailable.with(format!("queue {:?} has no leader", row.queue.name))),
+    }
+}
+
+pub(super) async fn show(request: Request) -> Reply {
+    let (vhosts, name) = ([request.vhost()?], request.path("queue"));
+    let [vhost] = &vhosts;
+    let mut row = Row::new(&request, vhost, request.service.queue(&vhost.actor, name).await?);
+    if await_rates(&request, std::slice::from_ref(&row)).await {
+        row = Row::new(&request, vhost, request.service.queue(&vhost.actor, name).await?);
+    }
+    require_counts(&row)?;
+    Ok(request.one(renderer(&request, &vhosts)?(&row)))
+}
+
+fn renderer(request: &Request, vhosts: &[Vhost]) -> Result<impl Fn(&Row<'_>) -> Value + use<>> {
+    let (store, mut policies) = (request.service.store()?, HashMap::new());
+    for vhost in vhosts {
+        for policy in request.service.policies(&vhost.actor)? {
+            policies.insert(
+                (vhost.name.clone(), Some(policy.name.to_string())),
+                policy.definition,
+            );
+        }
+    }
+    Ok(move |Row { vhost, queue, rates }: &Row<'_>| {
+        let mut item = definition(vhost, queue);
+        item["exclusive"] = json!(queue.exclusive);
+        item["policy"] = json!(queue.policy);
+        item["effective_policy_definition"] = json!(
+            policies
+                .get(&(vhost.name.clone(), queue.policy.clone()))
+                .cloned()
+                .unwrap_or_default()
+        );
+        item["state"] = json!(if queue.counts.is_some() { "running" } else { "down" });
+        if queue.kind == "quorum"
+            && let Some(config) = store
+                .streams
+                .config(&vhost.actor.account().name, &stream_of(&queue.name))
+        {
+            item["delivery_limit"] = policy_of(&config)
+                .max_deliver
+                .map_or(json!("unlimited"), |deliveries| {
+                    json!(deliveries.saturating_sub(1))
+                });
+        }
+        let (Some(stats), Some(counts)) = (&queue.stats, &queue.counts) else {
+            return item;
+        };
+        item["node"] = json!(stats.leader);
+        item["message_bytes"] = json!(stats.bytes);
+        item["consumers"] = json!(counts.consumers);
+        item["message_stats"] = message_stats(counts, rates.unwrap_or_default());
+        if let Some(time) = stats.last_time.as_ref().max(counts.last_delivery.as_ref())
+            && rates.iter().flatten().all(|rate| *rate == 0.0)
+        {
+            item["idle_since"] = json!(time);
+        }
+        merged(item, depth(counts))
+    })
+}
+
+pub(super) fn depth(counts: &QueueCounts) -> Value {
+    json!({ "messages": counts.ready + counts.unacknowledged, "messages_ready": counts.ready, "messages_unacknowledged": counts.unacknowledged })
+}
+
+pub(super) fn message_stats(counts: &QueueCounts, [published, delivered, settled]: [f64; 3]) -> Value {
+    let mut stats = json!({});
+    for (name, count, rate) in [
+        ("publish", counts.published, published),
+        ("deliver", counts.delivered, delivered),
+        ("deliver_get", counts.delivered, delivered),
+        ("ack", counts.settled, settled),
+    ] {
+        stats[name] = json!(count);
+        stats[format!("{name}_details")] = json!({ "rate": (rate * 100.0).round() / 100.0 });
+    }
+    stats
+}
+
+pub(super) fn definition(vhost: &Vhost, queue: &Queue) -> Value {
+    json!({
+        "name": queue.name,
+        "vhost": vhost.name,
+        "type": queue.kind,
+        "durable": queue.durable,
+        "auto_delete": queue.auto_delete,
+        "arguments": merged(json!(queue.arguments), json!({ "x-queue-type": queue.kind })),
+    })
+}
+
+pub(super) fn parse(name: &str, fields: &Fields) -> Result<NewQueue> {
+    Ok(NewQueue {
+        name: name.to_owned(),
+        durable: fields.flag("durable")?,
+        auto_delete: fields.flag("auto_delete")?,
+        arguments: fields.arguments()?,
+    })
+}
+
+pub(super) async fn declare(request: Request, body: Bytes) -> Reply {
+    let (actor, queue) = (
+        request.vhost()?.actor,
+        parse(request.path("queue"), &Fields::parse(&body)?)?,
+    );
+    let before = request.service.queue(&actor, &queue.name).await;
+    request.service.create_queue(&actor, &queue).await?;
+    Ok(stored(&before))
+}
+
+pub(super) async fn delete(request: Request) -> Reply {
+    let (if_unused, if_empty) = (request.flag("if-unused"), request.flag("if-empty"));
+    request
+        .service
+        .delete_queue(
+            &request.vhost()?.actor,
+            request.path("queue"),
+            if_unused,
+            if_empty,
+        )
+        .await?;
+    Ok(no_content())
+}
+
+pub(super) async fn purge(request: Request) -> Reply {
+    request
+        .service
+        .purge_queue(&request.vhost()?.actor, request.path("queue"))
+        .await?;
+    Ok(no_content())
+}
