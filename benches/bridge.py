@@ -19,7 +19,7 @@ POLL_SECONDS = 0.05
 PUBLISH_WINDOW = 100
 TOPIC = b"\x00\x01t"
 VERSIONS = {"5": "mqttv50", "3.1.1": "mqttv311"}
-UNUSED_PORTS = ("amqp", "stomp", "kafka", "http", "rest", "registry")
+UNUSED_PORTS = ("amqp", "stomp", "kafka", "http", "rest", "registry", "console")
 
 Command = Callable[[Path, int, int, str], list[str]]
 

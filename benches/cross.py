@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-PROTOCOLS = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "admin")
+PROTOCOLS = ("nats", "mqtt", "amqp", "stomp", "kafka", "http", "rest", "registry", "console", "admin")
 BASELINE = "MQTT subscriber"
 READERS = {
     BASELINE: [],

@@ -4,12 +4,12 @@
 #   deploy/local/cluster.sh BINARY DIRECTORY
 #
 # Node N keeps its data in DIRECTORY/nN/data and its log in DIRECTORY/nN/log. Users are defined in deploy/users.yaml.
-# These are the ports of n1; n2 adds 1 and n3 adds 2, or 100 and 200 to 8090, 8082 and 8081.
+# These are the ports of n1; n2 adds 1 and n3 adds 2, or 100 and 200 to 8090, 8082, 8081 and 9080.
 # If one is in use, set PORT to move them all.
 #
-#             NATS  WebSocket  MQTT   AMQP   STOMP  Kafka  HTTP   REST   registry  cluster  monitoring
-#   default   4222  4322       1883   5672   61613  9092   8090   8082   8081      6222     8222
-#   PORT=P    P     P+100      P+200  P+300  P+400  P+500  P+600  P+700  P+800     P+2000   P+4000
+#             NATS  WebSocket  MQTT   AMQP   STOMP  Kafka  HTTP   REST   registry  console  cluster  monitoring
+#   default   4222  4322       1883   5672   61613  9092   8090   8082   8081      9080     6222     8222
+#   PORT=P    P     P+100      P+200  P+300  P+400  P+500  P+600  P+700  P+800     P+900    P+2000   P+4000
 #
 # SIGHUP starts a rolling restart with the current BINARY. The script's pid is in DIRECTORY/pid.
 set -euo pipefail
@@ -26,10 +26,10 @@ mkdir -p "$2"
 folder=$(realpath "$2")
 port=${PORT:-4222}
 if ((port == 4222)); then
-    mqtt=1883 amqp=5672 stomp=61613 kafka=9092 http=8090 rest=8082 registry=8081 step=100
+    mqtt=1883 amqp=5672 stomp=61613 kafka=9092 http=8090 rest=8082 registry=8081 console=9080 step=100
 else
     mqtt=$((port + 200)) amqp=$((port + 300)) stomp=$((port + 400)) kafka=$((port + 500))
-    http=$((port + 600)) rest=$((port + 700)) registry=$((port + 800)) step=1
+    http=$((port + 600)) rest=$((port + 700)) registry=$((port + 800)) console=$((port + 900)) step=1
 fi
 nodes=(1 2 3)
 peers=""
@@ -63,6 +63,7 @@ start() {
         --stomp-host 127.0.0.1 --stomp-port "$((stomp + i))" --kafka-host 127.0.0.1 --kafka-port "$((kafka + i))"
         --http-host 127.0.0.1 --http-port "$((http + i * step))" --rest-host 127.0.0.1 --rest-port "$((rest + i * step))"
         --registry-host 127.0.0.1 --registry-port "$((registry + i * step))"
+        --console-host 127.0.0.1 --console-port "$((console + i * step))"
         --cluster-name local --cluster-listen "127.0.0.1:$((at + 2000))" --cluster-peers "$peers")
     "${command[@]}" >>"$folder/n$n/log" 2>&1 &
     running[$!]=$n
@@ -134,6 +135,7 @@ for i in 0 1 2; do
 done
 cat <<END
 
+Console: http://127.0.0.1:$console/ (n2 and n3 serve it on ports $((console + step)) and $((console + 2 * step)))
 Clients connect without credentials, or as guest/guest. Administration requires the system user:
     $binary cluster status --server nats://127.0.0.1:$port --user sys --password sys
 Start a killed node:  bash $folder/nN/start

@@ -4,6 +4,7 @@ const SCHEMAS: &[&str] = &[
     "backup.proto",
     "cluster.proto",
     "http.proto",
+    "management.proto",
     "registry.proto",
     "sources.proto",
     "topics.proto",

@@ -5,7 +5,8 @@ import json
 import ssl
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -68,6 +69,14 @@ class Api:
             raise Refused(answer.status, content.decode(errors="replace"))
         return json.loads(content) if content.startswith(b"{") else {}
 
+    def stream(self, path: str) -> Iterator[Object]:
+        with closing(http.client.HTTPSConnection("127.0.0.1", self._port, context=self._tls)) as connection:
+            connection.request("GET", path, headers={"Authorization": f"Bearer {self._token}"})
+            answer = connection.getresponse()
+            if answer.status >= 300:
+                raise Refused(answer.status, answer.read().decode(errors="replace"))
+            yield from map(json.loads, answer)
+
     def list(self, kind: str, namespace: str = "") -> list[Object]:
         found: list[Object] = self.call("GET", path(kind, namespace))["items"]
         return found
@@ -106,5 +115,5 @@ def until(what: str, look: Callable[[], T | None], seconds: float = 300) -> T:
         found = look()
         if found:
             return found
-        time.sleep(0.1)
+        time.sleep(0.25)
     raise TimeoutError(f"{what}: not after {seconds:.0f} s")

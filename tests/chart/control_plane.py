@@ -79,6 +79,8 @@ class ControlPlane:
             f"--service-account-private-key-file={key}",
             f"--root-ca-file={authority}",
             "--use-service-account-credentials",
+            # The binder retries at this interval if a volume appears while it handles the claim.
+            "--pvclaimbinder-sync-period=1s",
             "--kube-api-qps=200",
             "--kube-api-burst=400",
         )

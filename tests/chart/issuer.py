@@ -9,7 +9,7 @@ from typing import Self
 
 from api import Api, Object
 
-LOOK_S = 0.2
+LOOK_S = 1
 
 
 class Issuer:

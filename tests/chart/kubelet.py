@@ -8,6 +8,7 @@ from api import Api
 from network import Network
 from pod import Pod
 from volumes import provide_claims, unmount
+from watch import Watch
 
 LOOK = 0.1
 
@@ -16,6 +17,7 @@ class Kubelet:
     def __init__(self, api: Api, network: Network, binary: Path, folder: Path) -> None:
         self._api, self.network, self._binary, self._folder = api, network, binary, folder
         self._pods: dict[str, Pod] = {}
+        self._wanted, self._claims = Watch(api, "Pod"), Watch(api, "PersistentVolumeClaim")
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._follow, name="kubelet")
         # What went wrong, and in which namespace; in none of them: in the kubelet itself.
@@ -50,9 +52,9 @@ class Kubelet:
             time.sleep(LOOK)
 
     def _look(self) -> None:
-        provide_claims(self._api, self._folder / "volumes")
+        provide_claims(self._api, self._claims.items, self._folder / "volumes")
         self.network.publish()
-        for item in self._api.list("Pod"):
+        for item in self._wanted.items:
             uid = item["metadata"]["uid"]
             if uid not in self._pods and item["spec"].get("nodeName"):
                 namespace = item["metadata"]["namespace"]

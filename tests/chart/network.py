@@ -8,6 +8,7 @@ from pathlib import Path
 
 from api import Api, Object
 from control_plane import API_HOST
+from watch import Watch
 
 NODE = "10.244.0.1"
 # The addresses of Kubernetes nodes and load balancers.
@@ -21,7 +22,7 @@ class Network:
         # What pods read their names from.
         self.names = folder / "names"
         self.names.mkdir()
-        self._api = api
+        self._slices = Watch(api, "EndpointSlice")
         self._hosts = ""
         self._numbers = itertools.count(2)
         Path("/run/netns").mkdir(exist_ok=True)
@@ -70,7 +71,7 @@ class Network:
     def publish(self) -> None:
         """Names as the cluster's DNS has them: of Services, and of pods that a headless Service lists."""
         lines = ["127.0.0.1 localhost"]
-        for piece in self._api.list("EndpointSlice"):
+        for piece in self._slices.items:
             namespace, service = (
                 piece["metadata"]["namespace"],
                 piece["metadata"]["labels"]["kubernetes.io/service-name"],

@@ -16,8 +16,8 @@ from probe import Probe
 from volumes import Missing, mounts, refresh
 
 CONTAINER = Path(__file__).with_name("container")
-LOOK = 0.05
-REFRESH_S = 1
+LOOK = 0.1
+REFRESH_S = 2
 
 
 def _expand(text: str, variables: dict[str, str]) -> str:

@@ -49,6 +49,7 @@ def nodes_come_and_go(world: World) -> None:
         world.mainstem(SPACE, "cluster", "add", node)
     asyncio.run(_have_replicas(world, 3))
     _check(world)
+    world.uninstall(SPACE)
 
 
 def _to(world: World, replicas: int) -> None:
@@ -74,12 +75,13 @@ async def _have_replicas(world: World, replicas: int) -> None:
     client = await connect(world.servers(SPACE), world.login(SPACE, "app"))
     context = client.jetstream(timeout=30)
     await context.update_stream(name="KEPT", subjects=["KEPT"], num_replicas=replicas)
-    while True:
-        cluster = (await context.stream_info("KEPT")).cluster
-        others = (cluster and cluster.replicas) or []
-        if len(others) == replicas - 1 and all(other.current for other in others):
-            break
-        await asyncio.sleep(0.1)
+    async with asyncio.timeout(300):
+        while True:
+            cluster = (await context.stream_info("KEPT")).cluster
+            others = (cluster and cluster.replicas) or []
+            if len(others) == replicas - 1 and all(other.current for other in others):
+                break
+            await asyncio.sleep(0.1)
     await client.close()
 
 

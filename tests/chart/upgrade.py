@@ -31,6 +31,7 @@ def nothing_is_lost(world: World) -> None:
         expect(asyncio.run(_max_payload(world)) == 2 << 20, "the new configuration is not in effect")
         replace_pods(world, SPACE, lambda: world.helm("rollback", RELEASE, "--namespace", SPACE))
         expect(asyncio.run(_max_payload(world)) == 1 << 20, "the old configuration is not in effect")
+    world.uninstall(SPACE)
 
 
 @contextmanager

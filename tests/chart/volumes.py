@@ -16,9 +16,9 @@ class Missing(Exception):
     """Something that the pod mounts is not there yet."""
 
 
-def provide_claims(api: Api, folder: Path) -> None:
+def provide_claims(api: Api, claims: list[Object], folder: Path) -> None:
     """Makes a volume for each claim that has none: the binder of the cluster puts them together."""
-    for claim in api.list("PersistentVolumeClaim"):
+    for claim in claims:
         name, namespace = claim["metadata"]["name"], claim["metadata"]["namespace"]
         volume = f"{namespace}-{name}"
         storage_class, wanted = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]

@@ -34,12 +34,11 @@ impl Client {
         }
     }
 
-    /// `api` is `http`, `rest` or `registry`.
+    /// `api` is `http`, `rest`, `registry`, `console` or `management`.
     pub fn of(server: &Server, api: &str) -> Result<Self> {
-        let label = if api == "registry" {
-            "Registry".into()
-        } else {
-            api.to_uppercase()
+        let label = match api {
+            "http" | "rest" => api.to_uppercase(),
+            _ => api[..1].to_uppercase() + &api[1..],
         };
         let address = server
             .address(api)

@@ -113,9 +113,11 @@ impl Launch {
     /// Uses variables, because older binaries would refuse the flags.
     #[must_use]
     pub fn free_http_ports(self) -> Self {
-        ["HTTP", "REST", "REGISTRY"].iter().fold(self, |launch, api| {
-            launch.env(format!("MAINSTEM_{api}_PORT"), "0")
-        })
+        ["HTTP", "REST", "REGISTRY", "CONSOLE", "MANAGEMENT"]
+            .iter()
+            .fold(self, |launch, api| {
+                launch.env(format!("MAINSTEM_{api}_PORT"), "0")
+            })
     }
 
     #[must_use]

@@ -43,12 +43,20 @@ pub fn usage() -> Option<Usage> {
         resident_bytes: kib(&status, "VmRSS:")? * 1024,
         virtual_bytes: kib(&status, "VmSize:")? * 1024,
         cpu_seconds: stat.cpu_ticks / TICKS_PER_SECOND,
-        open_fds: fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
+        open_fds: open_files(),
         max_fds: line_after(&limits, "Max open files")
             .and_then(|line| line.split_whitespace().next()?.parse().ok()),
         threads: line_after(&status, "Threads:")?.trim().parse().ok()?,
         start_time_seconds: *BOOT_SECONDS + stat.start_ticks / TICKS_PER_SECOND,
     })
+}
+
+/// Since Linux 6.2, the directory's size is the count, which spares listing every connection.
+fn open_files() -> u64 {
+    match fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len()) {
+        0 => fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as u64),
+        count => count,
+    }
 }
 
 /// When the machine started, in seconds since 1970: starts of processes are counted from there. Worked out once, since whoever

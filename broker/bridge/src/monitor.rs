@@ -10,6 +10,7 @@ use serde::Serialize;
 use crate::Bridges;
 use crate::bridge::Bridge;
 use crate::status::{Messages, RefusedFilter, State};
+use crate::topics::Way;
 
 /// Adds `/bridgez` and the metrics of bridges.
 pub fn register(registry: &mut Registry, bridges: &Arc<Bridges>) {
@@ -89,6 +90,37 @@ async fn seen(bridges: &Bridges) -> Vec<Seen> {
     all
 }
 
+/// A bridge that sends a topic to its peer.
+pub struct Outbound {
+    pub name: String,
+    /// The client ID of its session on this broker.
+    pub session: String,
+    pub address: String,
+    pub remote_topic: String,
+    pub is_connected: bool,
+    /// Messages of all topics, since the start.
+    pub sent: u64,
+}
+
+impl Bridges {
+    /// The bridges that this node runs for a local topic.
+    pub fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
+        let describe = |bridge: Arc<Bridge>| {
+            let ((remote_topic, _), state) =
+                (bridge.topics.carry(Way::Out, topic)?, bridge.status.now().state);
+            (bridge.config.account == account && state != State::Elsewhere).then(|| Outbound {
+                name: bridge.config.name.clone(),
+                session: bridge.home_id.clone(),
+                address: bridge.config.address.clone(),
+                remote_topic,
+                is_connected: state == State::Connected,
+                sent: bridge.status.outward.now().messages,
+            })
+        };
+        self.all().into_iter().filter_map(describe).collect()
+    }
+}
+
 struct Metrics(Arc<Bridges>);
 
 impl MetricSource for Metrics {
@@ -101,6 +133,7 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
     if bridges.is_empty() {
         return Vec::new();
     }
+    let mut active = Family::gauge("mainstem_bridge_active", "1 if this node runs the bridge.");
     let mut connected = Family::gauge(
         "mainstem_bridge_connected",
         "1 if this node is connected to the bridge's peer.",
@@ -135,6 +168,7 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
     for bridge in bridges {
         let name = &*bridge.name;
         let label = ("bridge", name);
+        active.add(&[label], u64::from(bridge.state != State::Elsewhere));
         connected.add(&[label], u64::from(bridge.state == State::Connected));
         if let Some(count) = bridge.waiting {
             waiting.add(&[label], count);
@@ -152,6 +186,7 @@ fn families(bridges: &[Seen]) -> Vec<Family> {
         }
     }
     vec![
+        active,
         connected,
         waiting,
         connections,

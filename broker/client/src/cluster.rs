@@ -99,8 +99,9 @@ fn show(status: &Status) -> Result<()> {
         status.leader.clone().unwrap_or_else(nobody)
     )?;
     writeln!(out)?;
+    let has_zones = status.nodes.iter().any(|node| node.zone.is_some());
     let node = |node: &Node| {
-        vec![
+        let mut row = vec![
             node.name.clone(),
             match (node.online, &*node.state) {
                 (true, "" | "active") => "online".to_owned(),
@@ -115,11 +116,14 @@ fn show(status: &Status) -> Result<()> {
             node.replicas.to_string(),
             node.level.to_string(),
             node.id.clone(),
-        ]
+        ];
+        row.extend(has_zones.then(|| node.zone.clone().unwrap_or_else(nobody)));
+        row
     };
-    let titles = [
+    let mut titles = vec![
         "NODE", "STATE", "CLIENTS", "LINKS", "MEMORY", "LEADS", "REPLICAS", "FORMAT", "ID",
     ];
+    titles.extend(has_zones.then_some("ZONE"));
     print::table(&mut out, &titles, status.nodes.iter().map(node).collect())?;
     writeln!(out)?;
     for name in shared_names(&status.nodes) {
@@ -154,6 +158,12 @@ fn show(status: &Status) -> Result<()> {
 }
 
 fn show_replication(out: &mut impl std::io::Write, report: &Value) -> Result<()> {
+    if let Some(count @ 1..) = report["zone_dependent_groups"].as_u64() {
+        writeln!(
+            out,
+            "\nGroups that may lose their quorum if one zone fails: {count}"
+        )?;
+    }
     for (title, count, list) in [
         ("Under-replicated streams", "under_replicated", "streams"),
         (

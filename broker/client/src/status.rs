@@ -42,6 +42,8 @@ pub(super) struct Node {
     pub(super) voter: bool,
     /// The newest formats that it understands; 0: nobody can say.
     pub(super) level: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) zone: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize)]
@@ -229,6 +231,7 @@ pub(super) fn add_states(status: &mut Status, nodes: &[Value]) {
         node.state = print::text(&known["state"]);
         node.replicas = number(&known["replicas"]);
         node.voter = known["voter"] == true;
+        node.zone = known["zone"].as_str().map(str::to_owned);
         // The node that answers may be so old that it knows of no levels.
         node.level = known["level"].as_u64().unwrap_or(1);
     }

@@ -5,6 +5,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use crate::auth::Role;
+
 /// Name of the account that users without an account of their own live in (as nats-server's).
 pub const GLOBAL_ACCOUNT: &str = "$G";
 /// Name of the account that system requests and events live in, unless the operator names another.
@@ -82,6 +84,7 @@ pub struct AccountConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoleConfig {
     pub name: String,
+    pub admin_role: Option<Role>,
     /// `None`: everything is allowed.
     pub permissions: Option<Arc<Permissions>>,
 }
@@ -111,6 +114,8 @@ pub struct UserConfig {
     pub allowed_connection_types: Option<Vec<String>>,
     /// Further accounts that the user can select, as an AMQP or STOMP virtual host.
     pub virtual_hosts: Vec<VirtualHost>,
+    /// Access to the console and the administration APIs, in each of its accounts.
+    pub admin_role: Option<Role>,
 }
 
 /// A user's access to an account other than its default one.

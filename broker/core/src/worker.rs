@@ -144,6 +144,21 @@ impl Worker {
         sum
     }
 
+    /// The same of all accounts.
+    pub fn traffic(&self) -> Traffic {
+        let mut sum = Traffic::default();
+        self.accounts
+            .borrow()
+            .iter()
+            .flatten()
+            .for_each(|local| sum.add(&local.past.get()));
+        self.conns
+            .borrow()
+            .values()
+            .for_each(|conn| sum.add(&conn.traffic()));
+        sum
+    }
+
     /// Gives a connection the account and permissions of `principal`. A change of account ends its subscriptions. After a
     /// reload, the frontend ends those that are no longer allowed, and [invalidates routes](Self::invalidate_routes).
     pub fn set_principal(&self, conn: &Rc<Conn>, principal: &Principal) {
@@ -236,6 +251,16 @@ impl Worker {
             self.update_marker(subscription, &local);
             local.account.unsubscribe();
         }
+    }
+
+    /// This worker's subscriptions that may get a message on `subject`, including all members of queue groups.
+    pub fn subscribers(&self, account: AccountId, subject: &[u8]) -> Vec<Rc<Subscription>> {
+        let Some(local) = self.account(account) else {
+            return Vec::new();
+        };
+        let route = self.route(&local, subject);
+        let members = route.queues.iter().flat_map(|queue| &queue.members);
+        route.plain.iter().chain(members).cloned().collect()
     }
 
     /// A plain subscription of `conn` that `subject` reaches.

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant, SystemTime};
 
-use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
+use mainstem_core::{Conn, Traffic};
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::upgrade::WsInfo;
 use mainstem_net::{Accepted, Place, Transport, linger};
@@ -69,6 +69,7 @@ pub struct Connection<S: Session> {
     must_reach: Cell<Option<usize>>,
     pub last_activity: Cell<Instant>,
     pub stalls: Cell<u64>,
+    counted: Cell<Traffic>,
 }
 
 impl<S: Session> Connection<S> {
@@ -132,6 +133,7 @@ impl<S: Session> Connection<S> {
             must_reach: Cell::new(None),
             last_activity: Cell::new(now),
             stalls: Cell::new(0),
+            counted: Cell::default(),
         });
         let account = node.accounts.global();
         let io = Box::new(Io(Rc::downgrade(&connection)));
@@ -176,6 +178,22 @@ impl<S: Session> Connection<S> {
         }
         drop(closing);
         self.wake();
+    }
+
+    /// Sessions count the messages that their client publishes, and the deliveries that bypass the core.
+    #[inline]
+    pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
+        let mut counted = self.counted.get();
+        add(&mut counted);
+        self.counted.set(counted);
+    }
+
+    pub(crate) fn traffic(&self, conn: &Conn) -> Traffic {
+        let counted = self.counted.get();
+        Traffic {
+            out_msgs: counted.out_msgs + conn.traffic().out_msgs,
+            ..counted
+        }
     }
 
     pub fn is_closing(&self) -> bool {

@@ -6,6 +6,7 @@
 
 pub mod accept;
 
+pub mod census;
 mod connection;
 pub mod desk;
 pub mod embedded;

@@ -6,8 +6,10 @@ use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use mainstem_core::account::AccountId;
 use mainstem_core::{Conn, Worker};
 
+use crate::census::Totals;
 use crate::connection::Connection;
 use crate::session::Session;
 use crate::timers::Timers;
@@ -41,7 +43,9 @@ pub struct Local<S: Session> {
     pub read_buffer: RefCell<Box<[u8]>>,
     /// Protocol bytes that layers unwrapped.
     pub plain: RefCell<Vec<u8>>,
-    pairs: RefCell<HashMap<u64, Pair<S>>>,
+    pub(crate) pairs: RefCell<HashMap<u64, Pair<S>>>,
+    /// The traffic of closed connections.
+    pub(crate) past: RefCell<HashMap<AccountId, Totals>>,
 }
 
 thread_local! {
@@ -66,6 +70,7 @@ impl<S: Session> Local<S> {
             read_buffer: RefCell::new(vec![0; READ_BYTES].into_boxed_slice()),
             plain: RefCell::default(),
             pairs: RefCell::default(),
+            past: RefCell::default(),
         });
         tokio::task::spawn_local(watch_timers(Rc::clone(&local)));
         WORKER.set(Rc::downgrade(worker));
@@ -86,7 +91,19 @@ impl<S: Session> Local<S> {
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        self.pairs.borrow_mut().remove(&id);
+        let Some(Pair { conn, connection }) = self.pairs.borrow_mut().remove(&id) else {
+            return;
+        };
+        let totals = Totals {
+            connections: 0,
+            traffic: connection.traffic(&conn),
+            core: conn.traffic(),
+        };
+        self.past
+            .borrow_mut()
+            .entry(conn.account())
+            .or_default()
+            .add(&totals);
     }
 
     /// The connection with this id.

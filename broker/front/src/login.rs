@@ -66,7 +66,8 @@ impl<'a> Ports<'a> {
 impl Endpoint<'_> {
     /// Whether the client certificate alone determines the user.
     pub fn maps_certificates(&self) -> bool {
-        self.config.is_some_and(|tls| tls.verify_and_map)
+        self.config
+            .is_some_and(|config| config.verify_and_map && config.applies_to(self.tls.is_some()))
     }
 
     /// As [`Access::authenticate`], with the client certificate and the listener's rules.

@@ -53,6 +53,20 @@ pub struct Bound {
 pub struct Listening {
     pub client: Option<SocketAddr>,
     pub websocket: Option<SocketAddr>,
+    /// The `tls.plaintext_port` of each.
+    pub plaintext: Option<SocketAddr>,
+    pub websocket_plaintext: Option<SocketAddr>,
+}
+
+impl Listening {
+    pub fn of(client: Option<&Listener>, websocket: Option<&Listener>) -> Self {
+        Self {
+            client: client.map(Listener::local_addr),
+            websocket: websocket.map(Listener::local_addr),
+            plaintext: client.and_then(Listener::plaintext_addr),
+            websocket_plaintext: websocket.and_then(Listener::plaintext_addr),
+        }
+    }
 }
 
 /// Sockets that clients are accepted on.
@@ -80,8 +94,10 @@ impl Ports<'_> {
             (None, true) => ("127.0.0.1", Some("::1")),
             (None, false) => ("0.0.0.0", None),
         };
-        let first = match self.listen(host, port) {
-            Err(StartError::Listen { source, .. }) if self.port.is_none() && self.host.is_none() => {
+        let plaintext = self.tls.and_then(|tls| tls.plaintext_port);
+        let is_optional = self.port.is_none() && self.host.is_none() && plaintext.is_none();
+        let first = match self.listen(host, port, plaintext) {
+            Err(StartError::Listen { source, .. }) if is_optional => {
                 let protocol = self.protocol;
                 tracing::warn!(
                     "{protocol} is disabled: cannot listen on port {port} ({source}); set {}.port to use another port",
@@ -91,13 +107,18 @@ impl Ports<'_> {
             }
             first => first?,
         };
+        let plaintext = first.plaintext_addr().map(|addr| addr.port());
         // A machine without IPv6 has no such address.
-        let other = other.and_then(|host| self.listen(host, first.local_addr().port()).ok());
+        let other = other.and_then(|host| self.listen(host, first.local_addr().port(), plaintext).ok());
         let securities = self.securities()?;
         let websocket = match (self.websocket, securities.websocket) {
             (Some(websocket), Some(security)) => {
                 let ListenAddr { host, port } = &websocket.listen;
-                Some((self.listen(host, *port)?.within(places), security.shared()))
+                let plaintext = websocket.tls.as_ref().and_then(|tls| tls.plaintext_port);
+                Some((
+                    self.listen(host, *port, plaintext)?.within(places),
+                    security.shared(),
+                ))
             }
             _ => None,
         };
@@ -109,12 +130,12 @@ impl Ports<'_> {
         }))
     }
 
-    fn listen(&self, host: &str, port: u16) -> Result<Listener, StartError> {
+    fn listen(&self, host: &str, port: u16, plaintext_port: Option<u16>) -> Result<Listener, StartError> {
         let addr = ListenAddr {
             host: host.into(),
             port,
         };
-        Listener::bind(&addr).map_err(|source| StartError::Listen {
+        Listener::bind_with_plaintext(&addr, plaintext_port).map_err(|(port, source)| StartError::Listen {
             protocol: self.protocol,
             host: host.into(),
             port,
@@ -146,10 +167,10 @@ impl Ports<'_> {
 
 impl Bound {
     pub fn listening(&self) -> Listening {
-        Listening {
-            client: self.clients.first().map(Listener::local_addr),
-            websocket: self.websocket.as_ref().map(|(listener, _)| listener.local_addr()),
-        }
+        Listening::of(
+            self.clients.first(),
+            self.websocket.as_ref().map(|(listener, _)| listener),
+        )
     }
 
     /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.

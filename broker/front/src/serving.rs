@@ -119,9 +119,17 @@ impl<F: Served> Serving<F> {
         let mut websocket = ports.websocket.cloned();
         if let (Some(websocket), Some(addr)) = (&mut websocket, self.listening.websocket) {
             websocket.listen.port = addr.port();
+            if let Some(tls) = &mut websocket.tls {
+                tls.plaintext_port = self.listening.websocket_plaintext.map(|addr| addr.port());
+            }
+        }
+        let mut tls = ports.tls.cloned();
+        if let Some(tls) = &mut tls {
+            tls.plaintext_port = self.listening.plaintext.map(|addr| addr.port());
         }
         let ports = Ports {
             port: Some(before.port()),
+            tls: tls.as_ref(),
             websocket: websocket.as_ref(),
             ..ports
         };

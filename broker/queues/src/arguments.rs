@@ -358,7 +358,7 @@ impl Arguments {
     }
 
     /// `None`: the queue was made before there were arguments.
-    pub(crate) fn of_metadata(metadata: &Metadata) -> Option<Self> {
+    pub fn of_metadata(metadata: &Metadata) -> Option<Self> {
         metadata.get(QUEUE_TYPE)?;
         Some(Self::of_texts(
             metadata.iter().map(|(name, text)| (&**name, &**text)),

@@ -31,7 +31,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn of(info: &ConsumerInfo) -> Self {
+    pub fn of(info: &ConsumerInfo) -> Self {
         let readers: HashSet<&Bytes> = info
             .readers
             .iter()

@@ -46,9 +46,11 @@ pub use life::{Life, owner_subject};
 pub use logs::{Offset, StreamFilter, is_log};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
-    TOPICS, is_queue, name_of, stream_of, subject_of, subject_of_exchange, subject_of_stream, topics_of,
+    TOPICS, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
+    topics_of,
 };
-pub use policies::{Policy, PolicyError};
+pub use pattern::Pattern;
+pub use policies::{Policy, PolicyError, applied as applied_policy};
 pub use policy::{life_ns, policy_of};
 pub use priorities::{subject_by_priority, urgent_subjects};
 pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};

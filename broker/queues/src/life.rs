@@ -29,7 +29,7 @@ impl Life {
         metadata.extend(self.owner.iter().map(|owner| (OWNER.into(), owner.clone())));
     }
 
-    pub(crate) fn of_metadata(metadata: &Metadata) -> Self {
+    pub fn of_metadata(metadata: &Metadata) -> Self {
         Self {
             is_transient: metadata.contains_key(TRANSIENT),
             is_auto_delete: metadata.contains_key(AUTO_DELETE),

@@ -17,12 +17,16 @@ pub fn stream_of(name: &str) -> String {
 
 /// The queue of a stream.
 pub fn name_of(stream: &StreamRef) -> String {
-    let token = stream.name().strip_prefix(STREAM).unwrap_or_default();
-    unescape(token)
+    queue_of(stream.name()).unwrap_or_default()
+}
+
+/// The queue that a stream of this name holds, if any.
+pub fn queue_of(stream: &str) -> Option<String> {
+    stream.strip_prefix(STREAM).map(unescape)
 }
 
 fn unescape(token: &str) -> String {
-    let (mut name, mut rest) = (Vec::new(), token.as_bytes());
+    let (mut name, mut rest) = (Vec::with_capacity(token.len()), token.as_bytes());
     while let Some((&first, behind)) = rest.split_first() {
         let digits = behind.get(..2).filter(|_| first == b'%');
         let byte = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());

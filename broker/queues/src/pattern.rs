@@ -12,7 +12,7 @@ const ASSERTIONS: [(&str, bool, bool); 4] = [
     ("(?<!", true, false),
 ];
 
-pub(crate) struct Pattern {
+pub struct Pattern {
     steps: Vec<Step>,
     rest: Regex,
 }
@@ -30,7 +30,7 @@ fn compile(text: &str) -> Result<Regex, Error> {
 }
 
 impl Pattern {
-    pub(crate) fn new(text: &str) -> Result<Self, Error> {
+    pub fn new(text: &str) -> Result<Self, Error> {
         let unsupported = match compile(text) {
             Ok(rest) => {
                 return Ok(Self {
@@ -88,7 +88,7 @@ impl Pattern {
         !self.steps.is_empty()
     }
 
-    pub(crate) fn is_match(&self, name: &str) -> bool {
+    pub fn is_match(&self, name: &str) -> bool {
         let mut starts = vec![0];
         for step in &self.steps {
             let is_end = |&end: &usize| {

@@ -260,7 +260,7 @@ pub(crate) fn consumer_timeout(metadata: &Metadata) -> Duration {
 }
 
 /// The name of the policy that a queue has.
-pub(crate) fn applied(metadata: &Metadata) -> Option<Box<str>> {
+pub fn applied(metadata: &Metadata) -> Option<Box<str>> {
     metadata.get(APPLIED).cloned()
 }
 

@@ -1,6 +1,8 @@
 //! The resolved options of one process: what every way of configuring it (YAML, flags, environment,
 //! nats-server's grammar) is turned into, and all that the start-up code reads.
 
+mod tls;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -14,6 +16,7 @@ use mainstem_bridge::config::BridgeConfig;
 use mainstem_core::config::{AuthConfig, CoreLimits};
 use mainstem_http::{Api, HttpConfig};
 use mainstem_net::config::TlsConfig;
+use mainstem_streams::ZONE_TAG;
 use mainstem_transport::Login;
 
 /// All that `start` needs to know.
@@ -27,7 +30,7 @@ pub struct Options {
     pub amqp: AmqpConfig,
     pub kafka: KafkaConfig,
     /// In the order of [`Api::ALL`].
-    pub http: [HttpConfig; 3],
+    pub http: [HttpConfig; Api::ALL.len()],
     /// Bridges to other MQTT brokers.
     pub bridges: Vec<BridgeConfig>,
     pub fixtures: FixturesOptions,
@@ -118,6 +121,7 @@ pub struct ClusterOptions {
     /// The one of `peers` without which no new cluster begins; `None`: any most of them begin one.
     pub founder: Option<String>,
     pub tags: Vec<String>,
+    pub zone: Option<String>,
     /// Groups of replicas that each node leads. Default 0: one a core, 8 at most.
     pub groups_per_node: usize,
     /// Bytes a second of all snapshots that this node sends; 0: no bound. Default 64 MiB.
@@ -154,6 +158,20 @@ impl ClusterTls {
     }
 }
 
+impl ClusterOptions {
+    /// The node's tags, led by that of its zone.
+    pub fn all_tags(&self) -> impl Iterator<Item = String> {
+        let zone = self.zone.iter().map(|zone| format!("{ZONE_TAG}{zone}"));
+        zone.chain(self.tags.iter().cloned())
+    }
+
+    /// The node's zone, from `zone` or a tag.
+    pub fn effective_zone(&self) -> Option<String> {
+        self.all_tags()
+            .find_map(|tag| tag.strip_prefix(ZONE_TAG).map(str::to_owned))
+    }
+}
+
 impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
@@ -163,6 +181,7 @@ impl Default for ClusterOptions {
             peers: Vec::new(),
             founder: None,
             tags: Vec::new(),
+            zone: None,
             groups_per_node: 0,
             snapshot_bytes_per_s: 64 << 20,
             max_lag_bytes: 8 << 30,

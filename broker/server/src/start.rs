@@ -196,6 +196,7 @@ impl Broker {
         ));
         let mut others = Others::new(&options, &front);
         let bridges = bridges::new(&options, &others.mqtt.front);
+        others.management.set_bridges(&bridges);
         announce::identity(&front, &options);
         let mut cluster = cluster::Clustered::start(&options, &front, open_files.of_nodes())?;
         if let Some(cluster) = &mut cluster {
@@ -276,6 +277,7 @@ impl Broker {
         );
         broker.files = files::write(&broker.options, &broker.listening())?;
         announce::exposure(&broker);
+        announce::console(&broker);
         announce::ready();
         Ok(broker)
     }

@@ -154,6 +154,11 @@ impl Topology {
             .ok_or_else(|| Refusal::NoExchange(exchange.into()))
     }
 
+    /// Whether this node has read the account's rows at some time.
+    pub fn is_loaded(&self) -> bool {
+        self.lease.was_granted()
+    }
+
     /// Whether this node knows all confirmed changes.
     pub fn is_current(&self) -> bool {
         self.lease.is_valid()

@@ -17,7 +17,7 @@ from shutil import copytree
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-PORTS = {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092, "admin": 8222}
+PORTS = {"nats": 4222, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "kafka": 9092, "admin": 8222, "console": 9080}
 # Last step first, so that no order reaches a service that has not subscribed yet.
 SERVICES = ["notifier", "scale", "inventory", "payments", "pricing"]
 
@@ -76,6 +76,7 @@ def run(stack: ExitStack, binary: str, free_ports: bool) -> None:
             sys.exit(f"The {name} service did not start.")
         names[service.pid] = f"{name} service"
     print("Ports:", ", ".join(f"{name} {port}" for name, port in ports.items()))
+    print(f"Console: http://127.0.0.1:{ports['console']}/")
     print(f"The demo is ready: {origin} (Ctrl-C stops it and deletes its data)", flush=True)
     sys.exit(f"The {names.get(os.wait()[0], 'broker')} has stopped.")
 

@@ -54,6 +54,16 @@ pub mod http {
     }
 }
 
+/// Calls of the administration service: `proto/management.proto`.
+pub mod management {
+    tonic::include_proto!("mainstem.management.v1");
+
+    impl crate::Call for Request {
+        const NUMBER: u8 = 240;
+        type Response = Response;
+    }
+}
+
 /// Calls of mirrors and sources: `proto/sources.proto`.
 pub mod sources {
     tonic::include_proto!("mainstem.sources.v1");

@@ -26,10 +26,7 @@ def viewer(console: Console) -> None:
     ready = console.figure("Ready").inner_text()
     console.begin("Purge", {"Type refunds to confirm": "refunds"})
     # A viewer logs in as if in another tab. The form is already open, so only the broker can refuse it.
-    credentials = {"user": "vera", "password": "vera"}
-    assert console.page.request.post(
-        f"{console.url}api/v1/login", data=credentials, headers={"X-Mainstem-Console": "1"}
-    ).ok
+    console.post("login", user="vera", password="vera")
     console.submit()
     expect(console.dialog.get_by_role("alert")).to_contain_text("operator")
     console.screenshot("refused")

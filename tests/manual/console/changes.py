@@ -204,6 +204,18 @@ def audit(console: Console) -> None:
     expect(console.row("")).to_have_count(1)
 
 
+def paging(console: Console) -> None:
+    for number in range(51):
+        console.post("exchanges", name=f"region-{number:02}", type="fanout")
+    console.visit("exchanges", "1–50 of 51", search="region-")
+    console.button("Next").click()
+    console.sees("51–51 of 51", "region-50")
+    console.page.reload()
+    console.sees("51–51 of 51")
+    console.fill({"Search exchanges": "region-1"})
+    console.sees("1–10 of 10")
+
+
 STEPS = [
     queue_and_exchange,
     dead_letters,
@@ -213,4 +225,5 @@ STEPS = [
     retained,
     connection_and_session,
     audit,
+    paging,
 ]

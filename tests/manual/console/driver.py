@@ -99,6 +99,11 @@ class Console:
         self.act(f"Create {noun}", {"Name": name, **fields})
         expect(self.main.get_by_role("heading", level=1)).to_have_text(name)
 
+    def post(self, path: str, **body: str) -> None:
+        """Calls the API with the browser's cookies, without the page."""
+        response = self.page.request.post(f"{self.url}api/v1/{path}", data=body, headers={"X-Mainstem-Console": "1"})
+        assert response.ok, response.text()
+
     def download(self, control: Locator) -> bytes:
         with self.page.expect_download() as started:
             control.click()

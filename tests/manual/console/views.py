@@ -72,6 +72,13 @@ def seek_and_tail(console: Console) -> None:
     console.screenshot("tail")
 
 
+def transient_failure(console: Console) -> None:
+    console.page.route("**/api/v1/messages?*", lambda route: route.fulfill(status=503, json={"error": "no leader"}))
+    console.visit("topic", "no leader", name="returns")
+    console.page.unroute("**/api/v1/messages?*")
+    console.sees("parcel")
+
+
 def flow(console: Console) -> None:
     console.visit("flow", "Where does a message go?", "returns.>")
     console.screenshot("flow-start")
@@ -128,4 +135,4 @@ def appearance(console: Console) -> None:
     assert console.page.evaluate("document.documentElement.scrollWidth") <= 420
 
 
-STEPS = [lists_and_details, schemas, seek_and_tail, flow, keyboard]
+STEPS = [lists_and_details, schemas, seek_and_tail, transient_failure, flow, keyboard]

@@ -5,7 +5,7 @@ mod permissions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mainstem_core::auth::check_stored;
+use mainstem_core::auth::{Role, check_stored};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use serde_json::Value;
 
@@ -13,6 +13,13 @@ use self::permissions::Translator;
 use super::{is_word, permissions_yaml, quoted};
 
 pub(crate) const DEFAULT_VHOST: &str = "/";
+/// The role for each of RabbitMQ's tags. The first that a user has counts.
+const ROLES: [(&str, Role); 4] = [
+    ("administrator", Role::Administrator),
+    ("policymaker", Role::Administrator),
+    ("monitoring", Role::Viewer),
+    ("management", Role::Operator),
+];
 
 pub(crate) fn items<'a>(definitions: &'a Value, kind: &str) -> &'a [Value] {
     definitions[kind]
@@ -67,6 +74,9 @@ pub(crate) fn auth_yaml(
             warnings.push(format!("user {name:?}: per-user limits are not supported"));
         }
         yaml += &format!("    - name: {}\n      password: {password}\n", quoted(name));
+        if let Some((_, role)) = ROLES.iter().find(|(tag, _)| has_tag(user, tag)) {
+            yaml += &format!("      admin_role: {role}\n");
+        }
         // The first is the user's own account, which clients select with `/`.
         entries.sort_by_key(|(_, entry)| vhost_of(entry) != DEFAULT_VHOST);
         for (index, (account, entry)) in entries.into_iter().enumerate() {
@@ -82,7 +92,7 @@ pub(crate) fn auth_yaml(
                 entry,
                 warnings: &mut *warnings,
             };
-            if let Some(permissions) = translator.translate(is_administrator(user)) {
+            if let Some(permissions) = translator.translate(has_tag(user, "administrator")) {
                 yaml += &permissions_yaml(&permissions, indent);
             }
         }
@@ -152,11 +162,11 @@ fn password(user: &Value) -> Result<String, String> {
 }
 
 /// Older versions export tags as one comma-separated string.
-fn is_administrator(user: &Value) -> bool {
+fn has_tag(user: &Value, wanted: &str) -> bool {
     let listed = items(user, "tags").iter().filter_map(Value::as_str);
     listed
         .chain(text(user, "tags").split(','))
-        .any(|tag| tag.trim() == "administrator")
+        .any(|tag| tag.trim() == wanted)
 }
 
 #[cfg(test)]
@@ -184,6 +194,7 @@ mod tests {
   users:
     - name: "a"
       password: "RABBITMQ-SHA-256$HASH"
+      admin_role: administrator
       account: "$G"
       virtual_hosts:
         - account: "shop"

@@ -12,6 +12,11 @@ export class ApiError extends Error {
   ) {
     super(message);
   }
+
+  /** The same request may succeed later, for example after a failover. */
+  get transient(): boolean {
+    return [0, 429, 502, 503, 504].includes(this.status);
+  }
 }
 
 export function asError(thrown: unknown): ApiError {

@@ -48,5 +48,6 @@ export class Resource<T> {
       // The last response stays visible during an outage, but not once its object is gone or forbidden.
       if ([403, 404].includes(this.error.status) || this.#samples.at(-1)?.url !== url) this.#samples = [];
     }
+    return this.error;
   }
 }

@@ -66,6 +66,7 @@ export class Reader {
     } catch (thrown) {
       if (!signal.aborted) this.error = asError(thrown);
     }
+    return this.error;
   }
 }
 

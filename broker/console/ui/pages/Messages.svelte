@@ -14,11 +14,14 @@
   const KINDS = { topic: "Topic", stream: "Stream", queue: "Queue", bucket: "Bucket" };
   let kind = $state(source.kind);
   let name = $state(source.name ?? "");
-  const matches = new Resource<Page<{ name: string }>>(
+  const matches = new Resource<Page<{ name: string; kind?: string }>>(
     () => api(`${kind}s`, { search: name, limit: 8 }),
     () => 0,
   );
-  const names = $derived(new Set(matches.data?.items.map((item) => item.name)));
+  // Object stores have no keys to browse. Their own page shows their stream.
+  const names = $derived(
+    new Set(matches.data?.items.filter((item) => item.kind !== "object").map((item) => item.name)),
+  );
 
   function submit(event: SubmitEvent) {
     event.preventDefault();

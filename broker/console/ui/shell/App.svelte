@@ -21,6 +21,7 @@
       error = asError(thrown);
       if (error.status === 403) session.needsLogin = true;
     }
+    return error;
   }
 
   // The role may have changed since the last look.

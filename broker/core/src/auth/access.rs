@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::principal::Proof;
 use super::scram::{Mechanism, ScramError};
-use super::{Authenticator, Connected, Credentials, HashPool, Principal, ScramLogin, Verdict};
+use super::{Audit, Authenticator, Connected, Credentials, HashPool, Principal, ScramLogin, Verdict};
 use crate::account::{Account, Accounts};
 use crate::config::AuthConfig;
 
@@ -18,6 +18,7 @@ const LOGGED_NAME_CHARS: usize = 256;
 
 /// The node's users. All frontends share one.
 pub struct Access {
+    pub audit: Audit,
     users: ArcSwap<Authenticator>,
     pool: HashPool,
     reloads: watch::Sender<()>,
@@ -67,6 +68,7 @@ impl Access {
     /// A thread cannot be started.
     pub fn start(config: &AuthConfig, accounts: &Accounts, threads: usize) -> std::io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
+            audit: Audit::default(),
             users: ArcSwap::from_pointee(Authenticator::new(config, accounts)),
             pool: HashPool::start(threads)?,
             reloads: watch::Sender::new(()),

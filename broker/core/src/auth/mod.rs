@@ -1,6 +1,8 @@
 //! Who a connection is: users, tokens, keys and certificates, and the account each belongs to.
 
 mod access;
+mod actor;
+mod audit;
 mod guard;
 mod hash_pool;
 mod password;
@@ -12,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::account::{Account, Accounts};
-use crate::config::{AuthConfig, Credential, UserConfig};
+use crate::config::{AuthConfig, Credential, SYSTEM_ACCOUNT, UserConfig};
 use crate::permissions::Permissions;
 
 use self::password::{Known, is_equal};
@@ -23,6 +25,8 @@ use self::password::HashCheck;
 use self::principal::Proof;
 pub use crate::permissions::Reach;
 pub use access::{Access, AuthError, Login, Pending};
+pub use actor::{Actor, ChangeError, Denied, Role};
+pub use audit::{Audit, AuditEntry, Outcome};
 pub(crate) use guard::API_PREFIX;
 pub use guard::{Guard, Guards};
 pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed};
@@ -105,6 +109,7 @@ pub struct Authenticator {
     no_auth_user: Option<String>,
     asks_everyone: bool,
     global: Arc<Account>,
+    system_account: String,
     has_nkeys: bool,
 }
 
@@ -178,6 +183,11 @@ impl Authenticator {
             no_auth_user: config.no_auth_user.clone(),
             asks_everyone: config.asks_everyone,
             global: accounts.global(),
+            system_account: config
+                .system_account
+                .as_deref()
+                .unwrap_or(SYSTEM_ACCOUNT)
+                .to_owned(),
             has_nkeys: all.iter().any(|user| user.credential == Credential::Nkey),
             distinguished: users.keys().filter(|name| name.contains('=')).cloned().collect(),
             users,
@@ -205,6 +215,40 @@ impl Authenticator {
     /// There are users, or could be.
     pub fn has_users(&self) -> bool {
         self.has_users
+    }
+
+    pub fn system_account(&self) -> &str {
+        &self.system_account
+    }
+
+    /// The principal of a login session, if the credentials still have the [fingerprint](Principal::fingerprint) that they had
+    /// at login. Without a user, it is the token's.
+    pub fn resume(
+        &self,
+        user: Option<&str>,
+        connection_type: &str,
+        key: &[u8],
+        fingerprint: &str,
+    ) -> Option<Principal> {
+        let principal = match user {
+            Some(name) => self
+                .allowed(
+                    name,
+                    &Credentials {
+                        connection_type,
+                        ..Credentials::default()
+                    },
+                )?
+                .identity
+                .clone(),
+            None => Principal::new(
+                Proof::Token(self.token.as_ref()?.0.as_str().into()),
+                Arc::clone(&self.global),
+                None,
+            ),
+        };
+        let is_same = is_equal(&principal.fingerprint(key)?, fingerprint);
+        self.renew(&principal).ok().filter(|_| is_same)
     }
 
     /// Clients need a nonce to sign.

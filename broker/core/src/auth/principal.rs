@@ -3,6 +3,9 @@
 use std::ops::Deref;
 use std::sync::{Arc, LazyLock};
 
+use hmac::{Hmac, Mac as _};
+use sha2::Sha256;
+
 use super::AuthError;
 use crate::account::Account;
 use crate::config::{self, UserConfig};
@@ -68,6 +71,27 @@ impl Principal {
     /// The configured user's name or public key. Record it as the owner of whatever outlives the connection.
     pub fn user(&self) -> Option<&str> {
         self.user_config().map(|user| &*user.name)
+    }
+
+    /// What logs call it.
+    pub fn name(&self) -> &str {
+        match &self.proof {
+            Proof::Anonymous => "(anonymous)",
+            Proof::Token(_) => "(token)",
+            Proof::User(user) => &user.name,
+            Proof::Service(name) => name,
+        }
+    }
+
+    /// A keyed digest of the configured password or token, if it has one. It reveals nothing without `key`.
+    pub fn fingerprint(&self, key: &[u8]) -> Option<String> {
+        let secret: &str = match (&self.proof, self.user_config().map(|user| &user.credential)) {
+            (Proof::Token(token), _) => token,
+            (_, Some(config::Credential::Password(stored))) => stored,
+            _ => return None,
+        };
+        let mac = Hmac::<Sha256>::new_from_slice(key).ok()?.chain_update(secret);
+        Some(format!("{:x}", mac.finalize().into_bytes()))
     }
 
     pub(crate) fn user_config(&self) -> Option<&Arc<UserConfig>> {

@@ -12,6 +12,7 @@ fn user(name: &str, credential: Credential, account: &str) -> UserConfig {
         permissions: None,
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        admin_role: None,
     }
 }
 

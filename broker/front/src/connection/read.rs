@@ -61,6 +61,7 @@ impl<S: Session> Connection<S> {
 
     fn process(&self, conn: &Rc<Conn>, data: &[u8], shared: Option<&Bytes>) -> Result<Progress, S::Close> {
         let progress = S::process(self, conn, data, shared)?;
+        self.count(|traffic| traffic.in_bytes += progress.used as u64);
         self.has_rest
             .set(progress.used < data.len() && self.session.borrow().is_paused());
         Ok(progress)

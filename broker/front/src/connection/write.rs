@@ -79,6 +79,7 @@ impl<S: Session> Connection<S> {
                 written
             };
             out.advance(count, pool);
+            self.count(|traffic| traffic.out_bytes += count as u64);
         }
         // What is wrapped counts as written: nothing but this asks for the rest to be sent.
         if transport.has_wire_bytes() {

@@ -36,8 +36,10 @@ pub struct Told {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code} - {text}")]
 pub struct Refusal {
-    pub(crate) code: ReplyCode,
+    pub code: ReplyCode,
     pub(crate) text: String,
+    /// Set where the code alone does not tell a wrong request from an unavailable queue.
+    pub cause: Option<Box<Error>>,
 }
 
 impl Refusal {
@@ -45,6 +47,7 @@ impl Refusal {
         Self {
             code,
             text: text.into(),
+            cause: None,
         }
     }
 
@@ -75,7 +78,7 @@ impl Refusal {
         )
     }
 
-    pub(crate) fn no_queues() -> Self {
+    pub fn no_queues() -> Self {
         Self::new(
             ReplyCode::RESOURCE_ERROR,
             "queues are unavailable: streams are disabled (streams.enabled)",
@@ -94,9 +97,12 @@ impl Refusal {
     pub(crate) fn of_queue(error: &Error, queue: &str, vhost: &str) -> Self {
         match error {
             Error::StreamNotFound => Self::no_queue(queue, vhost),
-            error => Self::precondition(format!(
-                "queue '{queue}' in vhost '{vhost}' is unavailable: {error}"
-            )),
+            error => Self {
+                cause: Some(Box::new(error.clone())),
+                ..Self::precondition(format!(
+                    "queue '{queue}' in vhost '{vhost}' is unavailable: {error}"
+                ))
+            },
         }
     }
 

@@ -1,16 +1,14 @@
 //! What all connections of the front share, on every worker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_front::Open;
-use mainstem_front::desk::Operator;
 
-use crate::admin::{self, Desk};
 use crate::config::AmqpConfig;
 use crate::consume::get::Returning;
 use crate::session::store::Store;
@@ -26,7 +24,6 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub(crate) returning: Returning,
     store: ArcSwapOption<Store>,
-    desk: OnceLock<Arc<Desk>>,
 }
 
 /// Rare events since the start.
@@ -58,7 +55,6 @@ impl Front {
             counts: Counts::default(),
             returning: Returning::default(),
             store: ArcSwapOption::empty(),
-            desk: OnceLock::new(),
         }
     }
 
@@ -69,20 +65,6 @@ impl Front {
 
     pub(crate) fn store(&self) -> Option<Arc<Store>> {
         self.store.load_full()
-    }
-
-    /// Answers operators from now on, on the runtime on which this is called.
-    pub(crate) fn serve_operators(self: &Arc<Self>, operator: Operator) {
-        // A second call would answer everything twice.
-        self.desk.get_or_init(|| admin::open(self, operator));
-    }
-
-    /// Puts a new configuration in force. There may be new accounts.
-    pub(crate) fn configure(&self, config: AmqpConfig) {
-        self.config.store(Arc::new(config));
-        if let Some(desk) = self.desk.get() {
-            desk.attend();
-        }
     }
 }
 

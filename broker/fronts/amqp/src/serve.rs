@@ -57,7 +57,7 @@ impl Served for Front {
     }
 
     async fn reload(&self, config: AmqpConfig) {
-        self.configure(config);
+        self.config.store(Arc::new(config));
         self.node.ask_all(|_| reload_worker()).await;
     }
 

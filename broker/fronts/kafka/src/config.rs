@@ -17,6 +17,7 @@ pub struct KafkaConfig {
     /// `host:port` that clients are told to connect to; `None`: the address that is bound, or that they came by.
     pub advertise: Option<String>,
     pub tls: Option<TlsConfig>,
+    pub external: Option<ExternalConfig>,
     /// 0: no limit.
     pub max_connections: usize,
     /// Longest request.
@@ -50,6 +51,26 @@ pub struct KafkaConfig {
     pub fixtures_dir: Option<std::path::PathBuf>,
 }
 
+/// A second listener, for clients that reach the brokers at other addresses. It inherits none of these settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalConfig {
+    pub host: Option<String>,
+    pub port: u16,
+    pub advertise: Option<String>,
+    pub tls: Option<TlsConfig>,
+}
+
+impl Default for ExternalConfig {
+    fn default() -> Self {
+        Self {
+            host: None,
+            port: 9094,
+            advertise: None,
+            tls: None,
+        }
+    }
+}
+
 impl Default for KafkaConfig {
     fn default() -> Self {
         Self {
@@ -59,6 +80,7 @@ impl Default for KafkaConfig {
             port: None,
             advertise: None,
             tls: None,
+            external: None,
             max_connections: 0,
             // As Kafka.
             max_request_bytes: 100 << 20,

@@ -41,6 +41,8 @@ pub(crate) enum Ended {
     NoStreams,
     #[error("closing after a produce request with acks=0 failed with error code {0}")]
     ProduceFailed(i16),
+    #[error("disconnected by an operator")]
+    Kicked,
     #[error("server is shutting down")]
     Stopping,
 }
@@ -50,7 +52,13 @@ impl Ended {
     pub(crate) fn is_trouble(&self) -> bool {
         !matches!(
             self,
-            Self::Closed | Self::Broken(_) | Self::Idle | Self::Stopping | Self::UserGone | Self::Refused
+            Self::Closed
+                | Self::Broken(_)
+                | Self::Idle
+                | Self::Kicked
+                | Self::Stopping
+                | Self::UserGone
+                | Self::Refused
         )
     }
 }

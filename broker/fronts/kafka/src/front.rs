@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
-use mainstem_front::desk::Desk;
+use mainstem_front::census::Registry;
 use mainstem_front::ports::Listening;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
@@ -17,10 +17,9 @@ use mainstem_topics::{Topics, calls, count, records};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::admin::brokers::{self, Brokers};
-use crate::admin::cli::TopicApi;
-use crate::admin::operator::Clerk;
+use crate::admin::brokers::Brokers;
 use crate::config::KafkaConfig;
+use crate::listener::Listener;
 
 /// Shared state of the front.
 pub struct Front {
@@ -28,13 +27,15 @@ pub struct Front {
     pub(crate) node: Arc<Node>,
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
-    pub(crate) operators: OnceLock<Arc<Desk<Clerk>>>,
-    pub(crate) topic_api: OnceLock<Arc<Desk<TopicApi>>>,
+    pub connections: Arc<Registry>,
     pub(crate) brokers: Brokers,
+    /// The node's zone.
+    pub(crate) rack: Option<String>,
     store: ArcSwapOption<Topics>,
     /// The topic service's background tasks.
     tasks: Mutex<JoinSet<()>>,
-    listening: ArcSwap<Listening>,
+    /// By [`Listener`].
+    listening: [ArcSwap<Listening>; 2],
     /// Also signals each reload of the configuration.
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -51,18 +52,18 @@ pub(crate) struct Counts {
 }
 
 impl Front {
-    pub fn new(node: Arc<Node>, config: KafkaConfig, access: Arc<Access>) -> Self {
+    pub fn new(node: Arc<Node>, config: KafkaConfig, access: Arc<Access>, rack: Option<String>) -> Self {
         Self {
             config: ArcSwap::from_pointee(config),
             node,
             access,
             counts: Counts::default(),
-            operators: OnceLock::new(),
-            topic_api: OnceLock::new(),
+            connections: Arc::default(),
             brokers: Brokers::default(),
+            rack,
             store: ArcSwapOption::empty(),
             tasks: Mutex::default(),
-            listening: ArcSwap::default(),
+            listening: Default::default(),
             stopping: watch::Sender::default(),
         }
     }
@@ -81,17 +82,12 @@ impl Front {
         self.store.load_full()
     }
 
-    /// The advertised host, which is empty for all interfaces, and port.
-    pub fn address(&self) -> Option<(String, u16)> {
-        brokers::own_address(self)
+    pub(crate) fn listening(&self, listener: Listener) -> Listening {
+        Listening::clone(&self.listening[listener as usize].load())
     }
 
-    pub(crate) fn listening(&self) -> Listening {
-        Listening::clone(&self.listening.load())
-    }
-
-    pub(crate) fn set_listening(&self, listening: Listening) {
-        self.listening.store(Arc::new(listening));
+    pub(crate) fn set_listening(&self, listener: Listener, listening: Listening) {
+        self.listening[listener as usize].store(Arc::new(listening));
     }
 
     /// As [`Outlet::published`](mainstem_streams::Outlet::published).
@@ -125,7 +121,7 @@ impl Front {
 
     /// Handles another node's call.
     pub fn asked(self: &Arc<Self>, question: Bytes) -> Asked {
-        let (store, address) = (self.store(), brokers::own_address(self));
-        Box::pin(async move { calls::answer(store.as_deref(), address, &question).await })
+        let (store, address) = (self.store(), self.address());
+        Box::pin(async move { calls::answer(store.as_deref(), &address, &question).await })
     }
 }

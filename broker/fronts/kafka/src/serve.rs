@@ -8,9 +8,10 @@ use mainstem_front::ports::{Bound, OpenPorts, Ports};
 use mainstem_front::serving::Served;
 use tokio::time::Instant;
 
-use crate::config::{DEFAULT_PORT, KafkaConfig};
+use crate::config::KafkaConfig;
 use crate::connection::serve;
 use crate::front::Front;
+use crate::listener::Listener;
 
 /// Time between two looks at whether all clients have gone.
 const LOOK: Duration = Duration::from_millis(20);
@@ -19,15 +20,11 @@ impl Served for Front {
     type Config = KafkaConfig;
 
     fn ports(config: &KafkaConfig) -> Option<Ports<'_>> {
-        config.enabled.then(|| ports(config))
+        config.enabled.then(|| Listener::Internal.ports(config))
     }
 
     fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
-        self.set_listening(bound.listening());
-        let front = Arc::clone(self);
-        bound.open_to(move |accepted| {
-            tokio::spawn(serve(Arc::clone(&front), accepted));
-        })
+        accept(self, Listener::Internal, bound)
     }
 
     /// Each connection looks at its own user.
@@ -36,12 +33,6 @@ impl Served for Front {
             store.reload(config.topic_options());
         }
         self.config.store(Arc::new(config));
-        if let Some(operators) = self.operators.get() {
-            operators.attend();
-        }
-        if let Some(topic_api) = self.topic_api.get() {
-            topic_api.attend();
-        }
         self.stopping.send_modify(|_| ());
     }
 
@@ -54,14 +45,29 @@ impl Served for Front {
     }
 }
 
-pub(crate) fn ports(config: &KafkaConfig) -> Ports<'_> {
-    Ports {
-        protocol: "Kafka",
-        host: config.host.as_deref(),
-        port: config.port,
-        default_port: DEFAULT_PORT,
-        tls: config.tls.as_ref(),
-        websocket: None,
-        subprotocols: &[],
+/// The external listener. Its connections belong to the [`Front`], which reloads and ends them.
+pub struct External(pub Arc<Front>);
+
+impl Served for External {
+    type Config = KafkaConfig;
+
+    fn ports(config: &KafkaConfig) -> Option<Ports<'_>> {
+        (config.enabled && config.external.is_some()).then(|| Listener::External.ports(config))
     }
+
+    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+        accept(&self.0, Listener::External, bound)
+    }
+
+    async fn reload(&self, _: KafkaConfig) {}
+
+    async fn end_clients(self: &Arc<Self>, _: Duration) {}
+}
+
+fn accept(front: &Arc<Front>, listener: Listener, bound: Bound) -> OpenPorts {
+    front.set_listening(listener, bound.listening());
+    let front = Arc::clone(front);
+    bound.open_to(move |accepted| {
+        tokio::spawn(serve(Arc::clone(&front), listener, accepted));
+    })
 }

@@ -1,7 +1,7 @@
 //! What all connections of the front share, on every worker.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -9,8 +9,8 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_front::Open;
 
-use crate::admin::sys::{self, Sys};
-use crate::admin::{self, Desk, Operator, fit};
+use crate::admin::fit;
+use crate::admin::sys::Sys;
 use crate::config::MqttConfig;
 use crate::session::store::Store;
 
@@ -23,7 +23,6 @@ pub struct Front {
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
     pub(crate) sys: Sys,
-    desk: OnceLock<Arc<Desk>>,
 }
 
 /// Rare events since the start.
@@ -58,7 +57,6 @@ impl Front {
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
             sys: Sys::default(),
-            desk: OnceLock::new(),
         }
     }
 
@@ -73,27 +71,15 @@ impl Front {
         self.store.store(store);
     }
 
-    /// Answers operators from now on, on the runtime on which this is called.
-    pub(crate) fn serve_operators(self: &Arc<Self>, operator: Operator) {
-        // A second call would answer everything twice.
-        self.desk.get_or_init(|| {
-            tokio::spawn(sys::run(Arc::downgrade(self)));
-            admin::open(self, operator)
-        });
-    }
-
-    /// Puts a new configuration in force. There may be new accounts.
+    /// Puts a new configuration in force.
     pub(crate) fn configure(&self, config: MqttConfig) {
         if let Some(store) = self.store() {
             store.configure(&config);
         }
         self.config.store(Arc::new(config));
-        if let Some(desk) = self.desk.get() {
-            desk.attend();
-        }
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Store>> {
+    pub fn store(&self) -> Option<Arc<Store>> {
         self.store.load_full()
     }
 

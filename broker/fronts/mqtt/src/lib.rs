@@ -8,7 +8,7 @@
 //! Deliberate deviations:
 //! - A client of 3.x that publishes what it may not is told that all is well, as it has no word for anything else.
 
-mod admin;
+pub mod admin;
 pub mod config;
 mod connection;
 mod consume;
@@ -20,7 +20,6 @@ mod session;
 
 use async_recursion::async_recursion as boxed;
 
-pub use admin::Operator;
 pub use admin::metrics::register;
 pub use connection::Local;
 pub use connection::in_process::{Keeper, Kept};

@@ -1,7 +1,6 @@
 //! What all connections of the NATS front share, on every worker.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::SystemTime;
@@ -11,6 +10,7 @@ use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_front::Open;
+pub use mainstem_front::ports::Listening;
 
 use crate::config::NatsConfig;
 use crate::encoder;
@@ -54,13 +54,6 @@ type LookAtCluster = Box<dyn Fn() -> ClusterSnapshot + Send + Sync>;
 struct Clustered {
     name: Box<str>,
     look: LookAtCluster,
-}
-
-/// Where the front's listeners ended up.
-#[derive(Clone, Debug, Default)]
-pub struct Listening {
-    pub client: Option<SocketAddr>,
-    pub websocket: Option<SocketAddr>,
 }
 
 /// `host:port` of all nodes of the cluster that clients may turn to, this one among them.

@@ -8,6 +8,7 @@
 //! - `SUB` and `UNSUB` of a server-internal kind (routes, leaf nodes, gateways) are unknown operations.
 //! - Sizes are delivered in canonical form (see `wire-nats`).
 
+mod census;
 mod collect;
 pub mod config;
 mod connect;

@@ -1,13 +1,12 @@
 //! Opens the front's listeners, and closes the front: at once, or as a lame duck.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::{AuthError, Principal};
 use mainstem_front::Accepting;
 use mainstem_front::accept::{close_all, close_some, gone, open_pairs};
-use mainstem_net::config::ListenAddr;
+use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_net::{Listener, Security, SharedSecurity};
 use tokio::sync::Semaphore;
 
@@ -63,13 +62,13 @@ pub struct Bound {
 pub fn bind(config: &NatsConfig, places: &Arc<Semaphore>) -> Result<Bound, StartError> {
     let client = match config.is_port_off {
         true => None,
-        false => Some(listen(&config.listen)?.within(places)),
+        false => Some(listen(&config.listen, config.tls.as_ref())?.within(places)),
     };
     let security = client_security(config)?.shared();
     let websocket = match &config.websocket {
         None => None,
         Some(websocket) => Some((
-            listen(&websocket.listen)?.within(places),
+            listen(&websocket.listen, websocket.tls.as_ref())?.within(places),
             Security::with_websocket(websocket)?.shared(),
         )),
     };
@@ -80,10 +79,11 @@ pub fn bind(config: &NatsConfig, places: &Arc<Semaphore>) -> Result<Bound, Start
     })
 }
 
-fn listen(addr: &ListenAddr) -> Result<Listener, StartError> {
-    Listener::bind(addr).map_err(|source| StartError::Listen {
+fn listen(addr: &ListenAddr, tls: Option<&TlsConfig>) -> Result<Listener, StartError> {
+    let plaintext_port = tls.and_then(|tls| tls.plaintext_port);
+    Listener::bind_with_plaintext(addr, plaintext_port).map_err(|(port, source)| StartError::Listen {
         host: addr.host.clone(),
-        port: addr.port,
+        port,
         source,
     })
 }
@@ -99,21 +99,11 @@ fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
 }
 
 impl Bound {
-    pub fn client_addr(&self) -> Option<SocketAddr> {
-        self.client.as_ref().map(Listener::local_addr)
-    }
-
-    pub fn websocket_addr(&self) -> Option<SocketAddr> {
-        self.websocket.as_ref().map(|(listener, _)| listener.local_addr())
-    }
-
     /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
         front.node.guards.add(Arc::new(ApiGuard(Arc::downgrade(&front))));
-        front.set_listening(Listening {
-            client: self.client_addr(),
-            websocket: self.websocket_addr(),
-        });
+        let websocket = self.websocket.as_ref().map(|(listener, _)| listener);
+        front.set_listening(Listening::of(self.client.as_ref(), websocket));
         let mut accepting = Accepting::default();
         let greeter = || NatsGreeter(Arc::clone(&front));
         if let Some(client) = self.client {

@@ -17,13 +17,13 @@ use std::sync::Arc;
 use axum::response::IntoResponse;
 use mainstem_http::{App, Relay};
 use mainstem_topics::Topics;
+use mainstem_topics::calls::Advertised;
 
 /// The current settings of the node's Kafka frontend.
 pub struct KafkaSettings {
     pub auto_create: bool,
     pub max_batch_bytes: usize,
-    /// The advertised host, which is empty for all interfaces, and port.
-    pub address: Option<(String, u16)>,
+    pub address: Advertised,
 }
 
 struct Proxy {

@@ -4,7 +4,9 @@ mod bridges;
 mod tls;
 
 use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+use mainstem_front::serving::Served as _;
 use mainstem_http::Api;
+use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 use super::report::Report;
 use super::{is_open, units};
@@ -36,29 +38,55 @@ fn cluster(options: &Options, report: &mut Report) {
 }
 
 struct Listener<'a> {
-    key: &'static str,
+    key: String,
     host: &'a str,
     port: u16,
+}
+
+/// The plaintext port and the main port of a section.
+fn of_section<'a>(
+    section: &str,
+    host: &'a str,
+    port: Option<u16>,
+    tls: Option<&TlsConfig>,
+) -> Vec<Listener<'a>> {
+    let plaintext = tls.and_then(|tls| tls.plaintext_port);
+    let ports = [("tls.plaintext_port", plaintext), ("port", port)].into_iter();
+    ports
+        .filter_map(|(key, port)| {
+            Some(Listener {
+                key: format!("{section}.{key}"),
+                host,
+                port: port?,
+            })
+        })
+        .collect()
+}
+
+fn of_websocket<'a>(protocol: &str, websocket: Option<&'a WebsocketConfig>) -> Vec<Listener<'a>> {
+    let Some(WebsocketConfig { listen, tls, .. }) = websocket else {
+        return Vec::new();
+    };
+    of_section(
+        &format!("{protocol}.websocket"),
+        &listen.host,
+        Some(listen.port),
+        tls.as_ref(),
+    )
 }
 
 fn listeners(options: &Options) -> Vec<Listener<'_>> {
     let nats = &options.nats;
     let mut listeners = Vec::new();
     if !nats.is_port_off {
-        listeners.push(Listener {
-            key: "nats.port",
-            host: &nats.listen.host,
-            port: nats.listen.port,
-        });
+        listeners = of_section(
+            "nats",
+            &nats.listen.host,
+            Some(nats.listen.port),
+            nats.tls.as_ref(),
+        );
     }
-    if let Some(websocket) = &nats.websocket {
-        let listen = &websocket.listen;
-        listeners.push(Listener {
-            key: "nats.websocket.port",
-            host: &listen.host,
-            port: listen.port,
-        });
-    }
+    listeners.extend(of_websocket("nats", nats.websocket.as_ref()));
     let admin = &options.admin;
     let admin_ports = [
         ("admin.port", admin.port),
@@ -66,7 +94,7 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     ];
     listeners.extend(admin_ports.into_iter().filter_map(|(key, port)| {
         port.map(|port| Listener {
-            key,
+            key: key.to_owned(),
             host: &admin.host,
             port,
         })
@@ -75,7 +103,7 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
     let of_cluster = options.cluster.listen.as_deref().and_then(|listen| {
         let (host, port) = listen.rsplit_once(':')?;
         Some(Listener {
-            key: "cluster.listen",
+            key: "cluster.listen".to_owned(),
             host,
             port: port.parse().ok()?,
         })
@@ -85,58 +113,55 @@ fn listeners(options: &Options) -> Vec<Listener<'_>> {
 }
 
 /// Those of the other frontends whose ports are named: without a name these take a port only if it is free.
-fn other_fronts(options: &Options) -> impl Iterator<Item = Listener<'_>> {
+fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
     let default_host = match is_open(&options.auth) {
         true => "127.0.0.1",
         false => "0.0.0.0",
     };
-    let (mqtt, stomp, amqp) = (&options.mqtt, &options.stomp, &options.amqp);
-    let mqtt = mqtt.enabled.then_some((
-        ["mqtt.port", "mqtt.websocket.port"],
-        (mqtt.host.as_deref(), mqtt.port),
-        mqtt.websocket.as_ref(),
-    ));
-    let stomp = stomp.enabled.then_some((
-        ["stomp.port", "stomp.websocket.port"],
-        (stomp.host.as_deref(), stomp.port),
-        stomp.websocket.as_ref(),
-    ));
-    let amqp = amqp
-        .enabled
-        .then_some((["amqp.port", ""], (amqp.host.as_deref(), amqp.port), None));
-    let kafka = &options.kafka;
-    let kafka = kafka
-        .enabled
-        .then_some((["kafka.port", ""], (kafka.host.as_deref(), kafka.port), None));
-    let http = options.http.iter().filter(|http| http.enabled);
-    let http = http.map(|http| {
-        (
-            [http_port_key(http.api), ""],
-            (http.host.as_deref(), http.port),
-            None,
-        )
-    });
-    let fronts = mqtt.into_iter().chain(stomp).chain(amqp).chain(kafka).chain(http);
-    fronts.flat_map(move |([key, websocket_key], (host, port), websocket)| {
-        let host = host.unwrap_or(default_host);
-        let plain = port.map(|port| Listener { key, host, port });
-        let websocket = websocket.map(|websocket| Listener {
-            key: websocket_key,
-            host: &websocket.listen.host,
-            port: websocket.listen.port,
-        });
-        plain.into_iter().chain(websocket)
-    })
+    let fronts = [
+        ("mqtt", front_mqtt::Front::ports(&options.mqtt)),
+        ("stomp", front_stomp::Front::ports(&options.stomp)),
+        ("amqp", front_amqp::Front::ports(&options.amqp)),
+        ("kafka", front_kafka::Front::ports(&options.kafka)),
+        ("kafka.external", front_kafka::External::ports(&options.kafka)),
+    ];
+    let http = options
+        .http
+        .iter()
+        .map(|http| (http.api.section(), mainstem_http::Front::ports(http)));
+    let mut listeners = Vec::new();
+    for (section, ports) in fronts.into_iter().chain(http) {
+        let Some(ports) = ports else { continue };
+        // A default port cannot yield to its own plaintext port.
+        let plaintext = ports.tls.and_then(|tls| tls.plaintext_port);
+        let port = ports
+            .port
+            .or(plaintext.filter(|port| *port == ports.default_port));
+        listeners.extend(of_section(
+            section,
+            ports.host.unwrap_or(default_host),
+            port,
+            ports.tls,
+        ));
+        listeners.extend(of_websocket(section, ports.websocket));
+    }
+    listeners
 }
 
 pub fn http_port_key(api: Api) -> &'static str {
-    ["http.port", "rest.port", "registry.port"][api as usize]
+    [
+        "http.port",
+        "rest.port",
+        "registry.port",
+        "console.port",
+        "management.port",
+    ][api as usize]
 }
 
 /// The default HTTP ports are common choices for monitoring and WebSocket, and a configured listener takes precedence.
 pub fn yield_default_ports(options: &mut Options) {
     let taken: Vec<_> = listeners(options)
-        .iter()
+        .into_iter()
         .map(|listener| (listener.key, listener.port))
         .collect();
     for http in options
@@ -162,14 +187,14 @@ fn ports(options: &Options, report: &mut Report) {
             .find(|other| one.port != 0 && one.port == other.port && hosts_overlap(one.host, other.host));
         let Some(other) = clash else { continue };
         // Blame the one that the operator wrote, the other may be a default.
-        let (blamed, other) = if report.is_given(one.key) {
+        let (blamed, other) = if report.is_given(&one.key) {
             (one, other)
         } else {
             (other, one)
         };
-        let place = report.exact_origin(other.key);
+        let place = report.exact_origin(&other.key);
         report.problem_of(
-            blamed.key,
+            &blamed.key,
             format!(
                 "{} is already used by {} ({place}); allowed: a different port, or 0",
                 one.port, other.key

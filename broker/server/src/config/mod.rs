@@ -34,6 +34,8 @@ use crate::{secret, users};
 
 /// Variable that names the configuration file, as `--config` does.
 pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
+/// Replaces the default of `data_dir`, for container images. `MAINSTEM_DATA_DIR` would override the user's file.
+const DEFAULT_DATA_DIR_VARIABLE: &str = "MAINSTEM_DEFAULT_DATA_DIR";
 const VARIABLE_PREFIX: &str = "MAINSTEM_";
 
 /// Everything that says how to run, before it is read.
@@ -96,6 +98,11 @@ impl Sources {
             config_file: self.file.clone(),
             ..Options::default()
         };
+        for (name, text) in &self.environment {
+            if name == DEFAULT_DATA_DIR_VARIABLE && !text.is_empty() {
+                options.data_dir = PathBuf::from(text);
+            }
+        }
         let settables = settables().into_iter().map(|settable| settable.key);
         let mut report = Report::new(settables.collect());
         if let Some(file) = &self.file {
@@ -166,7 +173,7 @@ impl Sources {
                     ));
                 }
                 Some((_, key)) => set(key, text, Origin::Environment(name.clone()), options, report),
-                None if is_service_link(name) => {}
+                None if name == DEFAULT_DATA_DIR_VARIABLE || is_service_link(name) => {}
                 None => {
                     let near = suggest::nearest(name, known.iter().map(|(variable, _)| variable.as_str()));
                     let hint = near
@@ -275,7 +282,7 @@ fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mu
 }
 
 /// Everybody may connect.
-fn is_open(auth: &AuthConfig) -> bool {
+pub fn is_open(auth: &AuthConfig) -> bool {
     auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
 }
 
@@ -300,7 +307,12 @@ fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
 /// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.
 fn close_ports(options: &mut Options, report: &Report) {
     for http in &mut options.http {
+        // A port turns on an API that is off by default.
+        http.enabled |= http.port.is_some() && !report.is_given(&format!("{}.enabled", http.api.section()));
         http.enabled &= !report.is_off(check::http_port_key(http.api));
+    }
+    if report.is_off("kafka.external.port") {
+        options.kafka.external = None;
     }
     for (key, websocket) in [
         ("nats.websocket.port", &mut options.nats.websocket),
@@ -338,6 +350,16 @@ fn close_ports(options: &mut Options, report: &Report) {
 
 /// What follows from the values given.
 fn settle(options: &mut Options) {
+    let kafka = &options.kafka;
+    if kafka.tls.is_some()
+        && kafka
+            .external
+            .as_ref()
+            .is_some_and(|external| external.tls.is_none())
+    {
+        let warning = "kafka.external is plaintext: it does not inherit kafka.tls; set kafka.external.tls";
+        options.warnings.push(warning.to_owned());
+    }
     if options.admin.metrics_port == options.admin.port && options.admin.port != Some(0) {
         options.admin.metrics_port = None;
     }

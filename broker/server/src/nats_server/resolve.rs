@@ -375,6 +375,7 @@ fn global_user(name: &str, password: &str) -> UserConfig {
         permissions: None,
         allowed_connection_types: None,
         virtual_hosts: Vec::new(),
+        admin_role: None,
     }
 }
 

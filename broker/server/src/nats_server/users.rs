@@ -84,6 +84,7 @@ fn user(node: &Node, map: &Map, report: &mut Report) -> Read<UserConfig> {
         permissions: entry.permissions,
         allowed_connection_types: entry.connection_types,
         virtual_hosts: Vec::new(),
+        admin_role: None,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, Listening, NATS_VERSION};
-use mainstem_front::ports;
+use mainstem_http::Api;
 
 use crate::options::{Options, Personality};
 
@@ -56,14 +56,42 @@ pub(super) fn listening(options: &Options, listening: &Listening) {
             tracing::info!("TLS required for client connections");
         }
     }
+    plaintext_ports("NATS", listening);
 }
 
-pub(super) fn clients_of(protocol: &str, listening: &ports::Listening) {
+pub(super) fn clients_of(protocol: &str, listening: &Listening) {
     if let Some(addr) = listening.client {
         tracing::info!("Listening for {protocol} clients on {addr}");
     }
     if let Some(addr) = listening.websocket {
         tracing::info!("Listening for {protocol} clients over WebSocket on {addr}");
+    }
+    plaintext_ports(protocol, listening);
+}
+
+fn plaintext_ports(protocol: &str, listening: &Listening) {
+    if let Some(addr) = listening.plaintext {
+        tracing::info!("Listening for {protocol} clients without TLS on {addr}");
+    }
+    if let Some(addr) = listening.websocket_plaintext {
+        tracing::info!("Listening for {protocol} clients over WebSocket without TLS on {addr}");
+    }
+}
+
+pub(super) fn console(broker: &super::Broker) {
+    let config = &broker.options.http[Api::Console as usize];
+    if let Some(addr) = broker.others.http[Api::Console as usize].listening().client {
+        let scheme = if config.tls.is_some() { "https" } else { "http" };
+        let host = if addr.ip().is_unspecified() {
+            "localhost".to_owned()
+        } else {
+            addr.ip().to_string()
+        };
+        tracing::info!(
+            "Console: {scheme}://{}{}/",
+            host_port(&host, addr.port()),
+            config.base_path
+        );
     }
 }
 

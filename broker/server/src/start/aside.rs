@@ -110,8 +110,10 @@ fn move_below(folder: &Path) -> io::Result<PathBuf> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_kept =
-            name == REJOINS || name == remembered::FILE || name.to_string_lossy().starts_with(ASIDE);
+        let is_kept = name == REJOINS
+            || name == remembered::FILE
+            || name == super::http::AUDIT_DIRECTORY
+            || name.to_string_lossy().starts_with(ASIDE);
         if !is_kept {
             fs::rename(entry.path(), aside.join(name))?;
         }

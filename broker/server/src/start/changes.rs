@@ -61,22 +61,9 @@ impl Seen {
 }
 
 fn files_of(options: &Options) -> Vec<&Path> {
-    let (nats, mqtt, stomp) = (&options.nats, &options.mqtt, &options.stomp);
-    let websockets = [&nats.websocket, &mqtt.websocket, &stomp.websocket];
-    let websockets = websockets.into_iter().flatten().map(|websocket| &websocket.tls);
-    let of_clients = [
-        &nats.tls,
-        &mqtt.tls,
-        &stomp.tls,
-        &options.amqp.tls,
-        &options.kafka.tls,
-    ]
-    .into_iter()
-    .chain(websockets)
-    .chain(options.http.iter().map(|http| &http.tls))
-    .flatten();
-    let of_clients =
-        of_clients.flat_map(|tls| [Some(&tls.cert_file), Some(&tls.key_file), tls.ca_file.as_ref()]);
+    let of_clients = options
+        .client_tls()
+        .flat_map(|(_, tls)| [Some(&tls.cert_file), Some(&tls.key_file), tls.ca_file.as_ref()]);
     let of_nodes = options.cluster.tls.iter();
     let of_nodes = of_nodes.flat_map(|tls| [&tls.cert_file, &tls.key_file, &tls.ca_file]);
     of_clients

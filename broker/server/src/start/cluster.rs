@@ -301,7 +301,7 @@ impl Clustered {
                 word: rand::random(),
             },
             others,
-            tags: options.tags.iter().map(|tag| tag.as_str().into()).collect(),
+            tags: options.all_tags().map(Box::from).collect(),
             groups_per_node: match options.groups_per_node {
                 0 => std::thread::available_parallelism()
                     .map_or(1, usize::from)

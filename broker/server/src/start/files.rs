@@ -33,7 +33,8 @@ pub(super) struct Listening {
     pub(super) stomp: ports::Listening,
     pub(super) amqp: ports::Listening,
     pub(super) kafka: ports::Listening,
-    pub(super) http: [ports::Listening; 3],
+    pub(super) kafka_external: ports::Listening,
+    pub(super) http: [ports::Listening; mainstem_http::Api::ALL.len()],
     pub(super) monitoring: Option<SocketAddr>,
     pub(super) cluster: Option<SocketAddr>,
 }
@@ -62,7 +63,7 @@ struct Ports {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kafka: Vec<String>,
     #[serde(flatten)]
-    http: BTreeMap<&'static str, Vec<String>>,
+    others: BTreeMap<String, Vec<String>>,
 }
 
 impl Ports {
@@ -75,14 +76,8 @@ impl Ports {
         let mqtt_websocket_tls = mqtt.websocket.as_ref().is_some_and(|ws| ws.tls.is_some());
         let stomp = &options.stomp;
         let stomp_websocket_tls = stomp.websocket.as_ref().is_some_and(|ws| ws.tls.is_some());
-        let http = options.http.iter().zip(&listening.http).map(|(http, listening)| {
-            (
-                http.api.section(),
-                urls(scheme(http.tls.is_some(), "https", "http"), listening.client),
-            )
-        });
         Self {
-            http: http.filter(|(_, urls)| !urls.is_empty()).collect(),
+            others: other_ports(options, listening),
             stomp: urls(
                 scheme(stomp.tls.is_some(), "stomp+ssl", "stomp"),
                 listening.stomp.client,
@@ -110,6 +105,43 @@ impl Ports {
             websocket: urls(scheme(websocket_tls, "wss", "ws"), listening.front.websocket),
         }
     }
+}
+
+/// The HTTP listeners, Kafka's external listener and all plaintext ports.
+fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec<String>> {
+    let mut ports = BTreeMap::new();
+    let mut plaintext = vec![
+        ("nats", "nats", listening.front.plaintext),
+        ("websocket", "ws", listening.front.websocket_plaintext),
+        ("mqtt", "mqtt", listening.mqtt.plaintext),
+        ("mqtt_websocket", "ws", listening.mqtt.websocket_plaintext),
+        ("stomp", "stomp", listening.stomp.plaintext),
+        ("stomp_websocket", "ws", listening.stomp.websocket_plaintext),
+        ("amqp", "amqp", listening.amqp.plaintext),
+        ("kafka", "kafka", listening.kafka.plaintext),
+        ("kafka_external", "kafka", listening.kafka_external.plaintext),
+    ];
+    if let Some(external) = &options.kafka.external {
+        let scheme = if external.tls.is_some() {
+            "kafka+ssl"
+        } else {
+            "kafka"
+        };
+        ports.insert(
+            "kafka_external".to_owned(),
+            urls(scheme, listening.kafka_external.client),
+        );
+    }
+    for (http, listening) in options.http.iter().zip(&listening.http) {
+        let scheme = if http.tls.is_some() { "https" } else { "http" };
+        ports.insert(http.api.section().to_owned(), urls(scheme, listening.client));
+        plaintext.push((http.api.section(), "http", listening.plaintext));
+    }
+    for (name, scheme, addr) in plaintext {
+        ports.insert(format!("{name}_plaintext"), urls(scheme, addr));
+    }
+    ports.retain(|_, urls| !urls.is_empty());
+    ports
 }
 
 /// Writes the files that the options ask for. As in nats-server, a process without its ports file serves all the same.
@@ -169,12 +201,13 @@ mod tests {
         Listening {
             front: front_nats::Listening {
                 client: "127.0.0.1:4222".parse().ok(),
-                websocket: None,
+                ..ports::Listening::default()
             },
             mqtt: ports::Listening::default(),
             stomp: ports::Listening::default(),
             amqp: ports::Listening::default(),
             kafka: ports::Listening::default(),
+            kafka_external: ports::Listening::default(),
             http: Default::default(),
             monitoring: "0.0.0.0:8222".parse().ok(),
             cluster: "[::]:6222".parse().ok(),

@@ -1,15 +1,19 @@
 //! The fronts beside NATS: all go through each step of the broker's life together.
 
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use front_nats::Front;
 use mainstem_admin::Registry;
 use mainstem_core::Worker;
+use mainstem_front::census::Source;
 use mainstem_front::ports::StartError;
 use mainstem_front::serving::{Renewed, Serving};
 use mainstem_http::Api;
 use mainstem_inproc::Clients;
+use mainstem_management::model::Protocol;
+use mainstem_management::operator::Subjects;
+use mainstem_management::{Parts, Service};
 use tokio::sync::Semaphore;
 
 use super::traffic_metrics::TrafficMetrics;
@@ -18,13 +22,16 @@ use crate::options::Options;
 
 pub(super) struct Others {
     pub(super) clients: Arc<Clients>,
+    pub(super) management: Arc<Service>,
+    operator_subjects: OnceLock<Subjects>,
     pub(super) mqtt: Serving<front_mqtt::Front>,
     pub(super) stomp: Serving<front_stomp::Front>,
     pub(super) amqp: Serving<front_amqp::Front>,
     pub(super) kafka: Serving<front_kafka::Front>,
+    pub(super) kafka_external: Serving<front_kafka::External>,
     pub(super) fixture_stats: Arc<mainstem_fixtures::Stats>,
     /// In the order of [`Api::ALL`].
-    pub(super) http: [Serving<mainstem_http::Front>; 3],
+    pub(super) http: [Serving<mainstem_http::Front>; Api::ALL.len()],
 }
 
 /// New configurations of all of them, whose certificates are loaded.
@@ -33,6 +40,7 @@ pub(super) struct AllRenewed {
     stomp: Renewed<front_stomp::Front>,
     amqp: Renewed<front_amqp::Front>,
     kafka: Renewed<front_kafka::Front>,
+    kafka_external: Renewed<front_kafka::External>,
     http: Vec<Renewed<mainstem_http::Front>>,
 }
 
@@ -69,13 +77,47 @@ impl Others {
         http[Api::Gateway as usize]
             .front
             .mount(front_http::app(Arc::clone(&clients)));
-        let kafka = front_kafka::Front::new(node(), options.kafka.clone(), access());
+        let rack = options.cluster.effective_zone();
+        let kafka = Serving::new(front_kafka::Front::new(
+            node(),
+            options.kafka.clone(),
+            access(),
+            rack,
+        ));
+        let mut connections = vec![
+            (Protocol::Nats, front_nats::Local::source()),
+            (Protocol::Mqtt, front_mqtt::Local::source()),
+            (Protocol::Amqp, front_amqp::Local::source()),
+            (Protocol::Stomp, front_stomp::Local::source()),
+            (
+                Protocol::Kafka,
+                Source::Tasks(Arc::clone(&kafka.front.connections)),
+            ),
+        ];
+        let of_clients = http
+            .iter()
+            .zip(Api::ALL)
+            .filter(|(_, api)| !api.is_administrative());
+        connections.extend(
+            of_clients.map(|(http, _)| (Protocol::Http, Source::Tasks(Arc::clone(&http.front.registry)))),
+        );
+        let management = Service::new(Parts {
+            node_name: nats.server_name(),
+            system_account: nats.system_account.clone(),
+            clients: Arc::clone(&clients),
+            mqtt: Arc::clone(&mqtt.front),
+            kafka: Arc::clone(&kafka.front),
+            connections,
+        });
         Self {
             clients,
+            management,
+            operator_subjects: OnceLock::new(),
             mqtt,
             stomp,
             amqp,
-            kafka: Serving::new(kafka),
+            kafka_external: Serving::new(front_kafka::External(Arc::clone(&kafka.front))),
+            kafka,
             fixture_stats: Arc::default(),
             http,
         }
@@ -93,6 +135,7 @@ impl Others {
         self.amqp.bind(&options.amqp, is_public, places)?;
         // Without streams there would be no topics.
         if options.streams.enabled {
+            self.kafka_external.bind(&options.kafka, is_public, places)?;
             self.kafka.bind(&options.kafka, is_public, places)?;
         }
         for (http, config) in self.http.iter_mut().zip(&options.http) {
@@ -117,22 +160,20 @@ impl Others {
 
     /// Their metrics and pages, and what operators ask them.
     pub(super) fn register(&self, registry: &mut Registry, nats: &Front) {
-        let operator = front_mqtt::Operator {
-            node_name: nats.server_name(),
-            system_account: nats.system_account.clone(),
-        };
-        front_mqtt::register(registry, &self.mqtt.front, operator.clone());
+        self.operator_subjects
+            .get_or_init(|| Subjects::open(&self.management));
+        front_mqtt::register(registry, &self.mqtt.front, nats.server_name());
         registry.metrics(Arc::new(mainstem_http::Metrics(self.http_fronts().into())));
         registry.metrics(Arc::new(TrafficMetrics {
             node: Arc::clone(&nats.node),
             fixtures: Arc::clone(&self.fixture_stats),
         }));
         front_stomp::register(registry, &self.stomp.front);
-        front_amqp::register(registry, &self.amqp.front, operator.clone());
-        front_kafka::register(registry, &self.kafka.front, &nats.node, operator);
+        front_amqp::register(registry, &self.amqp.front, nats.server_name());
+        front_kafka::register(registry, &self.kafka.front);
     }
 
-    pub(super) fn http_fronts(&self) -> [Arc<mainstem_http::Front>; 3] {
+    pub(super) fn http_fronts(&self) -> [Arc<mainstem_http::Front>; Api::ALL.len()] {
         self.http.each_ref().map(|http| Arc::clone(&http.front))
     }
 
@@ -140,6 +181,7 @@ impl Others {
         announce::clients_of("MQTT", self.mqtt.open());
         announce::clients_of("STOMP", self.stomp.open());
         announce::clients_of("AMQP", self.amqp.open());
+        announce::clients_of("external Kafka", self.kafka_external.open());
         announce::clients_of("Kafka", self.kafka.open());
         for (http, api) in self.http.iter_mut().zip(Api::ALL) {
             announce::clients_of(api.label(), http.open());
@@ -151,6 +193,7 @@ impl Others {
             mqtt: self.mqtt.renew(&options.mqtt)?,
             stomp: self.stomp.renew(&options.stomp)?,
             amqp: self.amqp.renew(&options.amqp)?,
+            kafka_external: self.kafka_external.renew(&options.kafka)?,
             kafka: self.kafka.renew(&options.kafka)?,
             http: self
                 .http
@@ -162,9 +205,13 @@ impl Others {
     }
 
     pub(super) async fn reload(&self, renewed: AllRenewed) {
+        if let Some(subjects) = self.operator_subjects.get() {
+            subjects.reload();
+        }
         self.mqtt.reload(renewed.mqtt).await;
         self.stomp.reload(renewed.stomp).await;
         self.amqp.reload(renewed.amqp).await;
+        self.kafka_external.reload(renewed.kafka_external).await;
         self.kafka.reload(renewed.kafka).await;
         for (http, renewed) in self.http.iter().zip(renewed.http) {
             http.reload(renewed).await;
@@ -176,6 +223,7 @@ impl Others {
         self.mqtt.rebind(&options.mqtt, loopback).await;
         self.stomp.rebind(&options.stomp, loopback).await;
         self.amqp.rebind(&options.amqp, loopback).await;
+        self.kafka_external.rebind(&options.kafka, loopback).await;
         self.kafka.rebind(&options.kafka, loopback).await;
         for (http, config) in self.http.iter_mut().zip(&options.http) {
             http.rebind(config, loopback).await;
@@ -190,6 +238,7 @@ impl Others {
         self.mqtt.drain(TELLING).await;
         self.stomp.drain(TELLING).await;
         self.amqp.drain(TELLING).await;
+        self.kafka_external.drain(TELLING).await;
         self.kafka.drain(TELLING).await;
     }
 }

@@ -3,20 +3,27 @@
 use std::sync::Arc;
 
 use front_rest::KafkaSettings;
-use mainstem_http::{Front, Relay};
+use mainstem_http::{Api, Front, Relay};
+use mainstem_management::{Service, console_app, rabbitmq};
 use mainstem_streams::Streams;
 
-/// The gateway, the REST proxy and the schema registry.
-pub(super) type Fronts = [Arc<Front>; 3];
+/// The audit log's place in the data directory.
+pub(super) const AUDIT_DIRECTORY: &str = "audit";
+
+/// In the order of [`Api::ALL`].
+pub(super) type Fronts = [Arc<Front>; Api::ALL.len()];
 
 pub(super) fn attach(
     fronts: &Fronts,
     streams: &Arc<Streams>,
     nats: &front_nats::Front,
     kafka: &Arc<front_kafka::Front>,
+    service: &Arc<Service>,
 ) {
     let relay = Relay::start(streams, &nats.node, &nats.access);
-    let ([_, rest, registry], kafka) = (fronts, Arc::clone(kafka));
+    let ([_, rest, registry, console, management], kafka) = (fronts, Arc::clone(kafka));
+    console.mount(console_app(service, mainstem_console::router()));
+    management.mount(rabbitmq::app(service));
     if let Some(topics) = kafka.store() {
         let settings = move || {
             let config = kafka.config.load();

@@ -24,6 +24,11 @@ impl Broker {
     async fn take_over(&mut self, mut new: Options, log: &LogHandle) -> Result<(), String> {
         self.open_files.bound(&mut new.nats);
         let kept = keep_what_is_fixed(&self.options, &mut new);
+        if let Some(listener) = new.bypassed_certificates().next() {
+            return Err(format!(
+                "{listener}.tls.plaintext_port stays open until a restart, and would admit anonymous clients"
+            ));
+        }
         let cluster_tls = new.cluster.tls.as_ref().map(cluster::tls).transpose();
         let cluster_tls = cluster_tls.map_err(|error| error.to_string())?;
         let monitoring = monitoring::tls(&new).map_err(|error| error.to_string())?;
@@ -110,6 +115,7 @@ impl Broker {
             stomp: self.others.stomp.listening(),
             amqp: self.others.amqp.listening(),
             kafka: self.others.kafka.listening(),
+            kafka_external: self.others.kafka_external.listening(),
             http: self.others.http.each_ref().map(|http| http.listening()),
             monitoring: self.admin.addr,
             cluster: self.cluster.as_ref().map(|cluster| cluster.bound),
@@ -139,6 +145,22 @@ impl Fixed {
         if old != new {
             self.0.push(setting);
             new.clone_from(old);
+        }
+    }
+}
+
+/// A `tls` section that comes or goes together with its plaintext port waits for the restart as a whole.
+fn keep_plaintext_ports(old: &Options, new: &mut Options, fixed: &mut Fixed) {
+    for (section, new) in new.client_tls_mut() {
+        let old = old
+            .client_tls()
+            .find_map(|(other, tls)| (other == section).then_some(tls));
+        if old.and_then(|tls| tls.plaintext_port) != new.as_ref().and_then(|tls| tls.plaintext_port) {
+            fixed.0.push("tls.plaintext_port");
+            match (old, new) {
+                (Some(old), Some(new)) => new.plaintext_port = old.plaintext_port,
+                (old, new) => *new = old.cloned(),
+            }
         }
     }
 }
@@ -178,7 +200,11 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
     }
     let kafka = |options: &Options| {
         let kafka = &options.kafka;
-        (kafka.enabled, kafka.host.clone(), kafka.port)
+        let external = kafka
+            .external
+            .as_ref()
+            .map(|external| (external.host.clone(), external.port));
+        (kafka.enabled, kafka.host.clone(), kafka.port, external)
     };
     if kafka(old) != kafka(new) {
         fixed.keep("the Kafka port", &old.kafka, &mut new.kafka);
@@ -192,6 +218,7 @@ fn keep_what_is_fixed(old: &Options, new: &mut Options) -> Vec<&'static str> {
         );
         (new.enabled, new.host, new.port) = address;
     }
+    keep_plaintext_ports(old, new, &mut fixed);
     fixed.keep("the monitoring port", &old.admin, &mut new.admin);
     // Other nodes know this one by its name, and streams are placed by tags.
     fixed.keep("server_name", &old.nats.server_name, &mut new.nats.server_name);

@@ -42,7 +42,7 @@ impl MetricSource for Shown {
     }
 }
 
-fn of_replication(streams: &Streams) -> [Family; 2] {
+fn of_replication(streams: &Streams) -> [Family; 3] {
     let report = streams.replication();
     [
         Family::gauge(
@@ -55,6 +55,11 @@ fn of_replication(streams: &Streams) -> [Family; 2] {
             "Kafka partitions of the cluster that are configured with one replica.",
         )
         .with(&[], report.single_replica_partitions),
+        Family::gauge(
+            "mainstem_zone_dependent_groups",
+            "Raft groups in use that may lose their quorum if one zone fails.",
+        )
+        .with(&[], report.zone_dependent_groups),
     ]
 }
 

@@ -104,6 +104,7 @@ pub(super) struct Running {
     amqp: Arc<front_amqp::Front>,
     kafka: Arc<front_kafka::Front>,
     http: http::Fronts,
+    management: Arc<mainstem_management::Service>,
     /// Its own, so that neither handshakes nor monitoring wait for streams, nor they for those.
     runtime: Option<Runtime>,
 }
@@ -237,18 +238,37 @@ pub(super) async fn start(
         (Arc::clone(&streams), Arc::clone(&queues), Arc::clone(&topologies)),
         Handle::current(),
     );
-    amqp.set_store(Some(of_amqp));
+    amqp.set_store(Some(Arc::clone(&of_amqp)));
     let ways = (Arc::clone(&streams), Arc::clone(&queues), topologies);
     let of_stomp = front_stomp::Store::new(&front.node, ways, Handle::current());
     stomp.set_store(Some(of_stomp));
     others.clients.streams.store(Some(Arc::clone(&streams)));
     others.clients.router.store(Some(Arc::clone(&router)));
     kafka.set_streams(Some((Arc::clone(&streams), topics)));
+    let store = Arc::new(store);
+    others
+        .management
+        .set_store(kafka.store().map(|topics| mainstem_management::Store {
+            sources: Arc::clone(&jetstream.sources),
+            republisher: Arc::clone(&republisher),
+            storage: Arc::clone(&store),
+            streams: Arc::clone(&streams),
+            router: Arc::clone(&router),
+            queues: Arc::clone(&queues),
+            topics,
+            amqp: of_amqp,
+        }));
     let http = others.http_fronts();
-    http::attach(&http, &streams, front, kafka);
+    if options.personality == Personality::Mainstem {
+        others
+            .management
+            .open_audit_log(folder.join(http::AUDIT_DIRECTORY));
+    }
+    http::attach(&http, &streams, front, kafka, &others.management);
     tracing::info!("Took {:.3} s to start JetStream", began.elapsed().as_secs_f64());
     Ok(Some(Running {
-        store: Arc::new(store),
+        store,
+        management: Arc::clone(&others.management),
         streams,
         router,
         republisher,
@@ -341,6 +361,7 @@ pub(super) fn hand_over(
     );
     others.stomp.front.guest.store(Some(Arc::clone(&guest)));
     others.clients.guest.store(Some(Arc::clone(&guest)));
+    others.management.serve_as_guest(&guest);
     of_front.open(guest);
     Some(of_front)
 }
@@ -374,6 +395,7 @@ impl Running {
         self.clients.router.store(None);
         self.amqp.set_store(None);
         http::detach(&self.http);
+        self.management.set_store(None);
         self.kafka.set_streams(None);
         self.store.give_up_waiting();
         let streams = Arc::clone(&self.streams);

@@ -42,10 +42,7 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     let accounts = auth.accounts.iter().map(|account| account.name.as_str());
     let accounts: HashSet<&str> = accounts.chain([GLOBAL_ACCOUNT, system]).collect();
-    let roles = auth
-        .roles
-        .iter()
-        .map(|role| (role.name.as_str(), &role.permissions));
+    let roles = auth.roles.iter().map(|role| (role.name.as_str(), role));
     let roles: HashMap<&str, _> = roles.collect();
     let mut names: HashSet<&str> = auth.users.iter().map(|user| user.name.as_str()).collect();
     let mut user = |text| -> Result<Option<Arc<UserConfig>>, Wrong> {
@@ -60,9 +57,9 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
                 "unknown account {account:?}; allowed: a name from auth.accounts"
             )));
         }
-        let permissions = match line.role.map(|role| roles.get(role).ok_or(role)) {
-            None => None,
-            Some(Ok(permissions)) => (*permissions).clone(),
+        let (permissions, admin_role) = match line.role.map(|role| roles.get(role).ok_or(role)) {
+            None => (None, None),
+            Some(Ok(role)) => (role.permissions.clone(), role.admin_role),
             Some(Err(role)) => {
                 return Err(wrong(format!(
                     "unknown role {role:?}; allowed: a name from auth.roles"
@@ -81,6 +78,7 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
             permissions,
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
+            admin_role,
         })))
     };
     let shown: Arc<str> = path.to_string_lossy().into();
@@ -116,6 +114,7 @@ mod tests {
             }],
             roles: vec![RoleConfig {
                 name: "device".into(),
+                admin_role: None,
                 permissions: Some(Arc::default()),
             }],
             users: vec![UserConfig {
@@ -125,6 +124,7 @@ mod tests {
                 permissions: None,
                 allowed_connection_types: None,
                 virtual_hosts: Vec::new(),
+                admin_role: None,
             }],
             ..Default::default()
         };

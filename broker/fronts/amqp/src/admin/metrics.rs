@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use mainstem_admin::metrics::{Family, MetricSource};
 use mainstem_admin::{BoxFuture, Registry};
-use mainstem_front::desk::Operator;
 
 use crate::admin::{self, totals};
 use crate::connection::{Local, WithClient};
@@ -14,11 +13,10 @@ use crate::session::client::Client;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front and `/amqpz`, and answers operators from now on, on the runtime on which this is called.
-pub fn register(registry: &mut Registry, front: &Arc<Front>, operator: Operator) {
+/// Adds the metrics of the front and `/amqpz`.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
-    registry.route("/amqpz", admin::handler(front, operator.node_name.clone()));
-    front.serve_operators(operator);
+    registry.route("/amqpz", admin::handler(front, node_name));
 }
 
 impl MetricSource for Metrics {

@@ -1,14 +1,20 @@
-//! What stands in the queues that this node leads, in sum: those of all nodes add up to the cluster's.
+//! Metrics of the queues that this node leads. Those of all nodes add up to the cluster's.
+
+use std::cmp::Reverse;
 
 use mainstem_admin::metrics::Family;
-use mainstem_queues::Counts;
-use mainstem_streams::Place;
+use mainstem_queues::{Counts, name_of};
+use mainstem_streams::{Place, StreamRef};
 
-use super::queues::SUBJECTS;
 use crate::session::store::Store;
+
+/// The streams of queues capture these.
+const SUBJECTS: &str = "$QUEUE.>";
 
 /// Queues that are looked at for a scrape: those that come first by account and name.
 const MAX_QUEUES: usize = 10_000;
+/// Queues that get their own series, fullest first.
+const MAX_LABELED: usize = 1_000;
 const PAGE: usize = 1_000;
 
 #[derive(Default)]
@@ -16,6 +22,8 @@ struct Totals {
     queues: u64,
     left_out: u64,
     counts: Counts,
+    /// Excludes stream queues, which keep consumed messages and so have no backlog.
+    by_queue: Vec<(StreamRef, Counts)>,
 }
 
 pub(crate) async fn families(store: &Store) -> Vec<Family> {
@@ -27,7 +35,7 @@ pub(crate) async fn families(store: &Store) -> Vec<Family> {
         "Routes suspended on this node because their owners lost permission, by kind.",
     );
     let counts = store.queues.suspended_counts().into_iter();
-    vec![
+    let mut families = vec![
         counts.fold(suspended, |family, (kind, count)| {
             family.with(&[("kind", kind)], count as u64)
         }),
@@ -57,7 +65,28 @@ pub(crate) async fn families(store: &Store) -> Vec<Family> {
             "Queue consumers.",
             totals.counts.readers,
         ),
-    ]
+    ];
+    families.extend(per_queue(totals.by_queue));
+    families
+}
+
+fn per_queue(mut queues: Vec<(StreamRef, Counts)>) -> [Family; 3] {
+    let mut ready = Family::gauge("mainstem_queue_depth", "Messages ready for delivery in a queue.");
+    let mut inflight = Family::gauge(
+        "mainstem_queue_inflight_messages",
+        "Messages of a queue that are delivered but not acknowledged.",
+    );
+    let mut consumers = Family::gauge("mainstem_queue_attached_consumers", "Consumers of a queue.");
+    // A stable sort, so that ties select the same queues in every scrape.
+    queues.sort_by_key(|(_, counts)| Reverse(counts.ready + counts.held));
+    for (stream, counts) in queues.iter().take(MAX_LABELED) {
+        let name = name_of(stream);
+        let labels: [(&str, &str); 2] = [("account", stream.account()), ("queue", &name)];
+        ready.add(&labels, counts.ready);
+        inflight.add(&labels, counts.held);
+        consumers.add(&labels, counts.readers);
+    }
+    [ready, inflight, consumers]
 }
 
 async fn totals(store: &Store) -> Totals {
@@ -82,6 +111,9 @@ async fn totals(store: &Store) -> Totals {
                     totals.left_out += 1;
                 } else if let Ok(counts) = store.queues.counts_here(&stream).await {
                     totals.counts.add(counts);
+                    if !store.queues.is_log(&stream) {
+                        totals.by_queue.push((stream, counts));
+                    }
                 }
             }
         }

@@ -27,6 +27,9 @@ const HELLO_BYTES: usize = 64 << 10;
 /// State of one connection's conversation.
 pub struct Session {
     pub(crate) phase: Phase,
+    /// From the client properties: its connection name, and its product and version.
+    pub(crate) name: Box<str>,
+    pub(crate) software: [Box<str>; 2],
     /// Since its virtual host is open.
     pub(crate) client: Option<Box<Client>>,
     /// What frames wait for.
@@ -67,6 +70,8 @@ impl Default for Session {
     fn default() -> Self {
         Self {
             phase: Phase::default(),
+            name: Box::default(),
+            software: Default::default(),
             client: None,
             step: None,
             max_frame_bytes: HELLO_BYTES,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_front::census::shorten;
 use wire_amqp::{
     ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
     ConnectionUpdateSecret, ConnectionUpdateSecretOk, MethodId, ReplyCode, Table, Value,
@@ -76,6 +77,12 @@ pub(crate) fn start_ok(
     conn: &Rc<Conn>,
     start: &ConnectionStartOk<'_>,
 ) -> Result<(), CloseReason> {
+    let property = |name: &str| -> Box<str> {
+        let value = start.client_properties.get(name).unwrap_or(Value::Void);
+        shorten(value.text().unwrap_or_default()).into()
+    };
+    connection.session.borrow_mut().name = property("connection_name");
+    connection.session.borrow_mut().software = ["product", "version"].map(property);
     let capabilities = start.client_properties.get("capabilities");
     let can = |name: &str| match capabilities {
         Some(Value::Table(table)) => table.get(name) == Some(Value::Bool(true)),

@@ -65,7 +65,9 @@ impl Login {
 /// Certificates name users.
 pub(crate) fn takes_certificates(connection: &Connection) -> bool {
     let config = connection.local.front.config.load();
-    config.tls.as_ref().is_some_and(|tls| tls.verify_and_map)
+    ports(&config)
+        .endpoint(CONNECTION_TYPES, &connection.facts)
+        .maps_certificates()
 }
 
 /// Finds out who it is, and goes on with that; `None`: nobody that is known.

@@ -303,6 +303,7 @@ pub(crate) fn send(
     queues: &[StreamRef],
     awaited: Option<u64>,
 ) {
+    connection.count(|traffic| traffic.in_msgs += 1);
     connection.with_client(|client| {
         client
             .principal

@@ -156,6 +156,7 @@ pub(crate) fn answer(
                 &content.body,
             );
             connection.local.front.node.inject(injection);
+            connection.count(|traffic| traffic.in_msgs += 1);
         }
         false => publish::send(connection, conn, number, content, &[], None),
     }

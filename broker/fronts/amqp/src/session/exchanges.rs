@@ -18,7 +18,7 @@ use crate::session::queue::{self, Asker, task};
 use crate::session::store::Store;
 
 /// An account's exchanges, as this node knows them.
-pub(crate) async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
+pub async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
     store.queues.topology(account).await.map_err(|error| {
         let text = match error {
             QueueError::Disabled => error.to_string(),

@@ -40,7 +40,7 @@ pub(crate) fn account(connection: &Connection) -> Box<str> {
 
 /// Who asks for a queue.
 #[derive(Clone)]
-pub(crate) struct Asker {
+pub struct Asker {
     pub(crate) principal: Principal,
     pub(crate) vhost: Box<str>,
     /// What the client's exclusive queues are marked with.
@@ -48,6 +48,15 @@ pub(crate) struct Asker {
 }
 
 impl Asker {
+    /// An operator owns no exclusive queue.
+    pub fn operator(principal: &Principal) -> Self {
+        Self {
+            principal: principal.clone(),
+            vhost: "/".into(),
+            owner: "".into(),
+        }
+    }
+
     pub(crate) fn of(connection: &Connection, conn: &Rc<Conn>) -> Result<Self, Refusal> {
         let asker = connection.with_client(|client| Self {
             principal: client.principal.clone(),
@@ -78,7 +87,7 @@ impl Asker {
     }
 
     /// The stream of a queue that is there, and that is nobody else's. It has a consumer.
-    pub(crate) async fn find(&self, store: &Store, queue: &str) -> Result<StreamRef, Refusal> {
+    pub async fn find(&self, store: &Store, queue: &str) -> Result<StreamRef, Refusal> {
         self.get(store, &Wish::named(queue)).await
     }
 
@@ -271,7 +280,7 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
 }
 
 /// The queue that is wished for: made just now, or there already and the same.
-pub(crate) async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
+pub async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
         let has = store.queues.life_of(&stream);
@@ -358,7 +367,7 @@ pub(crate) fn delete(
 }
 
 /// Deletes a queue, perhaps only if nobody reads it or if it is empty. Gives how many messages nobody had.
-pub(crate) async fn delete_now(
+pub async fn delete_now(
     asker: &Asker,
     store: &Arc<Store>,
     name: &str,
@@ -420,7 +429,7 @@ pub(crate) fn purge(
 }
 
 /// Removes all messages of a queue that nobody has. Gives how many there were.
-pub(crate) async fn purge_now(asker: &Asker, store: &Store, name: &str) -> Result<u64, Refusal> {
+pub async fn purge_now(asker: &Asker, store: &Store, name: &str) -> Result<u64, Refusal> {
     let stream = asker.find(store, name).await?;
     if store.queues.is_log(&stream) {
         return Err(asker.not_of_logs("queue.purge", name));

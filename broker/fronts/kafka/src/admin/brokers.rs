@@ -1,18 +1,16 @@
 //! Where clients reach the nodes that speak Kafka. Each says its own address; the others ask, and remember it for a moment.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_streams::{Error, Streams};
 pub(crate) use mainstem_topics::broker_id as id_of;
-use mainstem_topics::calls;
+use mainstem_topics::calls::{self, Advertised};
 use tokio::time::{Instant, timeout};
 
 use crate::connection::Context;
-use crate::front::Front;
 
 /// How long an answer is good, and how long one is waited for.
 const GOOD: Duration = Duration::from_secs(2);
@@ -24,6 +22,7 @@ pub(crate) struct Broker {
     pub(crate) id: i32,
     pub(crate) host: String,
     pub(crate) port: u16,
+    pub(crate) rack: Option<String>,
 }
 
 /// The other nodes, as they said last.
@@ -33,7 +32,7 @@ pub(crate) struct Brokers(Mutex<Known>);
 #[derive(Default)]
 struct Known {
     /// Also of nodes that can not be reached now.
-    said: BTreeMap<u64, Broker>,
+    said: BTreeMap<u64, Advertised>,
     /// When which nodes were asked.
     asked: Option<(Instant, Vec<Reached>)>,
 }
@@ -42,41 +41,46 @@ struct Known {
 type Reached = (u64, Box<str>);
 
 impl Known {
-    /// The brokers that clients are told of, where this node reaches so many of `nodes`.
-    fn told(&self, reached: &[Reached], nodes: usize) -> Vec<Broker> {
+    /// The brokers that clients are told of, where this node reaches so many of `nodes`. Those without the listener are left out.
+    fn told(&self, reached: &[Reached], nodes: usize, listener: usize) -> Vec<Broker> {
         // It may be this node that is cut off. Clients forget who is not named, and would have nobody else to ask.
         let is_minority = 2 * (reached.len() + 1) <= nodes;
         let is_told = |node: u64| is_minority || reached.iter().any(|(other, _)| *other == node);
         let told = self.said.iter().filter(|(node, _)| is_told(**node));
-        told.map(|(_, broker)| broker.clone()).collect()
+        told.filter_map(|(node, advertised)| {
+            let (host, port) = advertised.listeners[listener].clone()?;
+            Some(Broker {
+                id: id_of(*node),
+                host,
+                port,
+                rack: advertised.rack.clone(),
+            })
+        })
+        .collect()
     }
 }
 
 impl Context<'_> {
-    /// The reachable nodes, this one first.
+    /// The reachable nodes, this one first, with their addresses for the listener that the client used.
     pub(crate) async fn brokers(&self) -> Vec<Broker> {
-        let front = &self.client.front;
-        front.brokers.all(front, self.streams, self.client.local).await
+        let (client, front) = (self.client, &self.client.front);
+        let (host, port) = client.listener.address(front, client.local);
+        let mut all = vec![Broker {
+            id: id_of(self.streams.node_id()),
+            host,
+            port,
+            rack: front.rack.clone(),
+        }];
+        if self.streams.is_clustered() {
+            let listener = client.listener.index(front, client.local);
+            all.extend(front.brokers.others(self.streams, listener).await);
+        }
+        all
     }
 }
 
 impl Brokers {
-    /// The nodes that can be reached from here, this one first. `local`: the address that the client came by.
-    pub(crate) async fn all(&self, front: &Front, streams: &Streams, local: SocketAddr) -> Vec<Broker> {
-        let (host, port) = reached_at(front, local);
-        let own = Broker {
-            id: id_of(streams.node_id()),
-            host,
-            port,
-        };
-        let mut all = vec![own];
-        if streams.is_clustered() {
-            all.extend(self.others(streams).await);
-        }
-        all
-    }
-
-    async fn others(&self, streams: &Streams) -> Vec<Broker> {
+    async fn others(&self, streams: &Streams, listener: usize) -> Vec<Broker> {
         let (reached, nodes) = (streams.others(), streams.node_ids());
         let is_good = |(at, asked): &(Instant, Vec<Reached>)| at.elapsed() < GOOD && *asked == reached;
         if !self.lock().asked.as_ref().is_some_and(is_good) {
@@ -93,7 +97,7 @@ impl Brokers {
             known.said.retain(|node, _| nodes.contains(node));
             known.asked = Some((Instant::now(), reached.clone()));
         }
-        self.lock().told(&reached, nodes.len())
+        self.lock().told(&reached, nodes.len(), listener)
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
@@ -102,49 +106,18 @@ impl Brokers {
 }
 
 /// Where another node takes clients; `None`: it takes none.
-async fn ask(streams: &Streams, (node, address): &Reached) -> Result<Option<Broker>, Error> {
+async fn ask(streams: &Streams, (node, address): &Reached) -> Result<Option<Advertised>, Error> {
     let asked = timeout(PATIENCE, streams.ask_front(*node, calls::address())).await;
     let answer = asked.map_err(|_| Error::OutcomeUnknown)??;
-    Ok(answer.and_then(|answer| {
-        let (host, port) = calls::read_address(&answer)?;
-        // One that listens on all its addresses is reached as other nodes reach it.
-        let host = match host.is_empty() {
-            true => address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned(),
-            false => host,
-        };
-        let id = id_of(*node);
-        Some(Broker { id, host, port })
-    }))
-}
-
-/// What this node tells a client that came by this address.
-pub(crate) fn reached_at(front: &Front, local: SocketAddr) -> (String, u16) {
-    advertised(front).unwrap_or_else(|| (local.ip().to_string(), local.port()))
-}
-
-/// What the configuration tells clients.
-fn advertised(front: &Front) -> Option<(String, u16)> {
-    let config = front.config.load();
-    let advertise = config.advertise.as_deref()?;
-    let bound = front.listening().client.map_or(0, |addr| addr.port());
-    let parts = advertise
-        .rsplit_once(':')
-        .filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
-    let (host, port) = match parts {
-        Some((host, port)) => (host, port.parse().unwrap_or(bound)),
-        None => (advertise, bound),
-    };
-    Some((host.trim_matches(['[', ']']).to_owned(), port))
-}
-
-/// What this node tells others; `None`: it does not listen. An empty host: they know one.
-pub(crate) fn own_address(front: &Front) -> Option<(String, u16)> {
-    let bound = front.listening().client?;
-    Some(advertised(front).unwrap_or_else(|| {
-        let host = match bound.ip().is_unspecified() {
-            true => String::new(),
-            false => bound.ip().to_string(),
-        };
-        (host, bound.port())
+    Ok(answer.map(|answer| {
+        let mut advertised = Advertised::decode(&answer);
+        // A listener on all interfaces is advertised at the host by which this node reaches the other.
+        let peer = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
+        for (host, _) in advertised.listeners.iter_mut().flatten() {
+            if host.is_empty() {
+                host.push_str(peer.trim_matches(['[', ']']));
+            }
+        }
+        advertised
     }))
 }

@@ -24,7 +24,7 @@ impl Context<'_> {
             node_id: it.id,
             host: it.host,
             port: it.port.into(),
-            rack: None,
+            rack: it.rack,
         });
         DescribeClusterResponse {
             cluster_id: self.cluster_id(),

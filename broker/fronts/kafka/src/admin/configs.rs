@@ -10,7 +10,6 @@ use wire_kafka::messages::{
     IncrementalAlterConfigsRequest,
 };
 
-use crate::admin::brokers;
 use crate::admin::topics::{MAX_DESCRIBED, too_many};
 use crate::connection::{Client, Context};
 
@@ -157,20 +156,20 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
         }
         BROKER => {
             let config = client.front.config.load();
-            let (host, port) = brokers::reached_at(&client.front, client.local);
+            let (host, port) = client.listener.address(&client.front, client.local);
             let sasl = if client.front.access.users().is_required() {
                 "SASL_"
             } else {
                 ""
             };
-            let layer = if config.tls.is_some() { "SSL" } else { "PLAINTEXT" };
+            let layer = if client.tls.is_some() { "SSL" } else { "PLAINTEXT" };
             let host = if host.contains(':') {
                 format!("[{host}]")
             } else {
                 host
             };
             let limit = |value: u64| if value == 0 { -1 } else { value as i64 };
-            Ok(vec![
+            let mut configs = vec![
                 settings::of_broker("advertised.listeners", format!("{sasl}{layer}://{host}:{port}")),
                 settings::of_broker("default.replication.factor", streams.usual_replicas()),
                 settings::of_broker("transaction.max.timeout.ms", config.max_transaction_ms),
@@ -181,7 +180,15 @@ fn configs_of(context: &Context<'_>, resource: &ConfigResource) -> Result<Vec<De
                 settings::of_broker("group.max.session.timeout.ms", config.max_session_ms),
                 settings::of_broker("num.partitions", config.partitions),
                 settings::of_broker("message.max.bytes", config.max_batch_bytes),
-            ])
+            ];
+            configs.extend(
+                client
+                    .front
+                    .rack
+                    .iter()
+                    .map(|rack| settings::of_broker("broker.rack", rack)),
+            );
+            Ok(configs)
         }
         _ => Err(ErrorCode::INVALID_REQUEST),
     }

@@ -55,7 +55,7 @@ impl Context<'_> {
             node_id: broker.id,
             host: broker.host,
             port: broker.port.into(),
-            rack: None,
+            rack: broker.rack,
         });
         MetadataResponse {
             throttle_ms: 0,

@@ -7,13 +7,9 @@ use std::time::Duration;
 
 use mainstem_admin::metrics::{Family, MetricSource};
 use mainstem_admin::{BoxFuture, Registry};
-use mainstem_core::Node;
-use mainstem_front::desk::{Desk, Operator};
 use mainstem_topics::Topics;
 use mainstem_topics::groups::lag;
 
-use crate::admin::cli::TopicApi;
-use crate::admin::operator::Clerk;
 use crate::front::Front;
 
 struct Metrics(Arc<Front>);
@@ -23,19 +19,8 @@ const MAX_LAGS: usize = 1000;
 /// How long other nodes are waited for: without them there are the other figures.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Adds the metrics of the front, and answers operators from now on, on the runtime on which this is called.
-pub fn register(registry: &mut Registry, front: &Arc<Front>, node: &Arc<Node>, operator: Operator) {
-    front.topic_api.get_or_init(|| {
-        Desk::open(
-            node,
-            operator.clone(),
-            rand::random(),
-            TopicApi(Arc::downgrade(front)),
-        )
-    });
-    front
-        .operators
-        .get_or_init(|| Desk::open(node, operator, rand::random(), Clerk(Arc::downgrade(front))));
+/// Adds the metrics of the front.
+pub fn register(registry: &mut Registry, front: &Arc<Front>) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
 }
 
@@ -106,7 +91,12 @@ impl MetricSource for Metrics {
             if let Some(store) = self.0.store() {
                 families.extend(coordinated(&store));
                 families.extend(routed(&store));
-                families.extend(tokio::time::timeout(PATIENCE, lags(&store)).await);
+                families.extend(
+                    tokio::time::timeout(PATIENCE, lags(&store))
+                        .await
+                        .into_iter()
+                        .flatten(),
+                );
             }
             families
         })
@@ -177,7 +167,7 @@ fn coordinated(store: &Topics) -> [Family; 4] {
     gauges.map(|(name, help, value)| Family::gauge(name, help).with(&[], value as u64))
 }
 
-async fn lags(store: &Topics) -> Family {
+async fn lags(store: &Topics) -> [Family; 2] {
     let mut groups = Vec::new();
     for account in store.streams().accounts() {
         groups.extend(lag::of_account(store, &account, None).await.unwrap_or_default());
@@ -191,16 +181,23 @@ async fn lags(store: &Topics) -> Family {
                 ("topic", &of_topic[0].topic),
             ];
             let lag: Option<u64> = of_topic.iter().map(|partition| partition.lag).sum();
-            lags.extend(lag.map(|lag| (Reverse(lag), labels)));
+            // Clients can commit any offset, so an integer sum could overflow.
+            let committed: f64 = of_topic.iter().map(|partition| partition.offset as f64).sum();
+            lags.extend(lag.map(|lag| (lag, labels, committed)));
         }
     }
-    lags.sort_unstable();
+    lags.sort_unstable_by_key(|&(lag, labels, _)| (Reverse(lag), labels));
     let mut family = Family::gauge(
         "mainstem_kafka_group_lag",
         "Consumer lag: offsets between a group's committed position and the end of a topic.",
     );
-    lags.iter()
-        .take(MAX_LAGS)
-        .for_each(|(Reverse(lag), labels)| family.add(labels, *lag));
-    family
+    let mut offsets = Family::gauge(
+        "mainstem_kafka_group_offset",
+        "Sum of a group's committed offsets over the partitions of a topic.",
+    );
+    for (lag, labels, committed) in lags.into_iter().take(MAX_LAGS) {
+        family.add(&labels, lag);
+        offsets.add(&labels, committed);
+    }
+    [family, offsets]
 }

@@ -2,10 +2,8 @@
 
 pub(crate) mod acls;
 pub(crate) mod brokers;
-pub(crate) mod cli;
 pub(crate) mod cluster;
 pub(crate) mod configs;
 pub(crate) mod metadata;
 pub(crate) mod metrics;
-pub(crate) mod operator;
 pub(crate) mod topics;

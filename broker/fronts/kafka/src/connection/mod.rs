@@ -19,6 +19,7 @@ use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_core::auth::Principal;
+use mainstem_front::census::Registration;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, linger};
 use mainstem_topics::count;
@@ -34,6 +35,7 @@ use self::sasl::Login;
 use self::socket::Socket;
 use crate::error::Ended;
 use crate::front::Front;
+use crate::listener::Listener;
 use crate::publish::produce;
 
 /// Produce requests that await their commit, and their total size.
@@ -48,9 +50,11 @@ pub(crate) struct Client {
     pub(crate) front: Arc<Front>,
     pub(crate) peer: SocketAddr,
     pub(crate) local: SocketAddr,
-    tls: Option<TlsInfo>,
+    pub(crate) listener: Listener,
+    pub(crate) tls: Option<TlsInfo>,
     pub(crate) sequences: Sequences,
     pub(crate) memory: Memory,
+    pub(crate) registration: Registration,
 }
 
 /// A Produce response, and the memory that its request holds.
@@ -63,10 +67,11 @@ struct Connection {
     waiting: FuturesOrdered<BoxFuture<'static, Produced>>,
     max_waiting: usize,
     waiting_bytes: usize,
+    is_identified: bool,
 }
 
 /// Serves a connection until it ends.
-pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
+pub(crate) async fn serve(front: Arc<Front>, listener: Listener, mut accepted: Accepted<()>) {
     let open = front.counts.open.fetch_add(1, Ordering::Relaxed);
     count(&front.counts.connections, 1);
     let max_connections = front.config.load().max_connections;
@@ -75,6 +80,10 @@ pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
         front: Arc::clone(&front),
         peer,
         local: accepted.local,
+        listener,
+        registration: front
+            .connections
+            .register(&front.node, peer, accepted.tls.is_some()),
         tls: accepted.tls.take(),
         sequences: Sequences::default(),
         memory: Memory::new(front.node.budget.charge()),
@@ -89,6 +98,7 @@ pub(crate) async fn serve(front: Arc<Front>, mut accepted: Accepted<()>) {
                 socket,
                 waiting: FuturesOrdered::new(),
                 waiting_bytes: 0,
+                is_identified: false,
                 max_waiting: MAX_WAITING,
             };
             let (why, socket) = connection.run().await;
@@ -132,6 +142,7 @@ impl Connection {
         tokio::select! {
             biased;
             rechecked = self.login.rechecked(&self.client) => rechecked,
+            () = self.client.registration.kicked() => Err(Ended::Kicked),
             Some(first) = self.waiting.next(), if !self.waiting.is_empty() => self.acknowledge(first).await,
             () = sleep_until(login_until), if !is_authenticated => Err(Ended::LoginTimeout),
             frame = timeout(idle, self.socket.frame(max_bytes, self.waiting_bytes)), if has_room => {
@@ -159,9 +170,16 @@ impl Connection {
         count(&self.client.front.counts.requests, 1);
         if self.login.expects_token() {
             let response = self.login.take_token(&self.client, frame).await?;
+            self.is_identified = false;
             return self.write(response).await;
         }
         let request = Request::read(frame)?;
+        self.client
+            .registration
+            .count(|traffic| traffic.in_bytes += frame.len() as u64);
+        if !self.is_identified {
+            self.identify(&request);
+        }
         while request.key != Api::PRODUCE.key
             && let Some(first) = self.waiting.next().await
         {
@@ -175,6 +193,7 @@ impl Connection {
             Api::PRODUCE => self.produce(&request, reply, body).await,
             Api::SASL_HANDSHAKE | Api::SASL_AUTHENTICATE => {
                 let response = self.login.respond(&self.client, reply, body).await?;
+                self.identify(&request);
                 self.write(response).await?;
                 if self.login.has_failed() {
                     Err(Ended::Refused)
@@ -213,6 +232,7 @@ impl Connection {
                 tokio::select! {
                     biased;
                     rechecked = self.login.rechecked(&self.client) => rechecked?,
+                    () = self.client.registration.kicked() => return Err(Ended::Kicked),
                     response = &mut response => return response,
                     why = self.client.memory.expired() => return Err(why),
                     why = self.socket.expired() => return Err(why),
@@ -259,6 +279,16 @@ impl Connection {
         Ok(())
     }
 
+    /// Lists the connection for operators, once it is authenticated.
+    fn identify(&mut self, request: &Request<'_>) {
+        if let Some(principal) = self.login.principal() {
+            self.client
+                .registration
+                .identify(principal, request.client_id.unwrap_or_default());
+            self.is_identified = true;
+        }
+    }
+
     /// The client's current permissions.
     fn principal(&mut self, reply: Reply) -> Result<Principal, Ended> {
         self.login.refresh(&self.client)?;
@@ -270,6 +300,10 @@ impl Connection {
 
     async fn write(&mut self, response: Vec<Bytes>) -> Result<(), Ended> {
         let deadline = Duration::from_millis(self.client.front.config.load().write_deadline_ms);
+        let bytes: usize = response.iter().map(Bytes::len).sum();
+        self.client
+            .registration
+            .count(|traffic| traffic.out_bytes += bytes as u64);
         let mut written = pin!(self.socket.write(response, deadline));
         loop {
             tokio::select! {
@@ -277,6 +311,7 @@ impl Connection {
                 written = &mut written => return written,
                 why = self.client.memory.expired() => return Err(why),
                 rechecked = self.login.rechecked(&self.client) => rechecked?,
+                () = self.client.registration.kicked() => return Err(Ended::Kicked),
             }
         }
     }

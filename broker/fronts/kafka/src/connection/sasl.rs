@@ -14,7 +14,6 @@ use wire_kafka::{Api, ErrorCode, Reader, Value as _};
 use super::{Client, Reply};
 use crate::config::KafkaConfig;
 use crate::error::Ended;
-use crate::serve::ports;
 
 /// As `allowed_connection_types` names it.
 const CONNECTION_TYPE: &str = "KAFKA";
@@ -42,7 +41,9 @@ enum Step {
 
 impl Client {
     fn endpoint<'a>(&'a self, config: &'a KafkaConfig) -> Endpoint<'a> {
-        ports(config).tcp_endpoint(CONNECTION_TYPE, self.peer, self.tls.as_ref())
+        self.listener
+            .ports(config)
+            .tcp_endpoint(CONNECTION_TYPE, self.peer, self.tls.as_ref())
     }
 }
 

@@ -70,6 +70,7 @@ pub(crate) async fn respond(
             count(&client.front.counts.bytes_out, fetch.bytes as u64);
             for (topic, records) in &fetch.consumed {
                 context.principal().account().topics.consumed(topic, *records);
+                client.registration.count(|traffic| traffic.out_msgs += records);
             }
             return (topics, fetch.rest);
         }

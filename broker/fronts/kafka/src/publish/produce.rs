@@ -59,6 +59,12 @@ pub(crate) async fn send(context: &Context<'_>, request: &ProduceRequest<'_>) ->
                 records.shrink_to_fit();
                 errors_left -= records.len();
             }
+            if let Ok(sent) = &sent {
+                context
+                    .client
+                    .registration
+                    .count(|traffic| traffic.in_msgs += sent.records as u64);
+            }
             partitions.push((of.partition, sent));
         }
         topics.push((topic.name.to_owned(), partitions));

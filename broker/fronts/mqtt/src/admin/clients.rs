@@ -21,21 +21,21 @@ const MAX_PAGE: usize = 1_024;
 
 /// Which clients are wanted.
 #[derive(Clone, Default)]
-pub(crate) struct Wanted {
-    pub(crate) client_id: Option<Box<str>>,
-    pub(crate) account: Option<Arc<Account>>,
-    pub(crate) state: Option<State>,
-    pub(crate) subscriptions: bool,
+pub struct Wanted {
+    pub client_id: Option<Box<str>>,
+    pub account: Option<Arc<Account>>,
+    pub state: Option<State>,
+    pub subscriptions: bool,
     /// 0: as many as a page has.
-    pub(crate) limit: usize,
-    pub(crate) after: Cursor,
+    pub limit: usize,
+    pub after: Cursor,
     /// Of sessions without clients, only those that this node looks after.
-    pub(crate) leads: bool,
+    pub leads: bool,
 }
 
 /// Where a page begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cursor {
+pub enum Cursor {
     /// Connections from this number on, then sessions.
     Connection(u64),
     Session(Mark),
@@ -59,6 +59,13 @@ impl Cursor {
     }
 }
 
+/// Parses where a page begins.
+pub fn cursor(after: Option<&str>) -> Result<Cursor, String> {
+    after.map_or(Ok(Cursor::default()), |after| {
+        Cursor::parse(after).ok_or_else(|| format!("{after:?} is not a valid pagination cursor"))
+    })
+}
+
 impl std::fmt::Display for Cursor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -70,7 +77,7 @@ impl std::fmt::Display for Cursor {
 
 /// Some of the clients, and where the next ones begin.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Page {
+pub struct Page {
     pub(crate) clients: Vec<Shown>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) next: Option<String>,
@@ -81,7 +88,7 @@ pub(crate) struct Page {
 ///
 /// # Errors
 /// Sessions can not be read now.
-pub(crate) async fn page(front: &Front, wanted: Wanted) -> Result<Page, Error> {
+pub async fn page(front: &Front, wanted: Wanted) -> Result<Page, Error> {
     let limit = match wanted.limit {
         0 => PAGE,
         limit => limit.min(MAX_PAGE),
@@ -106,7 +113,7 @@ pub(crate) async fn page(front: &Front, wanted: Wanted) -> Result<Page, Error> {
         next = shorten(&mut found).or(next);
     }
     if let Some(store) = &store {
-        count_waiting(store, &mut found).await;
+        count_waiting(store, &mut found, COUNTING).await;
     }
     Ok(Page {
         clients: found.into_iter().map(|found| found.shown).collect(),
@@ -207,10 +214,10 @@ fn shorten(found: &mut Vec<Found>) -> Option<Cursor> {
 /// How long the messages of one page's sessions may be counted.
 const COUNTING: Duration = Duration::from_secs(2);
 
-async fn count_waiting(store: &Store, found: &mut [Found]) {
-    let until = Instant::now() + COUNTING;
+pub(super) async fn count_waiting(store: &Store, found: &mut [Found], limit: Duration) {
+    let until = Instant::now() + limit;
     for found in found {
-        if found.shown.waiting.is_some() {
+        if found.shown.waiting.is_some() || Instant::now() > until {
             continue;
         }
         let counting = waiting(store, &found.account.name, &found.filters, found.shown.cursor);

@@ -242,6 +242,7 @@ mod tests {
             })),
             allowed_connection_types: None,
             virtual_hosts: Vec::new(),
+            admin_role: None,
         };
         let config = AuthConfig {
             users: vec![user],

@@ -10,36 +10,31 @@ use mainstem_streams::error::Error;
 use tokio::time::Instant;
 use wire_mqtt::ReasonCode;
 
+use super::directory::{connection_of, subject_of};
 use crate::connection::{Local, WithClient};
 use crate::error::CloseReason;
 use crate::session::journal;
 use crate::session::record::Record;
-use crate::session::store::{SESSIONS, Store, session_subject};
+use crate::session::store::{SESSIONS, Store};
 
 /// How long a client's node may take to write down that it is gone.
 const PATIENCE: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_millis(20);
 
 /// Cuts the client at this node; how many connections that were. With `forget` its session ends with the connection.
-pub(super) async fn cut(node: &Node, account: Option<AccountId>, client_id: &str, forget: bool) -> usize {
+pub async fn cut(node: &Node, account: AccountId, client_id: &str, forget: bool) -> usize {
     let client_id: Box<str> = client_id.into();
     let close = move |_: &_| {
         let Some(local) = Local::current() else { return 0 };
-        let conns: Vec<u64> = {
-            let clients = local.own.clients.borrow();
-            let is_it =
-                |(of, id): &(AccountId, Box<str>)| *id == client_id && account.is_none_or(|only| only == *of);
-            let its = clients.iter().filter(|(key, _)| is_it(key));
-            its.map(|(_, conn)| *conn).collect()
+        let Some(pair) = connection_of(&local, account, &client_id).and_then(|conn| local.pair(conn)) else {
+            return 0;
         };
-        for pair in conns.iter().filter_map(|conn| local.pair(*conn)) {
-            if forget {
-                pair.connection.with_client(|client| client.expiry_s = 0);
-            }
-            pair.connection
-                .close(CloseReason::code(ReasonCode::ADMINISTRATIVE_ACTION));
+        if forget {
+            pair.connection.with_client(|client| client.expiry_s = 0);
         }
-        conns.len()
+        pair.connection
+            .close(CloseReason::code(ReasonCode::ADMINISTRATIVE_ACTION));
+        1_usize
     };
     node.ask_all(close).await.into_iter().sum()
 }
@@ -49,15 +44,11 @@ pub(super) async fn cut(node: &Node, account: Option<AccountId>, client_id: &str
 ///
 /// # Errors
 /// It is not known whether it was removed.
-pub(super) async fn forget(
-    store: &Arc<Store>,
-    account: &Arc<Account>,
-    client_id: &str,
-) -> Result<bool, Error> {
+pub async fn forget(store: &Arc<Store>, account: &Arc<Account>, client_id: &str) -> Result<bool, Error> {
     if store.streams.place(&account.name, SESSIONS.name) != Some(Place::Here) {
         return Ok(false);
     }
-    let subject: Box<str> = String::from_utf8_lossy(&session_subject(client_id)).into();
+    let subject = subject_of(store, &account.name, client_id).await?;
     let until = Instant::now() + PATIENCE;
     let sessions = store.table(&account.name, &SESSIONS);
     let mut first = None;

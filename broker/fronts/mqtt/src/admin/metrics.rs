@@ -8,16 +8,16 @@ use mainstem_admin::{BoxFuture, Registry};
 
 use crate::admin::summary::{self, Held, Here, VERSIONS};
 use crate::admin::trace::version_name;
-use crate::admin::{self, Operator};
+use crate::admin::{self, sys};
 use crate::front::Front;
 
 struct Metrics(Arc<Front>);
 
-/// Adds the metrics of the front and `/mqttz`, and answers operators from now on, on the runtime on which this is called.
-pub fn register(registry: &mut Registry, front: &Arc<Front>, operator: Operator) {
+/// Adds the metrics of the front and `/mqttz`, and publishes `$SYS` topics from now on, on the runtime on which this is called.
+pub fn register(registry: &mut Registry, front: &Arc<Front>, node_name: String) {
     registry.metrics(Arc::new(Metrics(Arc::clone(front))));
-    registry.route("/mqttz", admin::handler(front, operator.node_name.clone()));
-    front.serve_operators(operator);
+    registry.route("/mqttz", admin::handler(front, node_name));
+    tokio::spawn(sys::run(Arc::downgrade(front)));
 }
 
 impl MetricSource for Metrics {
@@ -98,6 +98,8 @@ fn sums(here: &Here, held: &Held) -> Vec<Family> {
         )
         .with(&[("state", "connected")], here.kept)
         .with(&[("state", "away")], held.away),
+        Family::counter("mainstem_mqtt_expired_sessions_total", "Offline sessions that expired.")
+            .with(&[], held.expired),
         gauge(
             "mainstem_mqtt_inflight_messages",
             "QoS 1 and 2 messages that clients have not acknowledged.",

@@ -1,23 +1,22 @@
 //! What operators see and do: clients and sessions, retained messages, `$SYS` topics, figures, and the packets of one client.
 //!
-//! [`mqttz`] answers over HTTP for this node. The [`desk`] answers requests of NATS clients (`mainstem mqtt`), which reach all
-//! nodes: each says what it knows, and whoever asks puts it together.
+//! Each function covers what this node answers for. The administration service combines the nodes.
 
-pub(crate) mod clients;
-mod desk;
+mod census;
+pub mod clients;
+pub mod directory;
 pub(crate) mod fit;
-mod kick;
+pub mod inspect;
+pub mod kick;
 pub(crate) mod metrics;
 mod mqttz;
-mod retained;
-mod shown;
-pub(crate) mod stored;
+pub mod retained;
+pub mod shown;
+pub mod stored;
 pub(crate) mod summary;
 pub(crate) mod sys;
 pub(crate) mod tidy;
-pub(crate) mod trace;
+pub mod trace;
 pub(crate) mod traffic;
 
-pub use desk::Operator;
-pub(crate) use desk::{Desk, open};
 pub(crate) use mqttz::handler;

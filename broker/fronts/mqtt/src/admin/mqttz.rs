@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::clients::{self, Page, Wanted};
 use super::shown::State;
-use super::{desk, summary};
+use super::summary;
 use crate::front::Front;
 
 #[derive(Serialize)]
@@ -76,7 +76,7 @@ fn wanted(front: &Front, request: &Request) -> Result<Wanted, String> {
         state,
         subscriptions: query.bool("subs").map_err(|problem| problem.to_string())?,
         limit: usize::try_from(limit).unwrap_or(usize::MAX),
-        after: desk::cursor(query.get("after"))?,
+        after: clients::cursor(query.get("after"))?,
         leads: false,
     })
 }

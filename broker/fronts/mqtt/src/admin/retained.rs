@@ -34,14 +34,14 @@ pub(super) struct Shown {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub(super) struct Page {
+pub struct Page {
     messages: Vec<Shown>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
 /// The subjects of a topic filter; `None`: it is none.
-pub(super) fn subjects(filter: &str) -> Option<Vec<String>> {
+pub fn subjects(filter: &str) -> Option<Vec<String>> {
     let levels = filter.split('/').count();
     let is_level = |(index, level): (usize, &str)| match level {
         "+" => true,
@@ -60,7 +60,7 @@ pub(super) fn subjects(filter: &str) -> Option<Vec<String>> {
 ///
 /// # Errors
 /// They can not be read now.
-pub(super) async fn list(
+pub async fn list(
     store: &Store,
     account: Option<Arc<Account>>,
     filters: Vec<String>,
@@ -109,7 +109,7 @@ pub(super) async fn list(
 }
 
 /// Where a page begins, as [`Page::next`] says it.
-pub(super) fn mark(text: &str) -> Option<Mark> {
+pub fn mark(text: &str) -> Option<Mark> {
     let (account, seq) = text.split_once('.')?;
     Some(Mark {
         account: account.parse().ok()?,
@@ -121,11 +121,7 @@ pub(super) fn mark(text: &str) -> Option<Mark> {
 ///
 /// # Errors
 /// Some of them may still be there.
-pub(super) async fn remove(
-    store: &Store,
-    account: Option<&Arc<Account>>,
-    filters: &[String],
-) -> Result<u64, Error> {
+pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[String]) -> Result<u64, Error> {
     let mut removed = 0;
     for of in store.node.accounts.all().iter() {
         let is_wanted = account.is_none_or(|only| only.id == of.id);

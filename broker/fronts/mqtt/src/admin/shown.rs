@@ -26,7 +26,7 @@ pub(super) const LISTED_BYTES: usize = 512 << 10;
 /// Where a client is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum State {
+pub enum State {
     /// Connected to this node.
     Connected,
     /// Its session waits for it.
@@ -37,45 +37,45 @@ pub(crate) enum State {
 
 /// A client or its session.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Shown {
-    client_id: String,
-    pub(super) state: State,
-    account: String,
+pub struct Shown {
+    pub client_id: String,
+    pub state: State,
+    pub account: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<String>,
+    pub user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) connection: Option<u64>,
+    pub connection: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    address: Option<String>,
+    pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    protocol: Option<&'static str>,
+    pub protocol: Option<&'static str>,
     /// When it came, or when it went.
-    since: String,
+    pub since: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    keep_alive_s: Option<u64>,
+    pub keep_alive_s: Option<u64>,
     /// How long the session outlives its connection.
-    expiry_s: u32,
+    pub expiry_s: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    will_topic: Option<String>,
-    subscriptions: usize,
+    pub will_topic: Option<String>,
+    pub subscriptions: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) subscriptions_list: Option<Vec<Subscription>>,
+    pub subscriptions_list: Option<Vec<Subscription>>,
     /// Sent to it, and not acknowledged.
-    inflight: usize,
+    pub inflight: usize,
     /// They wait for it in memory.
-    queued: usize,
+    pub queued: usize,
     /// They wait for it in the log: those that match, from `cursor` on. Absent: nobody could say in time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) waiting: Option<u64>,
-    pub(super) cursor: u64,
+    pub waiting: Option<u64>,
+    pub cursor: u64,
     /// Bytes that wait for its socket.
-    pending_bytes: usize,
+    pub pending_bytes: usize,
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Subscription {
-    pub(super) filter: String,
-    qos: u8,
+pub struct Subscription {
+    pub filter: String,
+    pub qos: u8,
 }
 
 /// A client, and what is needed to count the messages that wait for it.

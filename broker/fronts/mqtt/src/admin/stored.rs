@@ -16,7 +16,7 @@ const PIECE: usize = 256;
 
 /// Where a page begins: at a message of an account.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Mark {
+pub struct Mark {
     pub(crate) account: u32,
     pub(crate) seq: u64,
 }

@@ -208,6 +208,7 @@ fn packets(
             _ => used += len,
         }
         connection.local.own.traffic.took(&packet);
+        connection.count(|traffic| traffic.in_msgs += u64::from(matches!(packet, Packet::Publish(_))));
         one(connection, conn, &packet)?;
     }
     Ok(Progress { used, needs })

@@ -264,6 +264,7 @@ pub(crate) fn write(
         Some(Ok(())) => {
             conn.expect_responses(|| &message.reply);
             connection.local.own.traffic.gave(1);
+            connection.count(|traffic| traffic.out_msgs += 1);
         }
         Some(Err(Undeliverable::Denied)) => shared::decline(connection, id),
         Some(Err(Undeliverable::NoTopic)) => shared::done(connection, id),

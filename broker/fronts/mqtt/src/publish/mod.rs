@@ -119,6 +119,7 @@ pub(crate) fn run(
             }
             _ => {
                 connection.local.own.traffic.took_run(messages);
+                connection.count(|traffic| traffic.in_msgs += messages as u64);
                 return Ok(at);
             }
         }

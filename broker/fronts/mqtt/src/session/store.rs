@@ -66,7 +66,7 @@ pub(crate) const KEPT: [Kept; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
 
 /// Longer client ids stand in subjects by their digests.
 pub(crate) const MAX_ID_BYTES: usize = 256;
-const DIGEST_PREFIX: &[u8] = b"%SHA256-";
+pub(crate) const DIGEST_PREFIX: &[u8] = b"%SHA256-";
 /// How long a QoS 2 message that comes again is known for the same one.
 const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
 /// Longer notes of sessions are refused where messages are.

@@ -62,7 +62,7 @@ impl Catalog for ApiGuard {
 }
 
 /// Whether a frontend keeps its state or a queue in this stream.
-pub(super) fn is_managed(stream: &str) -> bool {
+pub fn is_managed(stream: &str) -> bool {
     stream.starts_with("$QUEUE_") || INTERNAL_STREAMS.iter().any(|prefix| stream.starts_with(prefix))
 }
 

@@ -67,6 +67,7 @@ use tap::{AckTap, HandedOver};
 
 pub use config::{Enabled, JetStreamConfig, RequestLimits};
 pub(crate) use guard::ApiGuard;
+pub use guard::is_managed;
 pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub(crate) use monitor::NOT_LEADER;

@@ -71,6 +71,23 @@ impl Republisher {
         self.changed.notify_one();
     }
 
+    /// The subject on which a stream republishes a stored message, or why it does not. `None` if `republish` does not select it.
+    pub fn destination(&self, stream: &StreamRef, subject: &[u8]) -> Option<Result<Vec<u8>, &'static str>> {
+        let config = Arc::clone(&self.configs().get(&stream.id())?.1);
+        let destination = config.active_republish()?.transform.apply(subject)?;
+        let message = StoredMessage {
+            subject: Bytes::copy_from_slice(subject),
+            ..StoredMessage::default()
+        };
+        let reason = refusal(
+            &config,
+            self.owner(stream, &config).as_ref(),
+            &message,
+            &destination,
+        );
+        Some(reason.map_or(Ok(destination), Err))
+    }
+
     /// Runs until it is dropped.
     pub async fn run(self: Arc<Self>, streams: Arc<Streams>) {
         let (mut leads, mut reloads) = (streams.lead_changes(), self.access.reloads());
@@ -187,11 +204,8 @@ impl Pump {
                 .config(stream.account(), stream.name())
                 .ok_or(Error::StreamNotFound)?;
             let owner = self.republisher.owner(stream, &config);
-            let is_orphaned = config.owner().is_some() && owner.is_none();
             messages.retain(|outgoing| {
-                let reason = is_orphaned
-                    .then_some("the stream's owner was removed")
-                    .or_else(|| refusal(stream.name(), owner.as_ref(), outgoing));
+                let reason = refusal(&config, owner.as_ref(), &outgoing.message, &outgoing.destination);
                 if let Some(reason) = reason.filter(|_| is_log_due(&mut logged)) {
                     tracing::warn!(
                         ?stream,
@@ -234,10 +248,15 @@ fn is_log_due(logged: &mut Option<Instant>) -> bool {
     is_due
 }
 
-fn refusal(stream: &str, owner: Option<&Principal>, outgoing: &Outgoing) -> Option<&'static str> {
-    let Outgoing {
-        message, destination, ..
-    } = outgoing;
+fn refusal(
+    config: &StreamConfig,
+    owner: Option<&Principal>,
+    message: &StoredMessage,
+    destination: &[u8],
+) -> Option<&'static str> {
+    if config.owner().is_some() && owner.is_none() {
+        return Some("the stream's owner was removed");
+    }
     if !is_valid_literal(destination) || !is_republish_target(destination) {
         return Some("its destination is reserved");
     }
@@ -247,7 +266,7 @@ fn refusal(stream: &str, owner: Option<&Principal>, outgoing: &Outgoing) -> Opti
         return Some("the stream's owner lacks permission");
     }
     let rounds = headers::lines(&message.headers)
-        .filter(|line| *line == (STREAM_HEADER.as_bytes(), stream.as_bytes()));
+        .filter(|line| *line == (STREAM_HEADER.as_bytes(), config.name.as_bytes()));
     (rounds.count() >= MAX_ROUNDS).then_some("it is in a cycle")
 }
 

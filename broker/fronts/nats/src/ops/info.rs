@@ -15,6 +15,16 @@ pub(crate) fn send(connection: &Connection, conn: &Rc<Conn>, connect_info: bool)
     let mut session = connection.session.borrow_mut();
     let mut info = handshake::client_info(front, conn.id(), &session.nonce, facts.peer, facts.ws.is_some());
     info.max_payload = session.limits.max_payload;
+    let plaintext = match facts.ws {
+        Some(_) => front.listening().websocket_plaintext,
+        None => front.listening().plaintext,
+    };
+    if let Some(addr) = plaintext.filter(|_| facts.tls.is_none()) {
+        (info.tls_required, info.tls_verify, info.tls_available) = (false, false, false);
+        info.port = addr.port();
+        // Nodes announce only their TLS ports.
+        info.connect_urls.clear();
+    }
     if connect_info {
         info.connect_info = true;
         info.nonce.clear();

@@ -44,9 +44,10 @@ pub(super) async fn brokers(context: Context) -> Reply {
     let (streams, cluster) = (context.proxy.topics.streams(), Resource::cluster(&context));
     let others = streams.others().into_iter().map(|(node, reached_at)| async move {
         let answer = timeout(ADDRESS_TIMEOUT, streams.ask_front(node, calls::address())).await;
+        let answer = answer.ok().and_then(Result::ok).flatten().unwrap_or_default();
         (
             broker_id(node),
-            answer.ok().and_then(|answer| calls::read_address(&answer.ok()??)),
+            calls::Advertised::decode(&answer),
             String::from(reached_at),
         )
     });
@@ -57,16 +58,17 @@ pub(super) async fn brokers(context: Context) -> Reply {
         context.base_url(),
     ));
     brokers.retain(|(id, ..)| context.path.broker.is_none_or(|wanted| wanted == *id));
-    brokers.sort();
+    brokers.sort_by_key(|(id, ..)| *id);
     let items = brokers.into_iter().map(|(id, address, reached_at)| {
-        let (broker, (host, port)) = (cluster.broker(id), address.unzip());
+        let [internal, ..] = address.listeners;
+        let (broker, (host, port)) = (cluster.broker(id), internal.unzip());
         let host = host
             .filter(|host| !host.is_empty())
             .or_else(|| Some(reached_at.parse::<Uri>().ok()?.host()?.to_owned()));
         let fields = json!({
             "host": host,
             "port": port,
-            "rack": null,
+            "rack": address.rack,
             "configs": broker.link("/configs"),
             "partition_replicas": broker.link("/partition-replicas"),
         });

@@ -1,3 +1,4 @@
 //! Monitoring.
 
+mod census;
 pub(crate) mod metrics;

@@ -11,37 +11,19 @@ use crate::options::Options;
 
 /// Notes all that is wrong with the files of all sections.
 pub(super) fn check(options: &Options, report: &mut Report) {
-    if let Some(tls) = &options.nats.tls {
-        section(tls, "nats.tls", report);
+    for (listener, tls) in options.client_tls() {
+        section(tls, &format!("{listener}.tls"), report);
     }
-    let websocket = options.nats.websocket.as_ref();
-    if let Some(tls) = websocket.and_then(|websocket| websocket.tls.as_ref()) {
-        section(tls, "nats.websocket.tls", report);
+    for listener in options.bypassed_certificates() {
+        let text = "would let anonymous clients bypass the required certificate; configure users, without no_auth_user";
+        report.problem_of(&format!("{listener}.tls.plaintext_port"), text);
     }
-    if let Some(tls) = &options.mqtt.tls {
-        section(tls, "mqtt.tls", report);
-    }
-    let websocket = options.mqtt.websocket.as_ref();
-    if let Some(tls) = websocket.and_then(|websocket| websocket.tls.as_ref()) {
-        section(tls, "mqtt.websocket.tls", report);
-    }
-    if let Some(tls) = &options.stomp.tls {
-        section(tls, "stomp.tls", report);
-    }
-    let websocket = options.stomp.websocket.as_ref();
-    if let Some(tls) = websocket.and_then(|websocket| websocket.tls.as_ref()) {
-        section(tls, "stomp.websocket.tls", report);
-    }
-    if let Some(tls) = &options.amqp.tls {
-        section(tls, "amqp.tls", report);
-    }
-    if let Some(tls) = &options.kafka.tls {
-        section(tls, "kafka.tls", report);
-    }
-    for http in &options.http {
-        if let Some(tls) = &http.tls {
-            section(tls, &format!("{}.tls", http.api.section()), report);
-        }
+    let nats = &options.nats;
+    if nats.allow_non_tls && nats.tls.as_ref().is_some_and(|tls| tls.plaintext_port.is_some()) {
+        report.problem_of(
+            "nats.tls.plaintext_port",
+            "cannot be combined with nats.allow_non_tls",
+        );
     }
     if let Some(tls) = &options.cluster.tls {
         section(&tls.settings(), "cluster.tls", report);

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use mainstem_core::auth::Role;
 use mainstem_core::config::{
     AccountConfig, AuthConfig, Credential, GLOBAL_ACCOUNT, Permissions, RoleConfig, UserConfig, VirtualHost,
 };
@@ -11,7 +12,7 @@ use super::fields::{Slot, at};
 use super::permissions::PERMISSIONS;
 use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
 use super::{MAX_COUNT, MIB};
-use crate::config::kind::Kind;
+use crate::config::kind::{Kind, Value};
 use crate::config::schema::{Key, Records, Section, WrongKey};
 use crate::secret;
 
@@ -84,6 +85,13 @@ static ROLE: &[Key<RoleConfig>] = &[
         Kind::Text(WORD),
         at!(RoleConfig, name),
         "Name of the role. Required.",
+    ),
+    Key::optional(
+        "admin_role",
+        Kind::Choice(&Role::NAMES),
+        at!(RoleConfig, admin_role),
+        "none; administrator for unrestricted users of the system account",
+        "Access to the console and the administration APIs. It adds no subject permission.",
     ),
     Key::tree(
         "permissions",
@@ -158,6 +166,7 @@ pub struct Draft {
     permissions: Option<Permissions>,
     connection_types: Option<Vec<String>>,
     virtual_hosts: Vec<VirtualHost>,
+    admin_role: Option<Role>,
 }
 
 static USER: &[Key<Draft>] = &[
@@ -202,6 +211,13 @@ static USER: &[Key<Draft>] = &[
         at!(Draft, account),
         "the global account $G",
         "Account that the user belongs to.",
+    ),
+    Key::optional(
+        "admin_role",
+        Kind::Choice(&Role::NAMES),
+        at!(Draft, admin_role),
+        "none; administrator for unrestricted users of the system account",
+        "Access to the console and the administration APIs. It adds no subject permission.",
     ),
     Key::optional(
         "allowed_connection_types",
@@ -251,6 +267,19 @@ static VIRTUAL_HOST: &[Key<VirtualHost>] = &[
         "Permissions of the user in this account. Unrestricted if omitted.",
     ),
 ];
+
+impl Slot for Role {
+    fn load(&self) -> Value {
+        Value::Text(self.name().to_owned())
+    }
+
+    fn store(&mut self, value: Value) {
+        *self = Self::ALL
+            .into_iter()
+            .find(|role| role.name() == value.as_text())
+            .unwrap_or(*self);
+    }
+}
 
 fn push_virtual_host(user: &mut Draft, host: VirtualHost) -> Result<(), WrongKey> {
     if host.account.is_empty() {
@@ -314,6 +343,7 @@ impl Draft {
             permissions: self.permissions.map(Arc::new),
             allowed_connection_types: self.connection_types,
             virtual_hosts: self.virtual_hosts,
+            admin_role: self.admin_role,
         });
         Ok(())
     }
@@ -356,6 +386,7 @@ impl From<&UserConfig> for Draft {
             permissions: user.permissions.as_deref().cloned(),
             connection_types: user.allowed_connection_types.clone(),
             virtual_hosts: user.virtual_hosts.clone(),
+            admin_role: user.admin_role,
         }
     }
 }

@@ -3,9 +3,14 @@
 use super::fields::{Slot, at};
 use super::rules::{ADDRESS, FILE, WORD};
 use super::{MAX_BYTES, TIB};
-use crate::config::kind::Kind;
+use crate::config::kind::{Kind, Rule};
 use crate::config::schema::{Key, Section};
 use crate::options::{ClusterOptions, ClusterTls};
+
+const ZONE: Rule = Rule {
+    allowed: "a name of up to 63 bytes without whitespace",
+    accepts: |text| text.len() <= 63 && (WORD.accepts)(text),
+};
 
 pub static CLUSTER: &[Key<ClusterOptions>] = &[
     Key::value(
@@ -46,6 +51,14 @@ pub static CLUSTER: &[Key<ClusterOptions>] = &[
         "Address in cluster.peers of the node that is required to bootstrap a new cluster. Prevents nodes added to the \
          list later from forming a separate cluster.",
     ),
+    Key::optional(
+        "zone",
+        Kind::Text(ZONE),
+        at!(ClusterOptions, zone),
+        "no zone",
+        "Availability zone of this node. Replicas are spread over zones, and Kafka clients see it as the rack.",
+    )
+    .flag("cluster-zone"),
     Key::value(
         "tags",
         Kind::Texts(WORD),

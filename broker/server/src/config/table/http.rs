@@ -1,12 +1,12 @@
-//! Keys of the HTTP gateway, the REST proxy and the schema registry.
+//! Keys of the HTTP frontends.
 
 use mainstem_http::{Api, HttpConfig};
 
-use super::fields::{Slot, at};
+use super::fields::{Slot, at, empty_is_unset};
 use super::nats::TLS;
-use super::rules::{HOST, ORIGIN};
+use super::rules::{HOST, ORIGIN, PATH_PREFIX};
 use super::{HOUR_MS, KIB, MAX_COUNT, MIB};
-use crate::config::kind::{Kind, Rule};
+use crate::config::kind::{Kind, Rule, Value};
 use crate::config::schema::{Key, Section};
 use crate::options::Options;
 
@@ -23,7 +23,7 @@ const TIMEOUT: Kind = Kind::Duration {
 };
 
 macro_rules! section {
-    ($api:expr, $name:literal, $what:literal, $port:literal, $note:literal $(, $extra:expr)?) => {
+    ($api:expr, $name:literal, $what:literal, $port:literal, $note:literal $(, $extra:expr)*) => {
         Section {
             get: |options: &Options| Some(options.http[$api as usize].clone()),
             put: |options, config| options.http[$api as usize] = config,
@@ -95,7 +95,7 @@ macro_rules! section {
                     at!(HttpConfig, write_deadline_ms),
                     "Write timeout, after which a client that is not reading its response is disconnected.",
                 ),
-                $($extra,)?
+                $($extra,)*
                 Key::tree(
                     "tls",
                     &Section {
@@ -133,5 +133,41 @@ pub static REST: Section<Options, HttpConfig> = section!(
         TIMEOUT,
         at!(HttpConfig, instance_timeout_ms),
         "Idle time after which a consumer instance is deleted and its partitions are reassigned.",
+    )
+);
+
+pub static CONSOLE: Section<Options, HttpConfig> = section!(
+    Api::Console,
+    "console",
+    "the web console and the administration API",
+    9080,
+    " Requires streams.enabled.",
+    Key::optional(
+        "base_path",
+        Kind::Text(PATH_PREFIX),
+        empty_is_unset!(HttpConfig, base_path),
+        "no prefix",
+        "Path prefix that a reverse proxy leaves in requests. Paths without it keep working.",
+    ),
+    Key::value(
+        "session_timeout",
+        TIMEOUT,
+        at!(HttpConfig, session_timeout_ms),
+        "Time after which a console user must log in again.",
+    )
+);
+
+pub static MANAGEMENT: Section<Options, HttpConfig> = section!(
+    Api::Management,
+    "management",
+    "RabbitMQ's management API",
+    15672,
+    " Setting management.port also turns it on. Requires streams.enabled.",
+    Key::optional(
+        "base_path",
+        Kind::Text(PATH_PREFIX),
+        empty_is_unset!(HttpConfig, base_path),
+        "no prefix",
+        "Path prefix that a reverse proxy leaves in requests. Paths without it keep working.",
     )
 );

@@ -1,6 +1,6 @@
 //! Keys of the Kafka front.
 
-use front_kafka::config::KafkaConfig;
+use front_kafka::config::{ExternalConfig, KafkaConfig};
 
 use super::fields::{Slot, at};
 use super::nats::TLS;
@@ -182,5 +182,48 @@ pub static KAFKA: &[Key<KafkaConfig>] = &[
         },
         "TLS for the Kafka port.",
     ),
+    Key::tree(
+        "external",
+        &Section {
+            keys: EXTERNAL,
+            get: |kafka: &KafkaConfig| kafka.external.clone(),
+            put: |kafka, external| kafka.external = Some(external),
+            fresh: Default::default,
+        },
+        "A second listener, for Kafka clients that reach the brokers at other addresses.",
+    ),
     super::fixtures::dir(at!(KafkaConfig, fixtures_dir)),
+];
+
+static EXTERNAL: &[Key<ExternalConfig>] = &[
+    Key::optional(
+        "host",
+        Kind::Text(HOST),
+        at!(ExternalConfig, host),
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address of the external listener.",
+    ),
+    Key::value(
+        "port",
+        Kind::Port,
+        at!(ExternalConfig, port),
+        "Port of the external listener. Setting any other `kafka.external` key changes the default to 9094.",
+    ),
+    Key::optional(
+        "advertise",
+        Kind::Text(HOST_AND_PORT),
+        at!(ExternalConfig, advertise),
+        "the bind address, or the address that the client connected to",
+        "Address of this node that is advertised to clients of any node's external listener.",
+    ),
+    Key::tree(
+        "tls",
+        &Section {
+            keys: TLS,
+            get: |external: &ExternalConfig| external.tls.clone(),
+            put: |external, tls| external.tls = Some(tls),
+            fresh: Default::default,
+        },
+        "TLS for the external listener. It does not inherit kafka.tls.",
+    ),
 ];

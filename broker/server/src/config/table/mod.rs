@@ -140,6 +140,16 @@ pub static ROOT: &[Key<Options>] = &[
     Key::tree("rest", &http::REST, "Kafka REST proxy settings."),
     Key::tree("registry", &http::REGISTRY, "Schema registry settings."),
     Key::tree(
+        "console",
+        &http::CONSOLE,
+        "Web console and administration API settings.",
+    ),
+    Key::tree(
+        "management",
+        &http::MANAGEMENT,
+        "RabbitMQ management API settings.",
+    ),
+    Key::tree(
         "bridges",
         &Records {
             keys: bridges::BRIDGE,

@@ -263,6 +263,13 @@ pub static TLS: &[Key<TlsConfig>] = &[
         at!(TlsConfig, pinned_certs),
         "SHA-256 fingerprints of the allowed client public keys (SPKI). Empty: all.",
     ),
+    Key::optional(
+        "plaintext_port",
+        Kind::Port,
+        at!(TlsConfig, plaintext_port),
+        "TLS only",
+        "A second port on the same bind address that serves the protocol without TLS.",
+    ),
 ];
 
 static WEBSOCKET: &[Key<WebsocketConfig>] = &[

@@ -150,7 +150,7 @@ fn keys_that_do_not_exist() {
         (
             "port: 4222\n",
             &[
-                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or http.port or rest.port or registry.port or admin.port?",
+                "1:1: port: unknown key; did you mean nats.port or nats.websocket.port or mqtt.port or mqtt.websocket.port or stomp.port or stomp.websocket.port or amqp.port or kafka.port or kafka.external.port or http.port or rest.port or registry.port or console.port or management.port or admin.port?",
             ],
         ),
         (
@@ -639,8 +639,8 @@ fn users_and_accounts() {
             "auth: {users: [{name: a, password: b, allowed_connection_types: [TELNET]}]}\n",
             &[
                 "1:66: auth.users[0].allowed_connection_types: \"TELNET\" is not one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, INPROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
-             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, INPROCESS, or null",
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, INPROCESS; allowed: a list, each one of STANDARD, WEBSOCKET, LEAFNODE, \
+             LEAFNODE_WS, MQTT, MQTT_WS, STOMP, STOMP_WS, AMQP, KAFKA, HTTP, REST, REGISTRY, CONSOLE, MANAGEMENT, INPROCESS, or null",
             ],
         ),
         (

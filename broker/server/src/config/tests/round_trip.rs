@@ -130,29 +130,7 @@ fn options_with(mut seed: u64) -> Options {
     }
     assert!(report.is_clean(), "{:?}", report.lines());
     // The files that TLS cannot do without.
-    let websocket_tls = options
-        .nats
-        .websocket
-        .as_mut()
-        .and_then(|websocket| websocket.tls.as_mut());
-    let mqtt = &mut options.mqtt;
-    let mqtt_websocket_tls = mqtt
-        .websocket
-        .as_mut()
-        .and_then(|websocket| websocket.tls.as_mut());
-    let of_mqtt = mqtt.tls.iter_mut().chain(mqtt_websocket_tls);
-    let stomp = &mut options.stomp;
-    let stomp_websocket = stomp.websocket.iter_mut();
-    let stomp_websocket_tls = stomp_websocket.filter_map(|websocket| websocket.tls.as_mut());
-    let of_stomp = stomp.tls.iter_mut().chain(stomp_websocket_tls);
-    let of_nats = options.nats.tls.iter_mut().chain(websocket_tls);
-    for tls in of_nats
-        .chain(of_mqtt)
-        .chain(of_stomp)
-        .chain(&mut options.amqp.tls)
-        .chain(&mut options.kafka.tls)
-        .chain(options.http.iter_mut().flat_map(|http| &mut http.tls))
-    {
+    for tls in options.client_tls_mut().into_iter().flat_map(|(_, tls)| tls) {
         (tls.cert_file, tls.key_file) = ("c.pem".into(), "k.pem".into());
     }
     if let Some(tls) = &mut options.cluster.tls {
@@ -208,6 +186,7 @@ prop_compose! {
             name,
             credential,
             account: account.to_owned(),
+            admin_role: mainstem_core::auth::Role::ALL.get(hosts.len()).copied(),
             virtual_hosts: hosts.into_iter().map(|(account, permissions)| VirtualHost { account, permissions }).collect(),
             permissions: permissions.map(Arc::new),
             allowed_connection_types: types.map(|types| types.into_iter().map(str::to_owned).collect()),
@@ -326,6 +305,7 @@ proptest! {
         }
         options.auth.roles.extend(roles.into_iter().enumerate().map(|(number, permissions)| RoleConfig {
             name: format!("r{number}"),
+            admin_role: None,
             permissions: permissions.map(Arc::new),
         }));
         for account in stores {

@@ -447,9 +447,12 @@ fn ports_can_be_turned_off_and_reopened() {
         "amqp.port" => options.amqp.enabled,
         "stomp.port" => options.stomp.enabled,
         "kafka.port" => options.kafka.enabled,
+        "kafka.external.port" => options.kafka.external.is_some(),
         "http.port" => options.http[0].enabled,
         "rest.port" => options.http[1].enabled,
         "registry.port" => options.http[2].enabled,
+        "console.port" => options.http[3].enabled,
+        "management.port" => options.http[4].enabled,
         "nats.websocket.port" => options.nats.websocket.is_some(),
         "mqtt.websocket.port" => options.mqtt.websocket.is_some(),
         "stomp.websocket.port" => options.stomp.websocket.is_some(),
@@ -458,7 +461,11 @@ fn ports_can_be_turned_off_and_reopened() {
         other => panic!("untested port {other}"),
     };
     let settables = crate::config::settables();
-    for port in settables.iter().filter(|key| key.noun == "port") {
+    // A plaintext port does not load without the certificate of its section.
+    for port in settables
+        .iter()
+        .filter(|key| key.noun == "port" && !key.key.contains(".tls."))
+    {
         let key = port.key.as_str();
         let variable = crate::config::leaves::env_name(key);
         for (first, last, expected) in [("7", "off", false), ("OFF", "7", true)] {
@@ -499,7 +506,10 @@ fn problems_do_not_print_url_credentials() {
 fn default_http_ports_yield_to_configured_listeners() {
     let options =
         load("admin: {port: 8081}\nmqtt: {websocket: {port: 8090}}\nregistry: {host: 0.0.0.0}\n").unwrap();
-    assert_eq!(options.http.map(|http| http.enabled), [false, true, false]);
+    assert_eq!(
+        options.http.map(|http| http.enabled),
+        [false, true, false, true, false]
+    );
     assert!(
         options
             .warnings

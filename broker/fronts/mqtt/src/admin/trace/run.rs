@@ -29,7 +29,7 @@ const MAX_ALIASES: usize = 1_024;
 
 /// Where traces go: the subjects that listeners have of their own.
 #[derive(Default)]
-pub(crate) struct Traces {
+pub struct Traces {
     /// When each was asked for last.
     open: Mutex<HashMap<Box<[u8]>, Instant>>,
     last: AtomicU64,
@@ -54,15 +54,15 @@ impl Traces {
 }
 
 /// What is to be seen, and by whom.
-pub(crate) struct Order {
-    pub(crate) client_id: Box<str>,
+pub struct Order {
+    pub client_id: Box<str>,
     /// Only clients of this account; `None`: of all.
-    pub(crate) account: Option<AccountId>,
-    pub(crate) with_payload: bool,
+    pub account: Option<AccountId>,
+    pub with_payload: bool,
     /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
-    pub(crate) reloads: watch::Receiver<()>,
+    pub reloads: watch::Receiver<()>,
     /// Who asks: its account, and the subject that it listens to.
-    pub(crate) to: (Arc<Account>, Box<[u8]>),
+    pub to: (Arc<Account>, Box<[u8]>),
 }
 
 #[derive(Serialize)]
@@ -87,7 +87,7 @@ struct Event<'a> {
 ///
 /// # Errors
 /// There are too many.
-pub(crate) async fn begin(
+pub async fn begin(
     traces: &Arc<Traces>,
     node: &Arc<Node>,
     name: &str,

@@ -1,10 +1,10 @@
-//! Whether a stored session really subscribes to a subject. Only AMQP's `mandatory` asks, so the index is built on first use.
+//! Which stored sessions subscribe to a subject. Only AMQP's `mandatory` and the flow view ask, so the index is built on first use.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mainstem_core::interest::{Trie, Value};
-use mainstem_streams::Error;
 use mainstem_streams::table::{Query, Table};
+use mainstem_streams::{Error, StoredMessage};
 
 use super::filters_of;
 use crate::session::journal;
@@ -30,26 +30,38 @@ impl Value for Subscriptions {
 }
 
 impl Index {
-    pub(super) async fn matches(&mut self, sessions: Table<'_>, subject: &[u8]) -> Result<bool, Error> {
+    /// The rows of up to `limit` matching sessions.
+    pub(super) async fn find(
+        &mut self,
+        sessions: Table<'_>,
+        subject: &[u8],
+        limit: usize,
+    ) -> Result<Vec<StoredMessage>, Error> {
         self.refresh(sessions).await?;
-        loop {
+        let mut rows = BTreeMap::new();
+        while rows.len() < limit {
             let mut found = None;
             self.trie.visit(subject, &mut |subscriptions| {
-                found = found.or(subscriptions.0.first())
+                found = found.or_else(|| {
+                    subscriptions
+                        .0
+                        .iter()
+                        .find(|(session, _)| !rows.contains_key(session))
+                });
             });
-            let Some(subscription) = found.cloned() else {
-                return Ok(false);
-            };
+            let Some(subscription) = found.cloned() else { break };
             let (session, filter) = &subscription;
-            if journal::get(sessions, session)
+            if let Some(row) = journal::get(sessions, session)
                 .await?
-                .is_some_and(|row| filters_of(&row).contains(filter))
+                .filter(|row| filters_of(row).contains(filter))
             {
-                return Ok(true);
+                rows.insert(session.clone(), row);
+            } else {
+                self.trie
+                    .update(filter, |subscriptions| subscriptions.0.remove(&subscription));
             }
-            self.trie
-                .update(filter, |subscriptions| subscriptions.0.remove(&subscription));
         }
+        Ok(rows.into_values().collect())
     }
 
     async fn refresh(&mut self, sessions: Table<'_>) -> Result<(), Error> {

@@ -141,6 +141,18 @@ impl SessionRoute {
         });
     }
 
+    /// The rows of up to `limit` stored sessions that subscribe to the subject with QoS 1 or 2.
+    pub(crate) async fn find(&self, subject: &[u8], limit: usize) -> Result<Vec<StoredMessage>, Error> {
+        let (store, mut index) = (self.store()?, self.exact.lock().await);
+        match index
+            .find(store.table(&self.account.name, &SESSIONS), subject, limit)
+            .await
+        {
+            Err(Error::StreamNotFound) => Ok(Vec::new()),
+            found => found,
+        }
+    }
+
     async fn follow(self: Arc<Self>) {
         *self.exact.lock().await = exact::Index::default();
         while self
@@ -233,19 +245,7 @@ impl Sessions for SessionRoute {
     }
 
     fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
-        Box::pin(async move {
-            let store = self.store()?;
-            match self
-                .exact
-                .lock()
-                .await
-                .matches(store.table(&self.account.name, &SESSIONS), subject)
-                .await
-            {
-                Err(Error::StreamNotFound) => Ok(false),
-                matches => matches,
-            }
-        })
+        Box::pin(async move { Ok(!self.find(subject, 1).await?.is_empty()) })
     }
 
     fn target(&self, subject: &[u8]) -> Option<Target> {

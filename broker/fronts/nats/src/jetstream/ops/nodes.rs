@@ -26,6 +26,8 @@ struct Node {
     address: Box<str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<Box<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zone: Option<Box<str>>,
     state: &'static str,
     online: bool,
     /// It votes in the group of names.
@@ -53,6 +55,7 @@ impl From<NodeInfo> for Node {
             id: node.id.to_string(),
             address: node.address,
             tags: node.tags,
+            zone: node.zone,
             online: node.is_connected,
             voter: node.is_voter,
             replicas: node.replicas,

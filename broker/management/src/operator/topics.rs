@@ -1,6 +1,6 @@
 //! The requests of `mainstem topic`, over NATS. They need the same permissions as through Kafka's protocol.
 
-use std::sync::Weak;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -8,20 +8,19 @@ use bytes::Bytes;
 use mainstem_core::auth::Principal;
 use mainstem_front::desk::{self, Asked, Desk};
 use mainstem_rpc::http::{Cursor, Record};
-use mainstem_topics::error::{Refused, describe};
+use mainstem_topics::error::Refused;
 use mainstem_topics::records::{BEGINNING, END};
-use mainstem_topics::{Scope, Topic, TopicSpec, settings};
+use mainstem_topics::{Scope, Topic, TopicSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use wire_kafka::{Entry, ErrorCode};
 
-use crate::front::Front;
+use super::{actor, invalid, own_account, read};
+use crate::{Result, Service, topics};
 
 const FETCH_BYTES: usize = 256 << 10;
-/// The source of a setting that the topic overrides.
-const TOPIC_SOURCE: i8 = 1;
 
-pub(crate) struct TopicApi(pub(crate) Weak<Front>);
+pub(super) struct Clerk(pub(super) Arc<Service>);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -38,7 +37,7 @@ struct Request {
     cursors: Vec<(i32, i64)>,
 }
 
-impl desk::Clerk for TopicApi {
+impl desk::Clerk for Clerk {
     const PREFIX: &'static str = "$JS.API.TOPIC.";
     const VERBS: &'static [&'static str] =
         &["LIST", "INFO", "CREATE", "UPDATE", "DELETE", "PRODUCE", "FETCH"];
@@ -51,72 +50,49 @@ impl desk::Clerk for TopicApi {
     }
 
     async fn answer(&self, _: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
-        Some(respond(&*self.0.upgrade()?, asked).await)
+        Some(respond(&self.0, asked).await.map_err(|error| error.message))
     }
 }
 
-async fn respond(front: &Front, asked: &Asked) -> Result<Value, String> {
-    let topics = front
+async fn respond(service: &Service, asked: &Asked) -> Result<Value> {
+    let store = service
         .store()
+        .ok()
         .filter(|_| asked.is_from_client)
-        .ok_or("connect directly to a node that has streams")?;
-    let principal = asked.principal.clone().or_else(|| {
-        let account = front.node.accounts.get(asked.account)?;
-        match &asked.user {
-            Some(user) => front.access.owner(user, &account, None),
-            // An anonymous client, or one with the shared token.
-            None => Some(Principal::service("topic", account, None)),
-        }
-    });
-    let (principal, request): (_, Request) =
-        (principal.ok_or("permission denied")?, desk::read(&asked.body)?);
-    let (scope, name) = (topics.scope(&principal), &*request.topic);
-    let outcome = async {
-        match asked.verb {
-            "LIST" => {
-                let row = |topic: Topic| json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
-                return Ok(scope.topics().into_iter().map(row).collect());
-            }
-            "INFO" => return info(scope, &scope.open_topic(name, false).await?).await,
-            "FETCH" => return fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await,
-            "PRODUCE" => {
-                let creates = front.config.load().auto_create;
-                return produce(
-                    scope,
-                    &scope.open_topic(name, creates).await?,
-                    &request,
-                    topics.now_ms(),
-                )
-                .await;
-            }
-            "CREATE" => {
-                scope
-                    .create_topic(
-                        &TopicSpec {
-                            name,
-                            partitions: request.partitions,
-                            replicas: request.replicas,
-                            settings: request.config.clone(),
-                        },
-                        false,
-                    )
-                    .await?;
-            }
-            "UPDATE" => {
-                for validate_only in [true, false] {
-                    scope
-                        .configure_topic(name, request.config.clone(), false, validate_only)
-                        .await?;
-                    if let Some(partitions) = request.partitions {
-                        scope.grow_topic(name, partitions, validate_only).await?;
-                    }
-                }
-            }
-            _ => scope.delete_topic(name).await?,
-        }
-        Ok(json!({"topic": name}))
+        .ok_or_else(|| invalid("connect directly to a node that has streams"))?;
+    let (actor, request): (_, Request) = (
+        actor(service, asked, own_account(service, asked)?)?,
+        read(&asked.body)?,
+    );
+    let (scope, name) = (store.topics.scope(actor.principal()), &*request.topic);
+    let spec = TopicSpec {
+        name,
+        partitions: request.partitions,
+        replicas: request.replicas,
+        settings: request.config.clone(),
     };
-    outcome.await.map_err(describe)
+    match asked.verb {
+        "LIST" => {
+            let row = |topic: Topic| json!({"topic": topic.name, "partitions": topic.partitions, "replicas": topic.config.num_replicas});
+            return Ok(scope.topics().into_iter().map(row).collect());
+        }
+        "INFO" => return Ok(info(scope, &scope.open_topic(name, false).await?).await?),
+        "FETCH" => return Ok(fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await?),
+        "PRODUCE" => {
+            let creates = service.kafka.config.load().auto_create;
+            return Ok(produce(
+                scope,
+                &scope.open_topic(name, creates).await?,
+                &request,
+                store.topics.now_ms(),
+            )
+            .await?);
+        }
+        "CREATE" => service.create_topic_from(&actor, &spec).await?,
+        "UPDATE" => service.update_topic(&actor, &spec).await?,
+        _ => service.delete_topic(&actor, name).await?,
+    }
+    Ok(json!({"topic": name}))
 }
 
 async fn offset(scope: Scope<'_>, topic: &Topic, partition: i32, which: i64) -> Result<i64, Refused> {
@@ -135,11 +111,8 @@ async fn info(scope: Scope<'_>, topic: &Topic) -> Result<Value, Refused> {
         );
         partitions.push(json!({"partition": partition, "start": start, "end": end}));
     }
-    let overrides = settings::show(&topic.config, 0)
-        .into_iter()
-        .filter(|setting| setting.source == TOPIC_SOURCE);
-    let config: Value = overrides
-        .map(|setting| json!({"setting": setting.name, "value": setting.value}))
+    let config: Value = topics::overrides(&topic.config)
+        .map(|(name, value)| json!({"setting": name, "value": value}))
         .collect();
     Ok(json!({"topic": topic.name, "partitions": partitions, "config": config}))
 }

@@ -1,6 +1,6 @@
 //! What `mainstem kafka` asks, over NATS. Each node answers for the groups that it coordinates.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::{Principal, Reach};
@@ -9,12 +9,12 @@ use mainstem_topics::groups::lag;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::front::Front;
+use crate::Service;
 
 /// What the groups of an answer may take: it has to be a message.
 const MAX_ANSWER_BYTES: usize = 900 << 10;
 
-pub(crate) struct Clerk(pub(crate) Weak<Front>);
+pub(super) struct Clerk(pub(super) Arc<Service>);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -36,15 +36,15 @@ impl desk::Clerk for Clerk {
     }
 
     async fn answer(&self, desk: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
-        Some(groups(&*self.0.upgrade()?, desk, asked).await)
+        Some(groups(&self.0, desk, asked).await)
     }
 }
 
-async fn groups(front: &Front, desk: &Desk<Clerk>, asked: &Asked) -> Result<Value, String> {
+async fn groups(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result<Value, String> {
     let question: Question = desk::read(&asked.body)?;
     let scope = desk.scope(asked.account, question.account.as_deref())?;
     let (mut groups, mut bytes, mut left_out) = (Vec::new(), 0, 0);
-    if let Some(store) = front.store() {
+    if let Some(store) = service.kafka.store() {
         for account in scope.map_or_else(
             || store.streams().accounts(),
             |account| vec![Arc::from(&*account.name)],

@@ -1,0 +1,278 @@
+//! Administration roles, and who acts under them.
+
+use std::fmt::{self, Display};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use super::audit::{AuditEntry, Outcome};
+use super::principal::Proof;
+use super::{Access, Principal};
+use crate::account::{Account, Accounts};
+
+/// What a user may do through the administration APIs. Each role includes those before it, and none adds a subject permission.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    /// Lists resources and browses messages.
+    #[default]
+    Viewer,
+    /// Publishes, replays, resets offsets, purges and disconnects.
+    Operator,
+    /// Creates, configures and deletes resources, and reads the audit log.
+    Administrator,
+}
+
+impl Role {
+    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Administrator];
+    pub const NAMES: [&str; 3] = ["viewer", "operator", "administrator"];
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES[self as usize]
+    }
+}
+
+impl Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// The reason why an actor may not do something.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("permission denied: {0}")]
+pub struct Denied(pub String);
+
+/// The error of a [change](Actor::change).
+pub trait ChangeError: From<Denied> + Display {
+    fn outcome(&self) -> Outcome;
+}
+
+/// A principal that administers one account, for the duration of a request.
+#[derive(Clone)]
+pub struct Actor {
+    request: Arc<Request>,
+    principal: Principal,
+}
+
+struct Request {
+    access: Arc<Access>,
+    /// In the account that it logged in to.
+    login: Principal,
+    name: String,
+    role: Role,
+    sees_all: bool,
+    via: &'static str,
+    address: Option<IpAddr>,
+    is_audited: AtomicBool,
+}
+
+impl Actor {
+    /// A client of the administration API `via`.
+    ///
+    /// # Errors
+    /// The user has no role.
+    pub fn new(
+        access: &Arc<Access>,
+        login: Principal,
+        via: &'static str,
+        address: Option<IpAddr>,
+    ) -> Result<Self, Denied> {
+        let users = access.users();
+        let is_system = login.account.name == users.system_account;
+        let role = match login.user_config() {
+            Some(user) => user
+                .admin_role
+                .or((is_system && !login.is_restricted()).then_some(Role::Administrator)),
+            None => (!login.is_restricted()).then_some(Role::Administrator),
+        };
+        let request = Request {
+            access: Arc::clone(access),
+            name: login.name().to_owned(),
+            role: role.ok_or_else(|| Denied(format!("user {:?} has no admin_role", login.name())))?,
+            sees_all: is_system || !users.has_users(),
+            login: login.clone(),
+            via,
+            address,
+            is_audited: AtomicBool::new(false),
+        };
+        Ok(Self {
+            request: Arc::new(request),
+            principal: login,
+        })
+    }
+
+    /// A client of the operator subjects, which only its permissions restrict.
+    pub fn of_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
+        let request = Request {
+            access: Arc::clone(access),
+            name: user.unwrap_or(principal.name()).to_owned(),
+            role: Role::Administrator,
+            sees_all: principal.account.name == access.users().system_account,
+            login: principal.clone(),
+            via: "nats",
+            address: None,
+            is_audited: AtomicBool::new(false),
+        };
+        Self {
+            request: Arc::new(request),
+            principal,
+        }
+    }
+
+    /// Its permissions in [`account`](Self::account).
+    pub fn principal(&self) -> &Principal {
+        &self.principal
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        &self.principal.account
+    }
+
+    pub fn name(&self) -> &str {
+        &self.request.name
+    }
+
+    pub fn role(&self) -> Role {
+        self.request.role
+    }
+
+    /// Whether it may see every account, and data that spans accounts.
+    pub fn sees_all(&self) -> bool {
+        self.request.sees_all
+    }
+
+    /// The accounts that it can act in.
+    pub fn accounts(&self, accounts: &Accounts) -> Vec<Arc<Account>> {
+        accounts
+            .all()
+            .iter()
+            .filter(|account| self.enter(account).is_some())
+            .cloned()
+            .collect()
+    }
+
+    /// # Errors
+    /// The account is not one of its own, or does not exist. The error does not reveal which.
+    pub fn in_account(&self, accounts: &Accounts, name: &str) -> Result<Self, Denied> {
+        let all = accounts.all();
+        let account = all.iter().find(|account| account.name == name);
+        account
+            .and_then(|account| self.enter(account))
+            .ok_or_else(|| no_access(name))
+    }
+
+    fn enter(&self, account: &Arc<Account>) -> Option<Self> {
+        let Request {
+            access,
+            login,
+            name,
+            sees_all,
+            ..
+        } = &*self.request;
+        let principal = match access.in_account(login, &account.name) {
+            Ok(principal) => principal,
+            // A system user keeps its restrictions in other accounts, but cannot own anything there.
+            Err(_) if *sees_all => {
+                let proof = match &login.proof {
+                    Proof::User(_) => Proof::Service(name.as_str().into()),
+                    proof => proof.clone(),
+                };
+                Principal::new(proof, Arc::clone(account), login.permissions.clone())
+            }
+            Err(_) => return None,
+        };
+        Some(Self {
+            request: Arc::clone(&self.request),
+            principal,
+        })
+    }
+
+    /// The actor under the current configuration.
+    ///
+    /// # Errors
+    /// It has lost its credentials, its role or the account.
+    pub fn renew(&self) -> Result<Self, Denied> {
+        let Request {
+            access,
+            login,
+            via,
+            address,
+            ..
+        } = &*self.request;
+        let login = access.renew(login).map_err(|error| Denied(error.to_string()))?;
+        Self::new(access, login, via, *address)?
+            .enter(self.account())
+            .ok_or_else(|| no_access(&self.account().name))
+    }
+
+    /// # Errors
+    /// Its role is a lower one.
+    pub fn require(&self, role: Role) -> Result<(), Denied> {
+        match self.role() {
+            own if own >= role => Ok(()),
+            own => Err(Denied(format!(
+                "requires the {role} role, and {:?} has the {own} role",
+                self.name()
+            ))),
+        }
+    }
+
+    /// Runs `work` if the role allows it, and records the outcome in the audit log, even if the future is dropped.
+    ///
+    /// # Errors
+    /// As [`require`](Self::require), or that of `work`.
+    pub async fn change<T, E: ChangeError>(
+        &self,
+        role: Role,
+        action: &str,
+        target: &str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let Request {
+            access,
+            name,
+            via,
+            address,
+            is_audited,
+            ..
+        } = &*self.request;
+        is_audited.store(true, Relaxed);
+        let entry = AuditEntry {
+            user: name.clone(),
+            address: *address,
+            via,
+            account: self.account().name.clone(),
+            action: action.to_owned(),
+            target: target.to_owned(),
+            ..AuditEntry::default()
+        };
+        let mut pending = PendingEntry { access, entry };
+        let result = match self.require(role) {
+            Ok(()) => work.await,
+            Err(denied) => Err(denied.into()),
+        };
+        pending.entry.error = result.as_ref().err().map(E::to_string);
+        pending.entry.outcome = result.as_ref().err().map_or(Outcome::Ok, E::outcome);
+        result
+    }
+
+    /// Whether this request has reached [`change`](Self::change).
+    pub fn is_audited(&self) -> bool {
+        self.request.is_audited.load(Relaxed)
+    }
+}
+
+fn no_access(account: &str) -> Denied {
+    Denied(format!("no access to account {account:?}"))
+}
+
+struct PendingEntry<'a> {
+    access: &'a Access,
+    entry: AuditEntry,
+}
+
+impl Drop for PendingEntry<'_> {
+    fn drop(&mut self) {
+        self.access.audit.record(std::mem::take(&mut self.entry));
+    }
+}

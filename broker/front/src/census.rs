@@ -1,0 +1,213 @@
+//! The client connections of any frontend, for administration: listing, counting and disconnecting them.
+
+mod registry;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use mainstem_core::account::AccountId;
+use mainstem_core::auth::Principal;
+use mainstem_core::{Conn, Node, Traffic};
+
+pub use self::registry::{Registration, Registry};
+use crate::{Local, Pair, Session};
+
+/// Characters that are kept of a name that a client gives itself.
+const MAX_NAME_CHARS: usize = 256;
+
+/// What a session tells operators.
+pub trait Listed: Session {
+    /// `None` until the client is authenticated.
+    fn principal(&self) -> Option<&Principal>;
+
+    fn profile(&self, conn: &Conn) -> Profile<'_>;
+
+    fn subscriptions(&self, conn: &Conn) -> impl Iterator<Item = Subscribed>;
+
+    /// The reason for a disconnect by an operator.
+    fn kicked() -> Self::Close;
+
+    fn traffic(pair: &Pair<Self>) -> Traffic {
+        pair.connection.traffic(&pair.conn)
+    }
+}
+
+#[derive(Default)]
+pub struct Profile<'a> {
+    pub name: &'a str,
+    /// A library or protocol, and its version.
+    pub software: [&'a str; 2],
+    pub subscriptions: usize,
+    pub channels: usize,
+    pub unacknowledged: usize,
+}
+
+#[derive(Default)]
+pub struct Subscribed {
+    pub target: String,
+    pub is_queue: bool,
+    pub id: String,
+    pub group: Option<String>,
+    pub channel: u16,
+    pub acknowledges: bool,
+}
+
+/// An authenticated connection. Looking at one allocates nothing.
+pub struct Client<'a> {
+    /// Unique in this process.
+    pub id: u64,
+    pub principal: &'a Principal,
+    pub profile: Profile<'a>,
+    pub peer: SocketAddr,
+    pub is_tls: bool,
+    pub is_websocket: bool,
+    pub since: SystemTime,
+    pub pending_bytes: usize,
+    pub traffic: Traffic,
+    /// Lists up to so many subscriptions.
+    pub subscriptions: &'a dyn Fn(usize) -> Vec<Subscribed>,
+}
+
+/// Open connections, and the traffic of all since the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    pub connections: u64,
+    pub traffic: Traffic,
+    /// What the core has counted for the same connections.
+    pub core: Traffic,
+}
+
+impl Totals {
+    pub fn add(&mut self, other: &Self) {
+        self.connections += other.connections;
+        self.traffic.add(&other.traffic);
+        self.core.add(&other.core);
+    }
+}
+
+type Visitor<'a> = &'a mut dyn FnMut(&Client<'_>);
+
+/// Where a frontend has its connections.
+#[derive(Clone)]
+pub enum Source {
+    /// The functions apply to the calling worker.
+    Workers {
+        visit: fn(Option<&[u64]>, Visitor<'_>),
+        totals: fn(Option<AccountId>) -> Totals,
+        kick: fn(u64),
+    },
+    Tasks(Arc<Registry>),
+}
+
+impl<S: Listed> Local<S> {
+    pub fn source() -> Source {
+        Source::Workers {
+            visit: |ids, visit| Self::current().iter().for_each(|local| local.visit(ids, visit)),
+            totals: |account| {
+                Self::current()
+                    .map(|local| local.totals(account))
+                    .unwrap_or_default()
+            },
+            kick: |id| {
+                if let Some(pair) = Self::current().and_then(|local| local.pair(id)) {
+                    pair.connection.close(S::kicked());
+                }
+            },
+        }
+    }
+
+    fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
+        let show = |pair: &Pair<S>| {
+            let Pair { conn, connection } = pair;
+            let (session, facts) = (connection.session.borrow(), &connection.facts);
+            if let Some(principal) = session.principal().filter(|_| !connection.is_closing()) {
+                visit(&Client {
+                    id: conn.id(),
+                    principal,
+                    profile: session.profile(conn),
+                    peer: facts.peer,
+                    is_tls: facts.tls.is_some(),
+                    is_websocket: facts.ws.is_some(),
+                    since: facts.started_at,
+                    pending_bytes: conn.pending_bytes(),
+                    traffic: S::traffic(pair),
+                    subscriptions: &|limit| session.subscriptions(conn).take(limit).collect(),
+                });
+            }
+        };
+        let pairs = self.pairs.borrow();
+        match ids {
+            Some(ids) => ids.iter().filter_map(|id| pairs.get(id)).for_each(show),
+            None => pairs.values().for_each(show),
+        }
+    }
+
+    fn totals(&self, account: Option<AccountId>) -> Totals {
+        let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
+        let mut sum = Totals::default();
+        self.past
+            .borrow()
+            .iter()
+            .filter(|(id, _)| is_wanted(**id))
+            .for_each(|(_, past)| sum.add(past));
+        for Pair { conn, connection } in self.pairs.borrow().values() {
+            // A client that has yet to authenticate would take its bytes to another account.
+            let is_closing = connection.is_closing();
+            if is_wanted(conn.account()) && (is_closing || connection.session.borrow().principal().is_some())
+            {
+                sum.add(&Totals {
+                    connections: u64::from(!is_closing),
+                    traffic: connection.traffic(conn),
+                    core: conn.traffic(),
+                });
+            }
+        }
+        sum
+    }
+}
+
+impl Source {
+    /// Maps all connections, or those with these IDs. `map` runs on the workers, and must be quick.
+    pub async fn collect<T: Send + 'static>(
+        &self,
+        node: &Node,
+        ids: Option<Vec<u64>>,
+        map: impl Fn(&Client<'_>) -> Option<T> + Send + Sync + 'static,
+    ) -> Vec<T> {
+        let source = self.clone();
+        let collect = move || {
+            let mut found = Vec::new();
+            let add: Visitor<'_> = &mut |client| found.extend(map(client));
+            match &source {
+                Self::Workers { visit, .. } => visit(ids.as_deref(), add),
+                Self::Tasks(registry) => registry.visit(ids.as_deref(), add),
+            }
+            found
+        };
+        match self {
+            Self::Workers { .. } => node
+                .ask_all(move |_| collect())
+                .await
+                .into_iter()
+                .flatten()
+                .collect(),
+            Self::Tasks(_) => collect(),
+        }
+    }
+
+    /// Closes the connection with this ID, if it is one of this frontend.
+    pub async fn kick(&self, node: &Node, id: u64) {
+        match *self {
+            Self::Workers { kick, .. } => drop(node.ask_all(move |_| kick(id)).await),
+            Self::Tasks(ref registry) => registry.kick(id),
+        }
+    }
+}
+
+/// Bounds a name that a client has chosen.
+pub fn shorten(name: &str) -> &str {
+    name.char_indices()
+        .nth(MAX_NAME_CHARS)
+        .map_or(name, |(end, _)| &name[..end])
+}

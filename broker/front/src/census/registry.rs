@@ -1,0 +1,166 @@
+//! Connections that are tasks of their own, and so are unknown to the workers.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use mainstem_core::account::AccountId;
+use mainstem_core::auth::Principal;
+use mainstem_core::{Node, Traffic};
+use tokio::sync::Notify;
+
+use super::{Client, Profile, Totals, Visitor, shorten};
+
+/// Lock order: the registry, then an entry.
+#[derive(Default)]
+pub struct Registry(Mutex<Connections>);
+
+#[derive(Default)]
+struct Connections {
+    open: HashMap<u64, Arc<Entry>>,
+    past: HashMap<AccountId, Traffic>,
+}
+
+struct Entry {
+    peer: SocketAddr,
+    is_tls: bool,
+    since: SystemTime,
+    kicked: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    principal: Option<Principal>,
+    name: String,
+    traffic: Traffic,
+}
+
+/// Keeps a connection in its registry.
+pub struct Registration {
+    registry: Arc<Registry>,
+    id: u64,
+    entry: Arc<Entry>,
+}
+
+impl Registry {
+    pub fn register(self: &Arc<Self>, node: &Node, peer: SocketAddr, is_tls: bool) -> Registration {
+        let id = node.next_conn_id();
+        let entry = Arc::new(Entry {
+            peer,
+            is_tls,
+            since: SystemTime::now(),
+            kicked: Notify::new(),
+            state: Mutex::default(),
+        });
+        lock(&self.0).open.insert(id, Arc::clone(&entry));
+        Registration {
+            registry: Arc::clone(self),
+            id,
+            entry,
+        }
+    }
+
+    /// Of one account, or of all.
+    pub fn totals(&self, account: Option<AccountId>) -> Totals {
+        let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
+        let (connections, mut sum) = (lock(&self.0), Totals::default());
+        connections
+            .past
+            .iter()
+            .filter(|(id, _)| is_wanted(**id))
+            .for_each(|(_, past)| sum.traffic.add(past));
+        for entry in connections.open.values() {
+            let state = lock(&entry.state);
+            if state
+                .principal
+                .as_ref()
+                .is_some_and(|principal| is_wanted(principal.account().id))
+            {
+                sum.connections += 1;
+                sum.traffic.add(&state.traffic);
+            }
+        }
+        sum
+    }
+
+    pub(super) fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
+        let show = |(&id, entry): (&u64, &Arc<Entry>)| {
+            let state = lock(&entry.state);
+            if let Some(principal) = &state.principal {
+                visit(&Client {
+                    id,
+                    principal,
+                    profile: Profile {
+                        name: &state.name,
+                        ..Profile::default()
+                    },
+                    peer: entry.peer,
+                    is_tls: entry.is_tls,
+                    is_websocket: false,
+                    since: entry.since,
+                    pending_bytes: 0,
+                    traffic: state.traffic,
+                    subscriptions: &|_| Vec::new(),
+                });
+            }
+        };
+        let connections = lock(&self.0);
+        match ids {
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| connections.open.get_key_value(id))
+                .for_each(show),
+            None => connections.open.iter().for_each(show),
+        }
+    }
+
+    pub(super) fn kick(&self, id: u64) {
+        if let Some(entry) = lock(&self.0).open.get(&id) {
+            entry.kicked.notify_one();
+        }
+    }
+}
+
+impl Registration {
+    /// Lists the connection from now on. If it had another user, that user's traffic stays with its account.
+    pub fn identify(&self, principal: &Principal, name: &str) {
+        let mut connections = lock(&self.registry.0);
+        let mut state = self.retire(&mut connections);
+        (state.principal, state.name) = (Some(principal.clone()), shorten(name).to_owned());
+    }
+
+    pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
+        add(&mut lock(&self.entry.state).traffic);
+    }
+
+    /// Completes when an operator disconnects the client. Cancel safe.
+    pub async fn kicked(&self) {
+        self.entry.kicked.notified().await;
+    }
+
+    fn retire(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
+        let mut state = lock(&self.entry.state);
+        if let Some(principal) = state.principal.take() {
+            connections
+                .past
+                .entry(principal.account().id)
+                .or_default()
+                .add(&std::mem::take(&mut state.traffic));
+        }
+        state
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let mut connections = lock(&self.registry.0);
+        drop(self.retire(&mut connections));
+        connections.open.remove(&self.id);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,51 @@
+//! A connection as the administration service lists it.
+
+use mainstem_core::auth::Principal;
+use mainstem_core::{Conn, Traffic};
+use mainstem_front::Pair;
+use mainstem_front::census::{Listed, Profile, Subscribed};
+
+use crate::error::CloseReason;
+use crate::session::Session;
+
+impl Listed for Session {
+    fn principal(&self) -> Option<&Principal> {
+        self.identity.as_deref()
+    }
+
+    fn profile(&self, conn: &Conn) -> Profile<'_> {
+        let options = &self.options;
+        Profile {
+            name: &options.name,
+            software: [&options.lang, &options.version],
+            subscriptions: conn.subscription_count(),
+            ..Profile::default()
+        }
+    }
+
+    fn subscriptions(&self, conn: &Conn) -> impl Iterator<Item = Subscribed> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        conn.all_subscriptions()
+            .into_iter()
+            .map(move |subscription| Subscribed {
+                // An inbox's name is all that keeps other users from its responses.
+                target: text(if subscription.filter().starts_with(b"_INBOX.") {
+                    b"_INBOX.>"
+                } else {
+                    subscription.filter()
+                }),
+                id: text(subscription.id()),
+                group: subscription.queue().map(text),
+                ..Subscribed::default()
+            })
+    }
+
+    fn kicked() -> CloseReason {
+        CloseReason::Kicked
+    }
+
+    /// The same numbers as in `/connz`.
+    fn traffic(pair: &Pair<Self>) -> Traffic {
+        pair.conn.traffic()
+    }
+}

@@ -1,0 +1,171 @@
+//! Typed calls to the service on any node, this one included.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use mainstem_rpc::management::{Request, Response};
+use mainstem_streams::{Place, RosterNode, StreamRef};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::{Error, Kind, Result, Service};
+
+/// How long a read waits for a node that hangs. A disconnected node costs no time.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The calling node authorizes a call. Calls travel as JSON, so later releases may only add optional fields.
+pub(crate) trait NodeCall: Clone + Serialize + DeserializeOwned + Send + Sync + 'static {
+    const NAME: &'static str;
+    type Reply: Serialize + DeserializeOwned + Send;
+
+    fn run(self, service: &Service) -> impl Future<Output = Result<Self::Reply>> + Send;
+}
+
+type Handler = fn(Arc<Service>, Request) -> BoxFuture<'static, Option<Response>>;
+
+const HANDLERS: &[(&str, Handler)] = &[
+    handler::<crate::access::audit::Search>(),
+    handler::<crate::access::logins::Reconcile>(),
+    handler::<crate::catalog::Measure>(),
+    handler::<crate::catalog::Statistics>(),
+    handler::<crate::connections::Describe>(),
+    handler::<crate::connections::Disconnect>(),
+    handler::<crate::connections::List>(),
+    handler::<crate::consumers::List>(),
+    handler::<crate::data::Bounds>(),
+    handler::<crate::data::Commit>(),
+    handler::<crate::data::Observe>(),
+    handler::<crate::data::Read>(),
+    handler::<crate::data::Remove>(),
+    handler::<crate::data::Wait>(),
+    handler::<crate::groups::Delete>(),
+    handler::<crate::groups::List>(),
+    handler::<crate::overview::Report>(),
+    handler::<crate::sessions::Describe>(),
+    handler::<crate::sessions::End>(),
+    handler::<crate::sessions::Ids>(),
+];
+
+const fn handler<C: NodeCall>() -> (&'static str, Handler) {
+    (C::NAME, |service, request| {
+        Box::pin(async move {
+            let call: C = serde_json::from_slice(&request.json).ok()?;
+            let json = serde_json::to_vec(&call.run(&service).await).ok()?.into();
+            Some(Response { json })
+        })
+    })
+}
+
+pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Response> {
+    let (_, handler) = HANDLERS.iter().find(|(name, _)| *name == request.name)?;
+    // Sorting and encoding must not delay Raft, whose threads receive the call.
+    let mut task = JoinSet::new();
+    task.spawn_on(handler(Arc::clone(&service), request), &service.runtime);
+    task.join_next().await?.ok()?
+}
+
+impl Service {
+    pub(crate) async fn ask<C: NodeCall>(&self, node: u64, call: &C) -> Result<C::Reply> {
+        let store = self.store()?;
+        if node == store.streams.node_id() {
+            return call.clone().run(self).await;
+        }
+        let malformed = |error| Kind::Unavailable.with(format!("malformed call between nodes: {error}"));
+        let request = Request {
+            name: C::NAME.to_owned(),
+            json: serde_json::to_vec(call).map_err(malformed)?.into(),
+        };
+        let response = store.streams.call_if_upgraded(node, &request).await?;
+        serde_json::from_slice(&response.json).map_err(malformed)?
+    }
+
+    /// Waits for an election, if there is one.
+    pub(crate) async fn ask_leader<C: NodeCall>(&self, stream: &StreamRef, call: &C) -> Result<C::Reply> {
+        let store = self.store()?;
+        match store.streams.place_when_led(stream).await {
+            Place::Here => call.clone().run(self).await,
+            Place::There(node) => self.ask(node, call).await.inspect_err(|error| {
+                if error.kind == Kind::Unavailable {
+                    store.streams.forget_leader(stream.account(), stream.name(), node);
+                }
+            }),
+            Place::Nowhere => {
+                Err(Kind::Unavailable.with(format!("stream {:?} has no leader", stream.name())))
+            }
+        }
+    }
+
+    pub(crate) fn survey(&self) -> Result<Survey<'_>> {
+        let store = self.store()?;
+        let (own, mut nodes) = (store.streams.node_id(), store.streams.roster());
+        if let Some(node) = nodes.iter_mut().find(|node| node.id == own) {
+            node.name.clone_from(&self.node_name);
+        }
+        Ok(Survey {
+            service: self,
+            own,
+            nodes,
+            missing: Vec::new(),
+        })
+    }
+}
+
+/// One request's reads from all nodes. A node that fails one is not asked again.
+pub(crate) struct Survey<'a> {
+    service: &'a Service,
+    own: u64,
+    /// The nodes that have answered every call, in the order of their replies.
+    pub(crate) nodes: Vec<RosterNode>,
+    /// The names of the others.
+    pub(crate) missing: Vec<String>,
+}
+
+impl Survey<'_> {
+    pub(crate) async fn ask<C: NodeCall>(&mut self, call: &C) -> Vec<C::Reply> {
+        let (service, own) = (self.service, self.own);
+        let ask = |node: u64| async move {
+            // This node is slow at worst, and its part is worth waiting for.
+            let limit = if node == own {
+                5 * READ_TIMEOUT
+            } else {
+                READ_TIMEOUT
+            };
+            timeout(limit, service.ask(node, call)).await?
+        };
+        // The local call comes last, so that the other nodes work meanwhile.
+        self.nodes.sort_by_key(|node| node.id == own);
+        let asked: Vec<_> = self.nodes.iter().map(|node| ask(node.id)).collect();
+        let mut replies = Vec::new();
+        for (reply, node) in join_all(asked)
+            .await
+            .into_iter()
+            .zip(std::mem::take(&mut self.nodes))
+        {
+            match reply {
+                Ok(reply) => {
+                    replies.push(reply);
+                    self.nodes.push(node);
+                }
+                Err(error) => {
+                    tracing::debug!(node = node.name, call = C::NAME, %error, "node did not answer an admin request");
+                    self.missing.push(node.name);
+                }
+            }
+        }
+        replies
+    }
+
+    /// The error for something that no node has reported.
+    pub(crate) fn not_found(&self, what: &str, name: &str) -> Error {
+        match self.missing.is_empty() {
+            true => Error::not_found(what, name),
+            false => Kind::Unavailable.with(format!(
+                "{what} {name:?} not found, but these nodes did not answer: {}",
+                self.missing.join(", ")
+            )),
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! Streams as what they stand for: queues, topics, buckets or plain streams.
+//!
+//! Lists are filtered and paged on this node's metadata. Only then are the leaders asked, with one call each.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use foldhash::HashMap;
+use futures_util::future::join_all;
+use mainstem_core::auth::Actor;
+use mainstem_queues::{CONSUMER, Counts};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{Definition, StreamInfo};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::calls::{NodeCall, Survey};
+use crate::model::{BucketKind, Follower, ListQuery, Page, QueueCounts, Stats, U64, time};
+use crate::paging::MAX_LIMIT;
+use crate::{Error, Result, Service, Store};
+
+/// Without a quorum, a read goes on with the metadata that this node has.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+const INTERNAL: [&str; 5] = ["$MQTT_", "$KAFKA_", "$EXCHANGES", "$POLICIES", "$MAINSTEM_"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    Stream,
+    Internal,
+    Queue,
+    Topic,
+    Bucket(BucketKind),
+}
+
+impl Class {
+    pub(crate) fn of(config: &StreamConfig) -> Self {
+        let name = &config.name;
+        if name.starts_with("$QUEUE_") {
+            Self::Queue
+        } else if INTERNAL.iter().any(|prefix| name.starts_with(prefix)) {
+            Self::Internal
+        } else if config.metadata.contains_key(mainstem_topics::MARK_KEY)
+            && mainstem_topics::partition_of(name).is_some()
+        {
+            Self::Topic
+        } else {
+            let mut kinds = [BucketKind::Kv, BucketKind::Object].into_iter();
+            kinds
+                .find(|kind| name.starts_with(kind.prefix()))
+                .map_or(Self::Stream, Self::Bucket)
+        }
+    }
+}
+
+pub(crate) struct Entry {
+    pub(crate) class: Class,
+    /// As the users of its class know it.
+    pub(crate) name: String,
+    /// For a topic, partition 0.
+    pub(crate) stream: Definition,
+    /// A topic's other partitions.
+    pub(crate) more: Vec<StreamId>,
+}
+
+impl Entry {
+    /// `None` for a partition other than the first.
+    fn new(store: &Store, account: &str, stream: Definition) -> Option<Self> {
+        let (class, mut more) = (Class::of(&stream.config), Vec::new());
+        let name = match class {
+            Class::Stream | Class::Internal => stream.config.name.to_string(),
+            Class::Bucket(kind) => stream.config.name[kind.prefix().len()..].to_owned(),
+            Class::Queue => mainstem_queues::queue_of(&stream.config.name)?,
+            Class::Topic => {
+                let (name, _) = mainstem_topics::partition_of(&stream.config.name)
+                    .filter(|(_, partition)| *partition == 0)?;
+                more.extend(
+                    (1..mainstem_topics::partitions_of(&stream.config))
+                        .map(|partition| store.partition_id(account, &name, partition)),
+                );
+                name
+            }
+        };
+        Some(Self {
+            class,
+            name,
+            stream,
+            more,
+        })
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = StreamId> {
+        std::iter::once(self.stream.id).chain(self.more.iter().copied())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Catalog {
+    version: u64,
+    /// Sorted by name.
+    pub(crate) entries: Vec<Entry>,
+}
+
+impl Store {
+    /// For a partition that does not exist, an ID that no stream has.
+    pub(crate) fn partition_id(&self, account: &str, topic: &str, partition: u32) -> StreamId {
+        let stream = self
+            .streams
+            .definition(account, &mainstem_topics::stream_of(topic, partition));
+        stream.map_or(StreamId(0), |stream| stream.id)
+    }
+
+    /// Learns what was changed through other nodes, if that is quick. Returns whether it was.
+    pub(crate) async fn refresh(&self) -> bool {
+        timeout(REFRESH_TIMEOUT, self.streams.refresh()).await == Ok(Ok(()))
+    }
+
+    /// Finds the stream that holds the `what` of this name.
+    pub(crate) async fn entry(
+        &self,
+        actor: &Actor,
+        stream: &str,
+        (what, name): (&str, &str),
+    ) -> Result<Entry> {
+        let account = &actor.account().name;
+        if !self.refresh().await && self.streams.definition(account, stream).is_none() {
+            self.streams.refresh().await?;
+        }
+        let entry = self
+            .streams
+            .definition(account, stream)
+            .and_then(|stream| Entry::new(self, account, stream));
+        entry.ok_or_else(|| Error::not_found(what, name))
+    }
+}
+
+impl Service {
+    pub(crate) async fn catalog(&self, store: &Store, account: &str) -> Arc<Catalog> {
+        let version = store.streams.definitions_version();
+        if let Some(catalog) = self
+            .caches
+            .catalogs
+            .get(account)
+            .filter(|catalog| catalog.version == version)
+        {
+            return catalog;
+        }
+        let streams = store.streams.definitions(account).await;
+        let scanned = streams.len();
+        let mut entries: Vec<_> = streams
+            .into_iter()
+            .filter_map(|stream| Entry::new(store, account, stream))
+            .collect();
+        entries.sort_by(|one, other| one.name.cmp(&other.name));
+        self.caches
+            .catalogs
+            .offer(account, scanned, Catalog { version, entries })
+    }
+
+    pub(crate) async fn list_entries<T>(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        is_wanted: impl Fn(&Entry) -> bool,
+        show: impl Fn(&Entry, &Figures) -> T,
+    ) -> Result<Page<T>> {
+        let (store, account, key) = (
+            self.store()?,
+            &actor.account().name,
+            query.key(&["name", "messages", "bytes"])?,
+        );
+        store.refresh().await;
+        let (catalog, matcher, mut survey) = (
+            self.catalog(&store, account).await,
+            query.matcher(),
+            self.survey()?,
+        );
+        let mut entries: Vec<&Entry> = catalog
+            .entries
+            .iter()
+            .filter(|entry| matcher.matches(&entry.name) && is_wanted(entry))
+            .collect();
+        let total = entries.len();
+        if key != "name" {
+            let sizes = survey
+                .ask(&Measure {
+                    account: account.clone(),
+                    in_bytes: key == "bytes",
+                })
+                .await;
+            let sizes: HashMap<u64, u64> = sizes.into_iter().flatten().collect();
+            entries.sort_by_cached_key(|entry| {
+                let size: u64 = entry.ids().filter_map(|id| sizes.get(&id.0)).sum();
+                if query.is_descending() {
+                    u64::MAX - size
+                } else {
+                    size
+                }
+            });
+        } else if query.is_descending() {
+            entries.reverse();
+        }
+        let entries = query.cut(entries);
+        let ids = entries.iter().flat_map(|entry| entry.ids()).collect();
+        let figures = survey.figures(ids).await;
+        Ok(Page {
+            items: entries.into_iter().map(|entry| show(entry, &figures)).collect(),
+            total,
+            missing: survey.missing,
+        })
+    }
+
+    pub(crate) async fn figures_of(&self, entry: &Entry) -> Result<Figures> {
+        let ids = entry.ids().collect();
+        Ok(self.survey()?.figures(ids).await)
+    }
+}
+
+/// What the leaders have reported.
+#[derive(Default)]
+pub(crate) struct Figures(HashMap<u64, Figure>);
+
+type Figure = (Stats, Option<QueueCounts>);
+
+impl Figures {
+    pub(crate) fn stats(&self, id: StreamId) -> Option<&Stats> {
+        Some(&self.0.get(&id.0)?.0)
+    }
+
+    pub(crate) fn counts(&self, id: StreamId) -> Option<&QueueCounts> {
+        self.0.get(&id.0)?.1.as_ref()
+    }
+}
+
+impl Survey<'_> {
+    pub(crate) async fn figures(&mut self, ids: Vec<StreamId>) -> Figures {
+        let mut figures = Figures::default();
+        // Also without streams, to learn which nodes are missing.
+        for start in (0..ids.len().max(1)).step_by(MAX_LIMIT) {
+            let call = Statistics {
+                streams: ids[start..].iter().take(MAX_LIMIT).map(|id| id.0).collect(),
+            };
+            let replies = self.ask(&call).await;
+            figures.0.extend(replies.into_iter().flatten());
+        }
+        figures
+    }
+}
+
+/// The sizes of the non-empty streams that a node leads, for sorting.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Measure {
+    account: String,
+    in_bytes: bool,
+}
+
+impl NodeCall for Measure {
+    const NAME: &'static str = "streams.measure";
+    type Reply = Vec<(u64, u64)>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let mut sizes = Vec::new();
+        if let Ok(store) = service.store() {
+            store.streams.visit_led(&self.account, |stream| {
+                if stream.msgs > 0 {
+                    sizes.push((
+                        stream.id.0,
+                        if self.in_bytes { stream.bytes } else { stream.msgs },
+                    ));
+                }
+            });
+        }
+        Ok(sizes)
+    }
+}
+
+/// The statistics of those streams that a node leads.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Statistics {
+    streams: Vec<u64>,
+}
+
+impl NodeCall for Statistics {
+    const NAME: &'static str = "streams.statistics";
+    type Reply = Vec<(u64, Figure)>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Ok(store) = &service.store() else {
+            return Ok(Vec::new());
+        };
+        let led = store.streams.describe_led(self.streams.into_iter().map(StreamId));
+        let figures = led.into_iter().map(|(id, info)| async move {
+            let counts = queue_counts(store, id, &info).await;
+            (id.0, (stats(info, &service.node_name), counts))
+        });
+        Ok(join_all(figures).await)
+    }
+}
+
+fn stats(StreamInfo { state, cluster, .. }: StreamInfo, leader: &str) -> Stats {
+    let followers = cluster.into_iter().flat_map(|cluster| cluster.replicas);
+    Stats {
+        messages: state.msgs,
+        bytes: state.bytes,
+        first_sequence: U64(state.first_seq),
+        last_sequence: U64(state.last_seq),
+        last_time: (state.last_ts_ns > 0).then(|| time(state.last_ts_ns)),
+        subjects: state.num_subjects,
+        consumers: state.consumers as u64,
+        leader: leader.to_owned(),
+        followers: followers
+            .map(|replica| Follower {
+                node: replica.name.into(),
+                online: !replica.offline,
+                lag: replica.lag,
+            })
+            .collect(),
+    }
+}
+
+/// Looking at a queue does not count as using it, so `x-expires` still applies.
+async fn queue_counts(
+    store: &Store,
+    id: StreamId,
+    StreamInfo { config, state, .. }: &StreamInfo,
+) -> Option<QueueCounts> {
+    if Class::of(config) != Class::Queue {
+        return None;
+    }
+    let stored = QueueCounts {
+        ready: state.msgs,
+        published: state.last_seq,
+        settled: state.last_seq.saturating_sub(state.msgs),
+        ..QueueCounts::default()
+    };
+    if state.consumers == 0 || mainstem_queues::is_log(&config.metadata) {
+        return Some(stored);
+    }
+    let consumer = store.streams.consumer_now(id, CONSUMER).await?;
+    let (counts, delivered) = (Counts::of(&consumer), consumer.delivered);
+    Some(QueueCounts {
+        ready: counts.ready,
+        unacknowledged: counts.held,
+        consumers: counts.readers,
+        delivered: delivered.consumer,
+        last_delivery: (delivered.last_active_ns > 0).then(|| time(delivered.last_active_ns)),
+        ..stored
+    })
+}

@@ -1,0 +1,178 @@
+//! JetStream consumers, which the leaders of their streams list.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_streams::ConsumerInfo;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::calls::NodeCall;
+use crate::catalog::Class;
+use crate::model::{Consumer, ListQuery, Page, U64, time};
+use crate::{Kind, Result, Service};
+
+const KEYS: [&str; 3] = ["name", "lag", "unacknowledged"];
+/// Deliveries wait while this many consumers are described.
+const AT_ONCE: usize = 128;
+
+impl Service {
+    /// Without the broker's own consumers of queues, mirrors and sources.
+    pub async fn consumers(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        stream: Option<&str>,
+    ) -> Result<Page<Consumer>> {
+        let (key, mut survey) = (query.key(&KEYS)?, self.survey()?);
+        let call = List {
+            account: actor.account().name.clone(),
+            stream: stream.map(str::to_owned),
+            name: None,
+            query: query.clone(),
+        };
+        let replies = survey.ask(&call).await;
+        let total = replies.iter().map(|(total, _)| total).sum();
+        let mut all = replies.into_iter().flat_map(|(_, some)| some).collect();
+        query.lead(&mut all, compare(query, key));
+        Ok(Page {
+            items: query.cut(all),
+            total,
+            missing: survey.missing,
+        })
+    }
+
+    pub async fn consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<Consumer> {
+        let mut survey = self.survey()?;
+        let call = List {
+            account: actor.account().name.clone(),
+            stream: Some(stream.to_owned()),
+            name: Some(name.to_owned()),
+            query: ListQuery::default(),
+        };
+        let found = survey
+            .ask(&call)
+            .await
+            .into_iter()
+            .find_map(|(_, mut some)| some.pop());
+        found.ok_or_else(|| survey.not_found("consumer", name))
+    }
+
+    pub async fn delete_consumer(&self, actor: &Actor, stream: &str, name: &str) -> Result<()> {
+        let work = async {
+            let config = self.store()?.streams.config(&actor.account().name, stream);
+            if config.is_some_and(|config| matches!(Class::of(&config), Class::Queue | Class::Internal)) {
+                return Err(
+                    Kind::Conflict.with(format!("the broker manages the consumers of stream {stream:?}"))
+                );
+            }
+            self.jetstream(actor, "CONSUMER.DELETE", &[stream, name], &Value::Null)
+                .await
+                .map(drop)
+        };
+        actor
+            .change(
+                Role::Administrator,
+                "consumer.delete",
+                &format!("{stream} {name}"),
+                work,
+            )
+            .await
+    }
+}
+
+fn compare(query: &ListQuery, key: &str) -> impl Fn(&Consumer, &Consumer) -> Ordering {
+    move |one, other| {
+        let by_name = (&one.name, &one.stream).cmp(&(&other.name, &other.stream));
+        let by_key = match key {
+            "lag" => one.lag.cmp(&other.lag),
+            "unacknowledged" => one.unacknowledged.cmp(&other.unacknowledged),
+            _ => by_name,
+        };
+        query.direct(by_key).then(by_name)
+    }
+}
+
+/// The number of matching consumers that a node leads, and the first ones.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct List {
+    account: String,
+    stream: Option<String>,
+    name: Option<String>,
+    query: ListQuery,
+}
+
+impl NodeCall for List {
+    const NAME: &'static str = "consumers.list";
+    type Reply = (usize, Vec<Consumer>);
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Ok(store) = service.store() else {
+            return Ok((0, Vec::new()));
+        };
+        let (query, mut names) = (&self.query, Vec::new());
+        let (key, matcher) = (query.key(&KEYS)?, query.matcher());
+        store.streams.visit_led(&self.account, |stream| {
+            if self
+                .stream
+                .as_deref()
+                .is_none_or(|wanted| wanted == &*stream.config.name)
+                && Class::of(&stream.config) != Class::Queue
+            {
+                let consumers = stream
+                    .consumers()
+                    .filter(|consumer| consumer.config.holder().is_none());
+                names.extend(
+                    consumers
+                        .map(|consumer| (Arc::clone(&consumer.name), Arc::clone(&stream.config), stream.id)),
+                );
+            }
+        });
+        names.retain(|(name, stream, _)| {
+            self.name.as_deref().is_none_or(|wanted| wanted == &**name)
+                && (matcher.matches(name) || matcher.matches(&stream.name))
+        });
+        let (total, mut found) = (names.len(), Vec::new());
+        if key == "name" {
+            query.lead(&mut names, |one, other| {
+                query.direct((&one.0, &one.1.name).cmp(&(&other.0, &other.1.name)))
+            });
+        }
+        for some in names.chunks(AT_ONCE) {
+            let asked: Vec<_> = some
+                .iter()
+                .map(|(name, _, id)| store.streams.consumer_now(*id, name))
+                .collect();
+            let infos = join_all(asked).await;
+            found.extend(
+                infos
+                    .iter()
+                    .flatten()
+                    .map(|info| consumer(info, store.streams.wall_ns())),
+            );
+        }
+        query.lead(&mut found, compare(query, key));
+        Ok((total, found))
+    }
+}
+
+fn consumer(info: &ConsumerInfo, now_ns: u64) -> Consumer {
+    Consumer {
+        stream: info.stream.to_string(),
+        name: info.name.to_string(),
+        durable: !info.config.durable.is_empty(),
+        push: !info.config.deliver_subject.is_empty(),
+        active: info.push_bound || info.num_waiting > 0,
+        paused: info.config.pause_until_ns > now_ns,
+        filters: info.config.filters().map(str::to_owned).collect(),
+        lag: info.num_pending,
+        unacknowledged: info.num_ack_pending as u64,
+        redelivered: info.num_redelivered as u64,
+        delivered: info.delivered.consumer,
+        delivered_sequence: U64(info.delivered.stream),
+        ack_floor: U64(info.ack_floor.stream),
+        last_delivery: (info.delivered.last_active_ns > 0).then(|| time(info.delivered.last_active_ns)),
+    }
+}

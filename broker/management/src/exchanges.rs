@@ -1,0 +1,298 @@
+//! Exchanges and bindings, of which every node has a copy.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use front_amqp::Asker;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_queues::permissions;
+use mainstem_topology::{self as topology, Destination, Link, Place, Topology};
+use serde_json::Value;
+use tokio::time::timeout;
+use wire_amqp::Table;
+
+use crate::calls::READ_TIMEOUT;
+use crate::model::{Binding, BindingFilter, DestinationType, Exchange, ListQuery, Page};
+use crate::queues::named;
+use crate::{Error, Kind, Result, Service, table};
+
+/// Bindings that are read under one lock.
+const STEP: usize = 2_048;
+
+impl Service {
+    /// The account's exchanges and bindings, with all confirmed changes.
+    pub(crate) async fn topology(&self, actor: &Actor) -> Result<Arc<Topology>> {
+        Ok(front_amqp::topology(&self.store()?.amqp, &actor.account().name).await?)
+    }
+
+    /// The same or, without a leader, this node's last copy and the nodes that it misses.
+    async fn known_topology(&self, actor: &Actor) -> Result<(Arc<Topology>, Vec<String>)> {
+        if let Ok(current) = timeout(READ_TIMEOUT, self.topology(actor)).await {
+            return Ok((current?, Vec::new()));
+        }
+        let store = self.store()?;
+        let copy = store.amqp.topologies.follow(&actor.account().name);
+        if !copy.is_loaded() {
+            return Ok((self.topology(actor).await?, Vec::new()));
+        }
+        Ok((
+            copy,
+            store
+                .streams
+                .roster()
+                .into_iter()
+                .filter(|node| !node.is_connected)
+                .map(|node| node.name)
+                .collect(),
+        ))
+    }
+
+    /// Without the default exchange.
+    pub async fn exchanges(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Exchange>> {
+        let (by_type, matcher) = (query.key(&["name", "type"])? == "type", query.matcher());
+        let (topology, missing) = self.known_topology(actor).await?;
+        let mut all = topology.exchanges();
+        all.retain(|(name, _)| matcher.matches(name));
+        let total = all.len();
+        query.lead(&mut all, |one, other| {
+            query.direct(
+                (by_type.then_some(&one.1.kind), &one.0).cmp(&(by_type.then_some(&other.1.kind), &other.0)),
+            )
+        });
+        Ok(Page {
+            items: query
+                .cut(all)
+                .into_iter()
+                .map(|(name, found)| exchange(&name, found))
+                .collect(),
+            total,
+            missing,
+        })
+    }
+
+    pub async fn exchange(&self, actor: &Actor, name: &str) -> Result<Exchange> {
+        Ok(exchange(name, self.topology(actor).await?.exchange(name)?))
+    }
+
+    /// Succeeds if an equivalent exchange exists.
+    pub async fn create_exchange(&self, actor: &Actor, new: &Exchange) -> Result<()> {
+        let work = async {
+            let name = named(&new.name)?;
+            let exchange = topology::Exchange {
+                kind: new.kind.as_str().into(),
+                durable: new.durable,
+                auto_delete: new.auto_delete,
+                internal: new.internal,
+                arguments: encode(&new.arguments)?.into(),
+            };
+            Ok(self
+                .store()?
+                .queues
+                .declare_exchange(actor.principal(), name, &exchange)
+                .await?)
+        };
+        actor
+            .change(Role::Administrator, "exchange.create", &new.name, work)
+            .await
+    }
+
+    pub async fn delete_exchange(&self, actor: &Actor, name: &str, if_unused: bool) -> Result<()> {
+        let work = async {
+            // In AMQP, deleting a missing exchange succeeds. An operator has mistyped its name.
+            self.exchange(actor, named(name)?).await?;
+            Ok(self
+                .store()?
+                .queues
+                .delete_exchange(actor.principal(), name, if_unused)
+                .await?)
+        };
+        actor
+            .change(Role::Administrator, "exchange.delete", name, work)
+            .await
+    }
+
+    pub async fn bindings(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        filter: &BindingFilter,
+    ) -> Result<Page<Binding>> {
+        let (by_source, matcher) = (
+            query.key(&["source", "destination"])? == "source",
+            query.matcher(),
+        );
+        let is_wanted = |(_, found): &(Place, topology::Binding)| {
+            filter
+                .source
+                .as_deref()
+                .is_none_or(|source| source == &*found.source)
+                && filter
+                    .destination
+                    .as_deref()
+                    .is_none_or(|destination| destination == &*found.destination)
+                && filter
+                    .destination_type
+                    .is_none_or(|kind| (kind == DestinationType::Exchange) == found.leads_to_exchange)
+                && (matcher.matches(&found.source)
+                    || matcher.matches(&found.destination)
+                    || matcher.matches(&String::from_utf8_lossy(&found.key)))
+        };
+        let (topology, missing) = self.known_topology(actor).await?;
+        let (mut all, mut step) = (Vec::new(), topology.bindings(None, STEP));
+        while let Some(&(last, _)) = step.last() {
+            all.extend(step.into_iter().filter(is_wanted));
+            tokio::task::yield_now().await;
+            step = topology.bindings(Some(last), STEP);
+        }
+        let total = all.len();
+        query.lead(&mut all, |(place, one), (other_place, other)| {
+            let (source, destination) = (
+                one.source.cmp(&other.source),
+                one.destination.cmp(&other.destination),
+            );
+            query
+                .direct(if by_source {
+                    source.then(destination)
+                } else {
+                    destination.then(source)
+                })
+                .then(place.cmp(other_place))
+        });
+        Ok(Page {
+            items: query.cut(all).iter().map(binding).collect(),
+            total,
+            missing,
+        })
+    }
+
+    pub async fn create_binding(&self, actor: &Actor, new: &Binding) -> Result<()> {
+        let work = async {
+            let link = new.link()?;
+            permissions::bind(actor.principal(), link)?;
+            self.check_destination(actor, link).await?;
+            Ok(self
+                .store()?
+                .queues
+                .bind(actor.principal(), link, &parse(&encode(&new.arguments)?)?)
+                .await?)
+        };
+        actor
+            .change(Role::Administrator, "binding.create", &new.label(), work)
+            .await
+    }
+
+    /// Deletes the binding with these fields, if there is one.
+    pub(crate) async fn unbind(&self, actor: &Actor, old: &Binding) -> Result<()> {
+        let work = async { self.unlink(actor, old.link()?, &encode(&old.arguments)?).await };
+        actor
+            .change(Role::Administrator, "binding.delete", &old.label(), work)
+            .await
+    }
+
+    /// An ID also reaches a binding whose key or arguments JSON cannot express.
+    pub async fn delete_binding(&self, actor: &Actor, id: &str) -> Result<()> {
+        let found = find(&*self.topology(actor).await?, id);
+        let label = found
+            .as_ref()
+            .map_or_else(|| id.to_owned(), |found| binding(found).label());
+        let work = async {
+            let found = found.ok_or_else(|| Error::not_found("binding", id))?;
+            let shown = binding(&found);
+            self.unlink(
+                actor,
+                Link {
+                    key: Some(&found.1.key),
+                    ..shown.link()?
+                },
+                &found.1.arguments,
+            )
+            .await
+        };
+        actor
+            .change(Role::Administrator, "binding.delete", &label, work)
+            .await
+    }
+
+    async fn unlink(&self, actor: &Actor, link: Link<'_>, arguments: &[u8]) -> Result<()> {
+        permissions::unbind(actor.principal(), link)?;
+        self.check_destination(actor, link).await?;
+        Ok(self
+            .store()?
+            .queues
+            .unbind(actor.principal(), link, &parse(arguments)?)
+            .await?)
+    }
+
+    /// A queue must exist, and not be exclusive.
+    async fn check_destination(&self, actor: &Actor, link: Link<'_>) -> Result<()> {
+        if let Destination::Queue(queue) = link.destination {
+            Asker::operator(actor.principal())
+                .find(&self.store()?.amqp, queue)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+impl Binding {
+    pub(crate) fn link(&self) -> Result<Link<'_>> {
+        let destination = match self.destination_type {
+            DestinationType::Queue => Destination::Queue(named(&self.destination)?),
+            DestinationType::Exchange => Destination::Exchange(named(&self.destination)?),
+        };
+        Ok(Link {
+            source: named(&self.source)?,
+            destination,
+            key: Some(self.routing_key.as_bytes()),
+        })
+    }
+
+    fn label(&self) -> String {
+        format!("{} -> {} ({})", self.source, self.destination, self.routing_key)
+    }
+}
+
+fn find(topology: &Topology, id: &str) -> Option<(Place, topology::Binding)> {
+    let (source, row) = id.split_once('-')?;
+    let (source, row): (u64, u64) = (source.parse().ok()?, row.parse().ok()?);
+    let next = topology
+        .bindings(Some((source, row.checked_sub(1)?).into()), 1)
+        .pop();
+    next.filter(|(place, _)| *place == Place::from((source, row)))
+}
+
+fn encode(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>> {
+    let raw = table::write(arguments).map_err(|error| Kind::Invalid.with(error))?;
+    Ok(parse(&raw)?.as_bytes().to_vec())
+}
+
+fn parse(raw: &[u8]) -> Result<Table<'_>> {
+    Table::new(raw).map_err(|error| Kind::Invalid.with(error))
+}
+
+fn exchange(name: &str, found: topology::Exchange) -> Exchange {
+    Exchange {
+        name: name.to_owned(),
+        arguments: table::read(&found.arguments()),
+        kind: found.kind.into(),
+        durable: found.durable,
+        auto_delete: found.auto_delete,
+        internal: found.internal,
+    }
+}
+
+pub(crate) fn binding((place, found): &(Place, topology::Binding)) -> Binding {
+    let (source, row): (u64, u64) = (*place).into();
+    Binding {
+        id: format!("{source}-{row}"),
+        source: found.source.to_string(),
+        destination: found.destination.to_string(),
+        destination_type: if found.leads_to_exchange {
+            DestinationType::Exchange
+        } else {
+            DestinationType::Queue
+        },
+        routing_key: String::from_utf8_lossy(&found.key).into_owned(),
+        arguments: table::read(&Table::new(&found.arguments).unwrap_or_default()),
+    }
+}

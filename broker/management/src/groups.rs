@@ -1,0 +1,221 @@
+//! Kafka consumer groups: offsets from the coordinator, and ends from the partitions' leaders.
+
+use std::collections::BTreeSet;
+
+use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_topics::groups::lag::{self, GroupLag};
+use serde::{Deserialize, Serialize};
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::DeleteGroupsRequest;
+
+use crate::calls::{NodeCall, Survey};
+use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
+use crate::{Error, Result, Service};
+
+const STREAM: &str = "$KAFKA_offsets";
+
+impl Service {
+    /// Topics that the actor may neither read nor write are left out of each group.
+    pub async fn groups(&self, actor: &Actor, query: &ListQuery, topic: Option<&str>) -> Result<Page<Group>> {
+        let (by_lag, matcher, mut survey) = (
+            query.key(&["name", "lag"])? == "lag",
+            query.matcher(),
+            self.survey()?,
+        );
+        let mut groups = self.committed(&mut survey, actor, None).await?;
+        groups.retain(|group| {
+            matcher.matches(&group.name)
+                && topic.is_none_or(|wanted| group.topics.iter().any(|topic| topic == wanted))
+        });
+        let total = groups.len();
+        if by_lag {
+            self.add_lag(&mut survey, actor, &mut groups).await?;
+            groups.sort_by(|one, other| query.direct(one.lag.cmp(&other.lag)));
+            groups = query.cut(groups);
+        } else {
+            groups.sort_by(|one, other| query.direct(one.name.cmp(&other.name)));
+            groups = query.cut(groups);
+            self.add_lag(&mut survey, actor, &mut groups).await?;
+        }
+        groups.iter_mut().for_each(|group| group.partitions.clear());
+        Ok(Page {
+            items: groups,
+            total,
+            missing: survey.missing,
+        })
+    }
+
+    pub async fn group(&self, actor: &Actor, name: &str) -> Result<Group> {
+        let mut survey = self.survey()?;
+        let mut groups = self.committed(&mut survey, actor, Some(name)).await?;
+        self.add_lag(&mut survey, actor, &mut groups).await?;
+        groups.pop().ok_or_else(|| survey.not_found("group", name))
+    }
+
+    /// Deletes the offsets of a group without members.
+    pub async fn delete_group(&self, actor: &Actor, name: &str) -> Result<()> {
+        let work = async {
+            let (store, principal, account) = (self.store()?, actor.principal(), &actor.account().name);
+            let user = match principal.is_restricted() {
+                true => Some(
+                    principal
+                        .user()
+                        .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)?
+                        .to_owned(),
+                ),
+                false => None,
+            };
+            let stream = store
+                .streams
+                .find(account, STREAM)
+                .map_err(|_| Error::not_found("group", name))?;
+            self.ask_leader(
+                &stream,
+                &Delete {
+                    account: account.clone(),
+                    user,
+                    name: name.to_owned(),
+                },
+            )
+            .await
+        };
+        actor
+            .change(Role::Administrator, "group.delete", name, work)
+            .await
+    }
+
+    async fn committed(
+        &self,
+        survey: &mut Survey<'_>,
+        actor: &Actor,
+        name: Option<&str>,
+    ) -> Result<Vec<Group>> {
+        let replies = survey
+            .ask(&List {
+                account: actor.account().name.clone(),
+                name: name.map(str::to_owned),
+            })
+            .await;
+        let (store, mut groups) = (
+            self.store()?,
+            replies.into_iter().max_by_key(Vec::len).unwrap_or_default(),
+        );
+        let scope = store.topics.scope(actor.principal());
+        for group in &mut groups {
+            let mut topics: BTreeSet<_> = group.partitions.iter().map(|of| of.topic.clone()).collect();
+            topics.retain(|topic| scope.topic(topic).is_some_and(|topic| scope.may_see(&topic)));
+            group.partitions.retain(|of| topics.contains(&of.topic));
+            group.consumed = U64(group
+                .partitions
+                .iter()
+                .map(|of| of.offset.0)
+                .fold(0, u64::saturating_add));
+            group.topics = topics.into_iter().collect();
+        }
+        Ok(groups)
+    }
+
+    async fn add_lag(&self, survey: &mut Survey<'_>, actor: &Actor, groups: &mut [Group]) -> Result<()> {
+        let store = self.store()?;
+        let id =
+            |of: &GroupPartition| store.partition_id(&actor.account().name, &of.topic, of.partition as u32);
+        let ids: BTreeSet<_> = groups
+            .iter()
+            .flat_map(|group| &group.partitions)
+            .map(id)
+            .collect();
+        let figures = survey.figures(Vec::from_iter(ids)).await;
+        for group in groups {
+            for of in &mut group.partitions {
+                of.end_offset = figures.stats(id(of)).map(|stats| stats.last_sequence);
+                of.lag = of.end_offset.map(|end| end.0.saturating_sub(of.offset.0));
+            }
+            group.lag = group
+                .partitions
+                .iter()
+                .try_fold(0_u64, |sum, of| Some(sum.saturating_add(of.lag?)));
+        }
+        Ok(())
+    }
+}
+
+/// The groups that a node coordinates, by name, with their offsets.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct List {
+    account: String,
+    name: Option<String>,
+}
+
+impl NodeCall for List {
+    const NAME: &'static str = "groups.list";
+    type Reply = Vec<Group>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Ok(store) = service.store() else {
+            return Ok(Vec::new());
+        };
+        Ok(lag::committed(&store.topics, &self.account, self.name.as_deref())
+            .await?
+            .into_iter()
+            .map(group)
+            .collect())
+    }
+}
+
+fn group(found: GroupLag) -> Group {
+    let partitions = found.partitions.into_iter().map(|of| GroupPartition {
+        topic: of.topic,
+        partition: of.partition,
+        offset: U64(of.offset as u64),
+        end_offset: None,
+        lag: None,
+    });
+    Group {
+        name: found.group,
+        protocol: found.protocol,
+        state: found.state,
+        members: found.members,
+        partitions: partitions.collect(),
+        ..Group::default()
+    }
+}
+
+/// The coordinator checks the permissions.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Delete {
+    account: String,
+    /// `None`: the caller is unrestricted.
+    user: Option<String>,
+    name: String,
+}
+
+impl NodeCall for Delete {
+    const NAME: &'static str = "groups.delete";
+    type Reply = ();
+
+    async fn run(self, service: &Service) -> Result<()> {
+        let (store, account) = (
+            service.store()?,
+            service.node.accounts.get_or_create(&self.account),
+        );
+        let principal = match &self.user {
+            Some(user) => service
+                .access
+                .owner(user, &account, None)
+                .ok_or(ErrorCode::GROUP_AUTHORIZATION_FAILED)?,
+            None => Principal::service("operator", account, None),
+        };
+        let response = store
+            .topics
+            .scope(&principal)
+            .delete_groups(DeleteGroupsRequest {
+                groups: vec![self.name],
+            })
+            .await;
+        response
+            .groups
+            .iter()
+            .find(|group| !group.error.is_none())
+            .map_or(Ok(()), |group| Err(group.error.into()))
+    }
+}

@@ -1,0 +1,31 @@
+//! The administration service: what operators see and change, for all protocols and the whole cluster.
+//!
+//! Each feature is a module that adds typed methods to [`Service`]. [`http`] and [`operator`] are adapters and hold no rules. The
+//! service changes things through the same layers as clients do, and samples nothing in the background.
+
+mod access;
+mod cache;
+mod calls;
+mod catalog;
+mod connections;
+mod consumers;
+pub mod data;
+mod error;
+mod exchanges;
+mod groups;
+pub mod http;
+pub mod model;
+pub mod operator;
+mod overview;
+mod paging;
+mod queues;
+pub mod rabbitmq;
+mod service;
+mod sessions;
+mod streams;
+mod table;
+mod topics;
+
+pub use access::console_app;
+pub use error::{Error, Kind, Result};
+pub use service::{Parts, Service, Store};

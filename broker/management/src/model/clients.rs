@@ -1,0 +1,155 @@
+//! Connections, MQTT sessions, consumers and consumer groups.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::U64;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    #[default]
+    Nats,
+    Mqtt,
+    Amqp,
+    Stomp,
+    Kafka,
+    /// The gateway, the REST proxy and the schema registry. Its messages are requests and responses.
+    Http,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Connection {
+    /// Unique in the cluster, also across restarts.
+    pub id: String,
+    pub protocol: Protocol,
+    pub node: String,
+    pub account: String,
+    pub user: Option<String>,
+    /// The client ID or connection name; may be empty.
+    pub name: String,
+    /// The client library or protocol version; may be empty.
+    pub client: String,
+    pub address: String,
+    pub tls: bool,
+    pub websocket: bool,
+    /// A client inside the broker: a fixture, or a subscription of the HTTP gateway.
+    pub embedded: bool,
+    pub since: String,
+    pub subscriptions: usize,
+    pub channels: usize,
+    pub unacknowledged: usize,
+    /// Bytes that wait for its socket.
+    pub pending_bytes: usize,
+    pub messages_in: u64,
+    pub messages_out: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+    /// The first 1,000, if they were asked for.
+    pub subscription_list: Vec<ClientSubscription>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct ClientSubscription {
+    /// The subject, topic filter or queue.
+    pub target: String,
+    /// `target` is a queue.
+    pub queue: bool,
+    /// The subscription ID or consumer tag.
+    pub id: String,
+    pub group: Option<String>,
+    pub channel: u16,
+    pub acknowledges: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct ConnectionFilter {
+    pub protocol: Option<Protocol>,
+    /// A node's name.
+    pub node: Option<String>,
+    /// Only the consumers of this queue.
+    pub queue: Option<String>,
+    /// Fill in `subscription_list`.
+    pub subscriptions: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct MqttSession {
+    /// The client ID. One of over 256 bytes is replaced by its digest.
+    pub name: String,
+    pub connected: bool,
+    pub node: Option<String>,
+    /// The ID of its connection.
+    pub connection: Option<String>,
+    pub user: Option<String>,
+    pub address: Option<String>,
+    pub version: Option<String>,
+    /// When it connected or disconnected.
+    pub since: String,
+    /// 4294967295: never.
+    pub expiry_seconds: u32,
+    pub will_topic: Option<String>,
+    pub subscriptions: usize,
+    pub inflight: usize,
+    /// Messages that it has not been sent; null if they could not be counted in time.
+    pub backlog: Option<u64>,
+    /// Empty in lists.
+    pub subscription_list: Vec<MqttSubscription>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct MqttSubscription {
+    pub filter: String,
+    pub qos: u8,
+}
+
+/// A JetStream consumer, or a shared MQTT subscription.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Consumer {
+    pub stream: String,
+    pub name: String,
+    pub durable: bool,
+    pub push: bool,
+    /// A client is pulling or subscribed.
+    pub active: bool,
+    pub paused: bool,
+    pub filters: Vec<String>,
+    /// Messages that were not delivered yet.
+    pub lag: u64,
+    pub unacknowledged: u64,
+    pub redelivered: u64,
+    /// Deliveries since it was created.
+    pub delivered: u64,
+    /// The stream sequence of the last delivery.
+    pub delivered_sequence: U64,
+    pub ack_floor: U64,
+    pub last_delivery: Option<String>,
+}
+
+/// A Kafka consumer group.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Group {
+    pub name: String,
+    /// `classic` or `consumer`.
+    pub protocol: String,
+    pub state: String,
+    pub members: usize,
+    pub topics: Vec<String>,
+    /// Null unless the leaders of all its partitions answer.
+    pub lag: Option<u64>,
+    /// The sum of its committed offsets.
+    pub consumed: U64,
+    /// Empty in lists.
+    pub partitions: Vec<GroupPartition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct GroupPartition {
+    pub topic: String,
+    pub partition: i32,
+    pub offset: U64,
+    pub end_offset: Option<U64>,
+    pub lag: Option<u64>,
+}

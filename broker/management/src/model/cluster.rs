@@ -1,0 +1,115 @@
+//! The overview: traffic, nodes, replication and alarms.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Protocol, U64};
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Overview {
+    /// Empty on a standalone node.
+    pub cluster: String,
+    /// The node that answered.
+    pub node: String,
+    pub version: String,
+    pub totals: Totals,
+    pub nodes: Vec<Node>,
+    pub replication: Replication,
+    /// The most severe first.
+    pub alarms: Vec<Alarm>,
+    /// Nodes that did not answer.
+    pub missing: Vec<String>,
+}
+
+/// What the account has. Stored messages are counted once, without replicas or the broker's own state.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Totals {
+    pub connections: u64,
+    pub streams: u64,
+    pub topics: u64,
+    pub queues: u64,
+    pub buckets: u64,
+    pub messages: u64,
+    pub bytes: u64,
+    /// The part of `messages` that is in queues.
+    pub queue_messages: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Node {
+    pub id: U64,
+    pub name: String,
+    /// Where other nodes reach it.
+    pub address: String,
+    pub zone: Option<String>,
+    /// `active`, `draining`, `leaving`, or `no-streams`.
+    pub state: String,
+    pub online: bool,
+    pub metadata_leader: bool,
+    /// Null if it did not answer.
+    pub stats: Option<NodeStats>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct NodeStats {
+    pub version: String,
+    /// Counters start from zero at this time.
+    pub started: String,
+    /// The node's clock when it read its counters. Divide their differences by the difference of this.
+    pub time_ms: u64,
+    pub protocols: BTreeMap<Protocol, Traffic>,
+    pub cpu_seconds: f64,
+    pub cores: usize,
+    pub memory_bytes: u64,
+    pub open_files: u64,
+    pub max_open_files: Option<u64>,
+    pub disk_used_bytes: u64,
+    pub disk_free_bytes: u64,
+    /// Raft groups with a replica here, and those that it leads.
+    pub groups: usize,
+    pub groups_led: usize,
+}
+
+/// `in` is what clients sent.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Traffic {
+    pub connections: u64,
+    pub messages_in: u64,
+    pub messages_out: u64,
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
+/// The health of the cluster's Raft groups.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Replication {
+    pub groups: usize,
+    /// With a leader and all replicas online.
+    pub healthy: usize,
+    /// Working, with a replica offline.
+    pub degraded: usize,
+    /// Without a leader, or unable to commit.
+    pub unavailable: usize,
+    /// The lag of the slowest online replica, in log entries.
+    pub max_lag: u64,
+    /// Streams with fewer replicas than they should have.
+    pub under_replicated: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    Critical,
+    Warning,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+pub struct Alarm {
+    pub severity: Severity,
+    /// A stable identifier, such as `node_down`, `no_quorum` or `disk_full`.
+    pub kind: String,
+    pub node: Option<String>,
+    pub message: String,
+}

@@ -1,0 +1,181 @@
+//! Streams, buckets, topics and queues.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::{U64, yes};
+
+/// What a stream holds, from its leader. It is null wherever no leader answers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Stats {
+    pub messages: u64,
+    pub bytes: u64,
+    pub first_sequence: U64,
+    /// Grows by one for each stored message.
+    pub last_sequence: U64,
+    pub last_time: Option<String>,
+    pub subjects: u64,
+    pub consumers: u64,
+    pub leader: String,
+    pub followers: Vec<Follower>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Follower {
+    pub node: String,
+    pub online: bool,
+    /// Committed log entries that it lacks.
+    pub lag: u64,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Stream {
+    pub name: String,
+    pub description: String,
+    /// The broker keeps its own state in it.
+    pub internal: bool,
+    pub subjects: Vec<String>,
+    /// The streams that it mirrors or sources.
+    pub sources: Vec<String>,
+    /// `file` or `memory`.
+    pub storage: String,
+    /// `limits`, `interest` or `workqueue`.
+    pub retention: String,
+    pub replicas: i32,
+    pub max_messages: Option<U64>,
+    pub max_bytes: Option<U64>,
+    pub max_age_seconds: Option<f64>,
+    pub created: String,
+    pub stats: Option<Stats>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewStream {
+    pub name: String,
+    #[serde(default)]
+    pub subjects: Vec<String>,
+    pub description: Option<String>,
+    pub storage: Option<String>,
+    pub retention: Option<String>,
+    /// By default 3 in a cluster.
+    pub replicas: Option<i32>,
+    pub max_messages: Option<U64>,
+    pub max_bytes: Option<U64>,
+    pub max_age_seconds: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BucketKind {
+    #[default]
+    Kv,
+    Object,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Bucket {
+    pub name: String,
+    pub kind: BucketKind,
+    /// The stream that holds it.
+    pub stream: String,
+    /// Values kept per key.
+    pub history: Option<u64>,
+    pub ttl_seconds: Option<f64>,
+    pub storage: String,
+    pub replicas: i32,
+    /// For a key-value bucket, `subjects` counts its keys, including deleted ones.
+    pub stats: Option<Stats>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewBucket {
+    pub name: String,
+    #[serde(default)]
+    pub kind: BucketKind,
+    pub history: Option<u8>,
+    pub ttl_seconds: Option<u32>,
+    pub storage: Option<String>,
+    pub replicas: Option<i32>,
+    pub max_bytes: Option<U64>,
+}
+
+/// The sums are null unless the leaders of all partitions answer.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Topic {
+    pub name: String,
+    pub partitions: u32,
+    pub replicas: i32,
+    /// The settings that differ from the defaults.
+    pub settings: BTreeMap<String, String>,
+    pub messages: Option<u64>,
+    pub bytes: Option<u64>,
+    /// The sum of the end offsets.
+    pub produced: Option<U64>,
+    /// Empty in lists.
+    pub partition_list: Vec<Partition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Partition {
+    pub partition: u32,
+    pub start_offset: Option<U64>,
+    pub end_offset: Option<U64>,
+    pub stats: Option<Stats>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewTopic {
+    pub name: String,
+    pub partitions: Option<i32>,
+    pub replicas: Option<i16>,
+    #[serde(default)]
+    pub settings: BTreeMap<String, Option<String>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct Queue {
+    pub name: String,
+    /// `classic`, `quorum` or `stream`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    pub durable: bool,
+    pub auto_delete: bool,
+    pub exclusive: bool,
+    pub arguments: BTreeMap<String, Value>,
+    pub policy: Option<String>,
+    pub replicas: i32,
+    pub stats: Option<Stats>,
+    pub counts: Option<QueueCounts>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct QueueCounts {
+    pub ready: u64,
+    pub unacknowledged: u64,
+    pub consumers: u64,
+    /// Messages stored since the queue was created.
+    pub published: u64,
+    /// Deliveries since then, including repeated ones.
+    pub delivered: u64,
+    /// Messages that were acknowledged, or removed otherwise.
+    pub settled: u64,
+    pub last_delivery: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewQueue {
+    pub name: String,
+    #[serde(default = "yes")]
+    pub durable: bool,
+    #[serde(default)]
+    pub auto_delete: bool,
+    #[serde(default)]
+    pub arguments: BTreeMap<String, Value>,
+}

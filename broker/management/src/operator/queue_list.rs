@@ -1,0 +1,96 @@
+//! `$JS.API.AMQP.QUEUE.LIST`, whose counts a majority has confirmed, as in `queue.declare`.
+
+use futures_util::future::join_all;
+use mainstem_core::account::Account;
+use mainstem_streams::StreamRef;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{Store, queues};
+
+/// As many leaders are asked at once.
+const PAGE: usize = 128;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Request {
+    name: Option<String>,
+    after: Option<Cursor>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+struct Cursor {
+    account: String,
+    /// Its queues on earlier pages.
+    offset: usize,
+}
+
+/// A page of one account's queues, or of all accounts'.
+pub(super) async fn page(store: &Store, account: Option<&Account>, request: Request) -> Value {
+    let mut accounts: Vec<String> = match account {
+        Some(account) => vec![account.name.clone()],
+        None => store.streams.accounts().iter().map(ToString::to_string).collect(),
+    };
+    accounts.sort();
+    if let Some(name) = &request.name {
+        return named(store, &accounts, name).await;
+    }
+    let (from, mut room) = (request.after.unwrap_or_default(), PAGE);
+    let (mut found, mut next) = (Vec::new(), None);
+    for account in accounts.into_iter().filter(|account| *account >= from.account) {
+        let offset = if account == from.account { from.offset } else { 0 };
+        let names = store
+            .streams
+            .stream_names(&account, Some("$QUEUE.>"), offset, room)
+            .items;
+        found.extend(
+            names
+                .iter()
+                .filter_map(|name| store.streams.find(&account, name).ok()),
+        );
+        room -= names.len();
+        if room == 0 {
+            next = Some(Cursor {
+                account,
+                offset: offset + names.len(),
+            });
+            break;
+        }
+    }
+    let queues = describe(store, found).await;
+    json!({ "queues": queues, "next": next })
+}
+
+pub(super) async fn named(store: &Store, accounts: &[String], name: &str) -> Value {
+    let stream = mainstem_queues::stream_of(name);
+    let found = accounts
+        .iter()
+        .filter_map(|account| store.streams.find(account, &stream).ok())
+        .collect();
+    let queues = describe(store, found).await;
+    json!({ "queues": queues })
+}
+
+async fn describe(store: &Store, streams: Vec<StreamRef>) -> Vec<Value> {
+    let rows = streams.into_iter().map(|stream| async move {
+        let queue = queues::definition(&*store.streams.config(stream.account(), stream.name())?);
+        let mut row = json!({
+            "account": &**stream.account(),
+            "name": queue.name,
+            "durable": queue.durable,
+            "auto_delete": queue.auto_delete,
+            "exclusive": queue.exclusive,
+            "arguments": queue.arguments,
+        });
+        if let Some(policy) = queue.policy {
+            row["policy"] = policy.into();
+        }
+        if let Ok(counts) = store.queues.counts(&stream).await {
+            row["messages_ready"] = counts.ready.into();
+            row["messages_unacknowledged"] = counts.held.into();
+            row["consumers"] = counts.readers.into();
+        }
+        Some(row)
+    });
+    join_all(rows).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,186 @@
+//! Replication health and alarms. They name no stream, because the users of all accounts see them.
+
+use mainstem_streams::{GroupInfo, RosterNode};
+use serde::{Deserialize, Serialize};
+
+use super::Inventory;
+use super::report::Reply;
+use crate::Store;
+use crate::model::Severity::{Critical, Warning};
+use crate::model::{Alarm, Replication, Severity};
+
+const METADATA_GROUP: u32 = 0;
+
+/// A Raft group as one of its replicas sees it.
+#[derive(Deserialize, Serialize)]
+pub(super) struct GroupView {
+    id: u32,
+    leads: bool,
+    can_commit: bool,
+    is_complete: bool,
+    lag: u64,
+}
+
+impl GroupView {
+    pub(super) fn of(group: &GroupInfo) -> Self {
+        let voters = group.members.iter().filter(|member| member.is_voter);
+        let (online, all) = (
+            voters.clone().filter(|member| member.is_connected).count(),
+            voters.count(),
+        );
+        Self {
+            id: group.id,
+            leads: group.leads,
+            can_commit: group.leader.is_some() && !group.is_stalled && (online == all || 2 * online > all),
+            is_complete: online == all,
+            lag: group
+                .members
+                .iter()
+                .filter(|member| member.is_connected)
+                .filter_map(|member| member.lag)
+                .max()
+                .unwrap_or(0),
+        }
+    }
+}
+
+fn alarm(severity: Severity, kind: &str, node: Option<&str>, message: impl ToString) -> Alarm {
+    Alarm {
+        severity,
+        kind: kind.to_owned(),
+        node: node.map(str::to_owned),
+        message: message.to_string(),
+    }
+}
+
+/// Judges the metadata group and the groups that hold streams.
+pub(super) fn assess(inventory: &Inventory, replies: &[Reply]) -> (Replication, Vec<Alarm>) {
+    let mut health = Replication {
+        under_replicated: inventory.replication.under_replicated,
+        ..Replication::default()
+    };
+    let (mut alarms, mut unavailable) = (Vec::new(), 0);
+    for (&id, &streams) in [(&METADATA_GROUP, &0)].into_iter().chain(&inventory.groups) {
+        let views = replies
+            .iter()
+            .flat_map(|reply| &reply.groups)
+            .filter(|view| view.id == id);
+        health.groups += 1;
+        match views
+            .max_by_key(|view| (view.leads, view.can_commit))
+            .filter(|view| view.can_commit)
+        {
+            Some(view) => {
+                health.healthy += usize::from(view.is_complete);
+                health.degraded += usize::from(!view.is_complete);
+                health.max_lag = health.max_lag.max(view.lag);
+            }
+            None => {
+                health.unavailable += 1;
+                unavailable += streams as u64;
+                if id == METADATA_GROUP {
+                    alarms.push(alarm(
+                        Critical,
+                        "no_quorum",
+                        None,
+                        "The metadata group has no leader: nothing can be created or deleted.",
+                    ));
+                }
+            }
+        }
+    }
+    let counted = [
+        (
+            Critical,
+            "unavailable",
+            unavailable,
+            "Streams, queues or partitions without a working leader",
+        ),
+        (
+            Warning,
+            "under_replicated",
+            health.under_replicated,
+            "Streams, queues or partitions with too few replicas",
+        ),
+        (
+            Warning,
+            "zone_dependent",
+            inventory.replication.zone_dependent_groups,
+            "Raft groups that would lose their quorum with one zone",
+        ),
+    ];
+    for (severity, kind, count, what) in counted {
+        alarms.extend((count > 0).then(|| alarm(severity, kind, None, format!("{what}: {count}."))));
+    }
+    (health, alarms)
+}
+
+pub(super) fn absent(
+    RosterNode {
+        name, is_connected, ..
+    }: &RosterNode,
+) -> Alarm {
+    match is_connected {
+        true => alarm(
+            Warning,
+            "node_unresponsive",
+            Some(name),
+            format!("Node {name} did not answer: it is overloaded, or the cluster is being upgraded."),
+        ),
+        false => alarm(
+            Critical,
+            "node_down",
+            Some(name),
+            format!("Node {name} is unreachable."),
+        ),
+    }
+}
+
+/// The alarms that only the node itself knows of.
+pub(super) fn local(Reply { name, stats, .. }: &Reply, store: Option<&Store>) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    let mut raise = |severity, kind, what: &str| {
+        alarms.push(alarm(severity, kind, Some(name), format!("Node {name} {what}.")))
+    };
+    if stats
+        .max_open_files
+        .is_some_and(|limit| stats.open_files > limit / 10 * 9)
+    {
+        raise(Warning, "open_files", "uses over 90% of its open file limit");
+    }
+    if let Some(store) = store {
+        if store.streams.is_disk_full() {
+            raise(Critical, "disk_full", "has a full disk and rejects new messages");
+        } else if store.storage.read_only().is_some() {
+            raise(Critical, "read_only", "has a read-only store: see its log");
+        } else if store.storage.log.room().is_low() {
+            raise(
+                Warning,
+                "disk_low",
+                "has less than 2 GiB of disk space left for messages",
+            );
+        }
+        let routes = store.topics.routes().report();
+        if routes.stalled > 0 {
+            raise(
+                Warning,
+                "forwarding_stalled",
+                "cannot forward records for mainstem.to: a destination is full or unavailable",
+            );
+        }
+        if routes.suspended > 0
+            || store
+                .queues
+                .suspended_counts()
+                .into_iter()
+                .any(|(_, count)| count > 0)
+        {
+            raise(
+                Warning,
+                "routes_suspended",
+                "has suspended bindings or routes: see its log",
+            );
+        }
+    }
+    alarms
+}

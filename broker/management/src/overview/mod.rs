@@ -1,0 +1,125 @@
+//! The overview, combined from one report of each node.
+
+mod health;
+mod report;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use mainstem_core::auth::Actor;
+use mainstem_streams::NodeState;
+
+pub(crate) use self::report::Report;
+use crate::catalog::Class;
+use crate::model::{Node, Overview, Totals, U64};
+use crate::{Result, Service, Store};
+
+/// What the metadata says.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    totals: Totals,
+    /// The number of streams in each Raft group that has any.
+    groups: BTreeMap<u32, usize>,
+    replication: mainstem_streams::Replication,
+}
+
+impl Service {
+    pub async fn overview(&self, actor: &Actor) -> Result<Overview> {
+        let (store, account, mut survey) = (self.store()?, &actor.account().name, self.survey()?);
+        let roster = survey.nodes.clone();
+        let replies = survey
+            .ask(&Report {
+                account: account.clone(),
+                clients_of: self.client_scope(actor),
+            })
+            .await;
+        let inventory = self.inventory(&store, account).await;
+
+        let (replication, mut alarms) = health::assess(&inventory, &replies);
+        let mut totals = inventory.totals.clone();
+        for reply in &replies {
+            totals.connections += reply
+                .stats
+                .protocols
+                .values()
+                .map(|traffic| traffic.connections)
+                .sum::<u64>();
+            totals.messages += reply.stored.messages;
+            totals.bytes += reply.stored.bytes;
+            totals.queue_messages += reply.stored.queue_messages;
+        }
+        let mut replies: HashMap<_, _> = survey.nodes.iter().map(|node| node.id).zip(replies).collect();
+        let (mut nodes, leader) = (Vec::new(), store.streams.names_group().leader);
+        for node in roster {
+            let (name, stats) = match replies.remove(&node.id) {
+                Some(reply) => {
+                    alarms.extend(reply.alarms);
+                    (reply.name, Some(reply.stats))
+                }
+                None => {
+                    alarms.push(health::absent(&node));
+                    (node.name, None)
+                }
+            };
+            let state = match node.state {
+                Some(NodeState::Active) => "active",
+                Some(NodeState::Draining) => "draining",
+                Some(NodeState::Leaving | NodeState::Gone) => "leaving",
+                None => "no-streams",
+            };
+            nodes.push(Node {
+                id: U64(node.id),
+                name,
+                address: node.address,
+                zone: node.zone,
+                state: state.to_owned(),
+                online: node.is_connected || stats.is_some(),
+                metadata_leader: leader == Some(node.id) || !store.streams.is_clustered(),
+                stats,
+            });
+        }
+        nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        alarms.sort_by_key(|alarm| alarm.severity);
+        Ok(Overview {
+            cluster: store.streams.cluster_name().to_owned(),
+            node: self.node_name.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            totals,
+            nodes,
+            replication,
+            alarms,
+            missing: survey.missing,
+        })
+    }
+
+    async fn inventory(&self, store: &Store, account: &str) -> Arc<Inventory> {
+        if let Some(inventory) = self.caches.inventories.get(account) {
+            return inventory;
+        }
+        let mut totals = Totals::default();
+        for entry in &self.catalog(store, account).await.entries {
+            match entry.class {
+                Class::Stream => totals.streams += 1,
+                Class::Queue => totals.queues += 1,
+                Class::Topic => totals.topics += 1,
+                Class::Bucket(_) => totals.buckets += 1,
+                Class::Internal => {}
+            }
+        }
+        let groups: BTreeMap<_, _> = store
+            .streams
+            .group_use()
+            .into_iter()
+            .map(|(id, used)| (id, used.streams))
+            .collect();
+        self.caches.inventories.offer(
+            account,
+            groups.values().sum(),
+            Inventory {
+                totals,
+                groups,
+                replication: store.streams.replication(),
+            },
+        )
+    }
+}

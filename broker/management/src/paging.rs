@@ -1,0 +1,129 @@
+//! Searching, sorting and paging.
+
+use std::cmp::Ordering;
+
+use crate::model::ListQuery;
+use crate::{Kind, Result};
+
+const DEFAULT_LIMIT: usize = 100;
+pub(crate) const MAX_LIMIT: usize = 1_000;
+
+/// Finds a text in any case.
+#[derive(Clone)]
+pub(crate) struct Matcher(String);
+
+impl Matcher {
+    pub(crate) fn matches(&self, text: &str) -> bool {
+        match self.0.as_bytes() {
+            [] => true,
+            // Spares most names an allocation.
+            wanted if text.is_ascii() => text
+                .as_bytes()
+                .windows(wanted.len())
+                .any(|part| part.eq_ignore_ascii_case(wanted)),
+            _ => fold(text).contains(&self.0),
+        }
+    }
+}
+
+/// Unlike `str::to_lowercase`, this does not depend on a letter's place in its word.
+fn fold(text: &str) -> String {
+    text.chars().flat_map(char::to_lowercase).collect()
+}
+
+impl ListQuery {
+    pub fn all() -> Self {
+        Self {
+            limit: Some(usize::MAX),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn matcher(&self) -> Matcher {
+        Matcher(fold(&self.search))
+    }
+
+    /// The requested one of a list's sort keys; by default the first.
+    pub(crate) fn key(&self, keys: &[&'static str]) -> Result<&'static str> {
+        let wanted = self.sort.strip_prefix('-').unwrap_or(&self.sort);
+        let key = keys
+            .iter()
+            .copied()
+            .find(|key| wanted.is_empty() || *key == wanted);
+        key.ok_or_else(|| {
+            Kind::Invalid.with(format!("cannot sort by {wanted:?}; allowed: {}", keys.join(", ")))
+        })
+    }
+
+    pub(crate) fn is_descending(&self) -> bool {
+        self.sort.starts_with('-')
+    }
+
+    /// Turns an ascending comparison in the requested direction.
+    pub(crate) fn direct(&self, ordering: Ordering) -> Ordering {
+        if self.is_descending() {
+            ordering.reverse()
+        } else {
+            ordering
+        }
+    }
+
+    fn end(&self) -> usize {
+        self.offset.saturating_add(self.limit.unwrap_or(DEFAULT_LIMIT))
+    }
+
+    /// Sorts, and keeps what is on this page or before it: all that one node can contribute to a merged list.
+    pub(crate) fn lead<T>(&self, items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Ordering) {
+        if items.len() > self.end() {
+            items.select_nth_unstable_by(self.end(), &compare);
+            items.truncate(self.end());
+        }
+        items.sort_unstable_by(compare);
+    }
+
+    /// The page of a sorted list.
+    pub(crate) fn cut<T>(&self, items: Vec<T>) -> Vec<T> {
+        items.into_iter().take(self.end()).skip(self.offset).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_ignores_case() {
+        let finds = |search: &str, text| {
+            ListQuery {
+                search: search.into(),
+                ..ListQuery::default()
+            }
+            .matcher()
+            .matches(text)
+        };
+        assert!(finds("", "") && finds("DER", "Orders") && finds("grÜ", "Grüße") && finds("ΟΣ", "ΟΣΑ"));
+        assert!(!finds("orders", "order") && !finds("ü", "u"));
+    }
+
+    #[test]
+    fn merging_the_lead_of_each_node_gives_the_page_of_the_whole() {
+        for (offset, limit) in [(0, 0), (0, 7), (13, 5), (95, 10), (usize::MAX, 3)] {
+            let query = ListQuery {
+                offset,
+                limit: Some(limit),
+                ..ListQuery::default()
+            };
+            let mut merged = Vec::new();
+            for node in [0..10, 10..70, 70..101] {
+                let mut items: Vec<u32> = node.map(|n| n * 37 % 101).collect();
+                query.lead(&mut items, u32::cmp);
+                merged.extend(items);
+            }
+            query.lead(&mut merged, u32::cmp);
+            assert_eq!(
+                query.cut(merged),
+                Vec::from_iter((0..101_u32).skip(offset).take(limit))
+            );
+        }
+    }
+}

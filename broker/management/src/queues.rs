@@ -1,0 +1,218 @@
+//! Queues, policies and virtual hosts.
+
+use std::sync::Arc;
+
+use front_amqp::Asker;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_queues::{
+    Arguments, Life, Policy, PolicyError, Value as Argument, VhostError, Wish, permissions,
+};
+use mainstem_streams::config::StreamConfig;
+use serde_json::Value;
+
+use crate::catalog::{Class, Entry, Figures};
+use crate::model::{ListQuery, NewQueue, Page, Queue};
+use crate::{Error, Kind, Result, Service};
+
+impl Service {
+    pub async fn queues(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Queue>> {
+        self.queues_where(actor, query, &|_| true).await
+    }
+
+    pub async fn queues_where(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Page<Queue>> {
+        self.list_entries(
+            actor,
+            query,
+            |entry| entry.class == Class::Queue && is_wanted(&entry.name),
+            queue,
+        )
+        .await
+    }
+
+    pub async fn queue(&self, actor: &Actor, name: &str) -> Result<Queue> {
+        let entry = self
+            .store()?
+            .entry(actor, &mainstem_queues::stream_of(name), ("queue", name))
+            .await?;
+        Ok(queue(&entry, &self.figures_of(&entry).await?))
+    }
+
+    /// Succeeds if an equivalent queue exists.
+    pub async fn create_queue(&self, actor: &Actor, new: &NewQueue) -> Result<()> {
+        let work = async {
+            let wish = wish(new)?;
+            permissions::declare_queue(actor.principal(), &wish)?;
+            front_amqp::declare_queue(&Asker::operator(actor.principal()), &self.store()?.amqp, &wish)
+                .await?;
+            Ok(())
+        };
+        actor
+            .change(Role::Administrator, "queue.create", &new.name, work)
+            .await
+    }
+
+    /// Removes the ready messages, and returns their number.
+    pub async fn purge_queue(&self, actor: &Actor, name: &str) -> Result<u64> {
+        let work = async {
+            permissions::read_queue(actor.principal(), named(name)?)?;
+            Ok(
+                front_amqp::purge_queue(&Asker::operator(actor.principal()), &self.store()?.amqp, name)
+                    .await?,
+            )
+        };
+        actor.change(Role::Operator, "queue.purge", name, work).await
+    }
+
+    /// Returns the number of ready messages that it had.
+    pub async fn delete_queue(
+        &self,
+        actor: &Actor,
+        name: &str,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<u64> {
+        let work = async {
+            permissions::delete_queue(actor.principal(), &Wish::named(named(name)?))?;
+            let (store, asker) = (self.store()?, Asker::operator(actor.principal()));
+            // In AMQP, deleting a missing queue succeeds. An operator has mistyped its name.
+            asker.find(&store.amqp, name).await?;
+            Ok(front_amqp::delete_queue(&asker, &store.amqp, name, (if_unused, if_empty)).await?)
+        };
+        actor
+            .change(Role::Administrator, "queue.delete", name, work)
+            .await
+    }
+
+    pub fn policies(&self, actor: &Actor) -> Result<Vec<Policy>> {
+        Ok(self.store()?.queues.policies(&actor.account().name))
+    }
+
+    pub async fn set_policy(&self, actor: &Actor, policy: Policy) -> Result<()> {
+        let name = policy.name.clone();
+        let work = async {
+            let (queues, who) = (Arc::clone(&self.store()?.queues), actor.principal().clone());
+            finish(async move { queues.set_policy(&who, &policy).await }).await
+        };
+        actor.change(Role::Administrator, "policy.set", &name, work).await
+    }
+
+    pub async fn delete_policy(&self, actor: &Actor, name: &str) -> Result<()> {
+        let work = async {
+            let (queues, who, owned) = (
+                Arc::clone(&self.store()?.queues),
+                actor.principal().clone(),
+                named(name)?.to_owned(),
+            );
+            let was_there = finish(async move { queues.remove_policy(&who, &owned).await }).await?;
+            was_there
+                .then_some(())
+                .ok_or_else(|| Error::not_found("policy", name))
+        };
+        actor
+            .change(Role::Administrator, "policy.delete", name, work)
+            .await
+    }
+
+    /// Has no effect on a broker with users, whose accounts are configured.
+    pub async fn create_vhost(&self, actor: &Actor, name: &str) -> Result<()> {
+        let work = async {
+            if name == self.system_account {
+                return Err(Kind::Invalid.with("the system account cannot be a virtual host"));
+            }
+            self.store()?
+                .queues
+                .create_vhost(name)
+                .await
+                .map_err(|error| match error {
+                    VhostError::Streams(error) => error.into(),
+                    error => Kind::Invalid.with(error),
+                })
+        };
+        actor
+            .change(Role::Administrator, "vhost.create", name, work)
+            .await
+    }
+}
+
+/// A policy must reach all its queues, even if the request times out.
+async fn finish<T: Send + 'static>(
+    work: impl Future<Output = Result<T, PolicyError>> + Send + 'static,
+) -> Result<T> {
+    tokio::spawn(work)
+        .await
+        .map_err(|panic| Kind::Unavailable.with(panic))?
+        .map_err(|error| match error {
+            PolicyError::Streams(error) => error.into(),
+            PolicyError::Denied(denied) => denied.into(),
+            error => Kind::Invalid.with(error),
+        })
+}
+
+pub(crate) fn named(name: &str) -> Result<&str> {
+    Some(name)
+        .filter(|name| !name.is_empty())
+        .ok_or_else(|| Kind::Invalid.with("name is missing"))
+}
+
+pub(crate) fn wish(new: &NewQueue) -> Result<Wish> {
+    let given = new
+        .arguments
+        .iter()
+        .map(|(name, value)| (name, Argument::from(value)));
+    Ok(Wish {
+        name: named(&new.name)?.into(),
+        is_made: true,
+        life: Life {
+            is_transient: !new.durable,
+            is_auto_delete: new.auto_delete,
+            owner: None,
+        },
+        arguments: Some(Arguments::new(given).map_err(|error| Kind::Invalid.with(error))?),
+        ..Wish::default()
+    })
+}
+
+/// A queue without its statistics.
+pub(crate) fn definition(config: &StreamConfig) -> Queue {
+    let (life, arguments) = (
+        Life::of_metadata(&config.metadata),
+        Arguments::of_metadata(&config.metadata).unwrap_or_default(),
+    );
+    let json = |value: &Argument| match value {
+        Argument::Text(text) => Value::from(&**text),
+        Argument::Integer(integer) => Value::from(*integer),
+        Argument::Boolean(boolean) => Value::from(*boolean),
+    };
+    Queue {
+        name: mainstem_queues::queue_of(&config.name).unwrap_or_default(),
+        kind: config
+            .metadata
+            .get("x-queue-type")
+            .map_or("classic", |kind| kind)
+            .to_owned(),
+        durable: !life.is_transient,
+        auto_delete: life.is_auto_delete,
+        exclusive: life.owner.is_some(),
+        arguments: arguments
+            .iter()
+            .map(|(name, value)| (name.to_owned(), json(value)))
+            .collect(),
+        policy: mainstem_queues::applied_policy(&config.metadata).map(String::from),
+        replicas: config.num_replicas.max(1),
+        stats: None,
+        counts: None,
+    }
+}
+
+fn queue(Entry { stream, .. }: &Entry, figures: &Figures) -> Queue {
+    Queue {
+        stats: figures.stats(stream.id).cloned(),
+        counts: figures.counts(stream.id).cloned(),
+        ..definition(&stream.config)
+    }
+}

@@ -1,0 +1,186 @@
+//! Kafka topics.
+
+use futures_util::future::join_all;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_streams::config::StreamConfig;
+use mainstem_topics::{Operation, TopicSpec, settings, stream_of};
+use serde_json::Value;
+use wire_kafka::ErrorCode;
+
+use crate::catalog::{Class, Entry, Figures};
+use crate::model::{ListQuery, NewTopic, Page, Partition, Stats, Topic, U64};
+use crate::{Error, Result, Service};
+
+/// The source of a setting that the topic overrides.
+const TOPIC_SOURCE: i8 = 1;
+const PURGED_AT_ONCE: usize = 32;
+
+impl Service {
+    /// Those that were created as topics, and that the actor may read or write.
+    pub async fn topics(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Topic>> {
+        let store = self.store()?;
+        let scope = store.topics.scope(actor.principal());
+        let is_wanted = |entry: &Entry| {
+            entry.class == Class::Topic
+                && scope
+                    .topic(&entry.name)
+                    .is_some_and(|topic| scope.may_see(&topic))
+        };
+        self.list_entries(actor, query, is_wanted, topic).await
+    }
+
+    /// Also finds a plain stream, which Kafka clients see as a topic.
+    pub async fn topic(&self, actor: &Actor, name: &str) -> Result<Topic> {
+        let entry = self.topic_entry(actor, name).await?;
+        let figures = self.figures_of(&entry).await?;
+        let partitions = entry
+            .ids()
+            .map(|id| figures.stats(id))
+            .zip(0..)
+            .map(|(stats, partition)| Partition {
+                partition,
+                start_offset: stats.map(|stats| U64(stats.first_sequence.0.saturating_sub(1))),
+                end_offset: stats.map(|stats| stats.last_sequence),
+                stats: stats.cloned(),
+            });
+        Ok(Topic {
+            name: name.to_owned(),
+            partition_list: partitions.collect(),
+            ..topic(&entry, &figures)
+        })
+    }
+
+    pub async fn create_topic(&self, actor: &Actor, new: &NewTopic) -> Result<()> {
+        let settings = new.settings.clone().into_iter().collect();
+        self.create_topic_from(
+            actor,
+            &TopicSpec {
+                name: &new.name,
+                partitions: new.partitions,
+                replicas: new.replicas,
+                settings,
+            },
+        )
+        .await
+    }
+
+    pub(crate) async fn create_topic_from(&self, actor: &Actor, spec: &TopicSpec<'_>) -> Result<()> {
+        let work = async {
+            Ok(self
+                .store()?
+                .topics
+                .scope(actor.principal())
+                .create_topic(spec, false)
+                .await
+                .map(drop)?)
+        };
+        actor
+            .change(Role::Administrator, "topic.create", spec.name, work)
+            .await
+    }
+
+    /// Changes settings, and adds partitions. Both are validated before either takes effect.
+    pub(crate) async fn update_topic(&self, actor: &Actor, spec: &TopicSpec<'_>) -> Result<()> {
+        let work = async {
+            let store = self.store()?;
+            let scope = store.topics.scope(actor.principal());
+            for validate_only in [true, false] {
+                scope
+                    .configure_topic(spec.name, spec.settings.clone(), false, validate_only)
+                    .await?;
+                if let Some(partitions) = spec.partitions {
+                    scope.grow_topic(spec.name, partitions, validate_only).await?;
+                }
+            }
+            Ok(())
+        };
+        actor
+            .change(Role::Administrator, "topic.update", spec.name, work)
+            .await
+    }
+
+    /// Offsets continue where they were.
+    pub async fn purge_topic(&self, actor: &Actor, name: &str) -> Result<u64> {
+        let work = async {
+            let (store, entry) = (self.store()?, self.topic_entry(actor, name).await?);
+            let streams: Vec<_> = (0..=entry.more.len() as u32)
+                .map(|partition| stream_of(name, partition))
+                .collect();
+            let scope = store.topics.scope(actor.principal());
+            if !streams
+                .iter()
+                .all(|stream| scope.may_administer(Operation::Purge, stream))
+            {
+                return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into());
+            }
+            let mut purged = 0;
+            for some in streams.chunks(PURGED_AT_ONCE) {
+                let purges: Vec<_> = some
+                    .iter()
+                    .map(|stream| async move {
+                        self.jetstream(actor, "STREAM.PURGE", &[stream], &Value::Null)
+                            .await
+                    })
+                    .collect();
+                for response in join_all(purges).await {
+                    purged += response?["purged"].as_u64().unwrap_or_default();
+                }
+            }
+            Ok(purged)
+        };
+        actor.change(Role::Operator, "topic.purge", name, work).await
+    }
+
+    pub async fn delete_topic(&self, actor: &Actor, name: &str) -> Result<()> {
+        let work = async {
+            Ok(self
+                .store()?
+                .topics
+                .scope(actor.principal())
+                .delete_topic(name)
+                .await?)
+        };
+        actor
+            .change(Role::Administrator, "topic.delete", name, work)
+            .await
+    }
+
+    async fn topic_entry(&self, actor: &Actor, name: &str) -> Result<Entry> {
+        let store = self.store()?;
+        let entry = store.entry(actor, &stream_of(name, 0), ("topic", name)).await?;
+        let scope = store.topics.scope(actor.principal());
+        match scope.topic(name) {
+            Some(topic) if scope.may_see(&topic) => Ok(entry),
+            Some(_) => Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into()),
+            None => Err(Error::not_found("topic", name)),
+        }
+    }
+}
+
+/// The settings that differ from the defaults.
+pub(crate) fn overrides(config: &StreamConfig) -> impl Iterator<Item = (String, Option<String>)> {
+    let own = settings::show(config, 0)
+        .into_iter()
+        .filter(|setting| setting.source == TOPIC_SOURCE);
+    own.map(|setting| (setting.name, setting.value))
+}
+
+fn topic(entry: &Entry, figures: &Figures) -> Topic {
+    let sum = |of: fn(&Stats) -> u64| {
+        entry
+            .ids()
+            .try_fold(0_u64, |sum, id| Some(sum.saturating_add(of(figures.stats(id)?))))
+    };
+    Topic {
+        name: entry.name.clone(),
+        partitions: entry.more.len() as u32 + 1,
+        replicas: entry.stream.config.num_replicas.max(1),
+        settings: overrides(&entry.stream.config)
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect(),
+        messages: sum(|stats| stats.messages),
+        bytes: sum(|stats| stats.bytes),
+        produced: sum(|stats| stats.last_sequence.0).map(U64),
+        partition_list: Vec::new(),
+    }
+}

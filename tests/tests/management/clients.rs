@@ -1,0 +1,179 @@
+//! Traffic counters, MQTT sessions, lag, and what separates accounts.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::kafka;
+use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
+use mainstem_tests::server::PATIENCE;
+use serde_json::{Value, json};
+
+use crate::support::{Api, endpoint, first};
+
+#[test]
+fn each_protocol_counts_its_own_messages_beyond_a_disconnect() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    api.create("topics", &json!({"name": "kafka-out"}))?;
+    let mut expected = json!({});
+    for protocol in Protocol::ALL {
+        let (name, mut client) = (protocol.name(), endpoint.connect(protocol)?);
+        match protocol {
+            Protocol::Kafka => client.resume("kafka-out", "")?,
+            _ => client.subscribe(&format!("{name}.>"))?,
+        }
+        for _ in 0..3 {
+            client.publish(&format!("{name}.a"), &Message::new("hello"))?;
+            client.receive()?;
+        }
+        let page = api.shows(
+            &format!("connections?protocol={name}"),
+            &json!({"items": [{"messages_in": 3, "messages_out": 3}]}),
+        )?;
+        assert!(
+            ["bytes_in", "bytes_out"]
+                .iter()
+                .all(|field| page["items"][0][field].as_u64() >= Some(15)),
+            "{page}"
+        );
+        expected[name] = json!({"connections": 0, "messages_in": 3, "messages_out": 3});
+    }
+    api.shows(
+        "overview",
+        &json!({"nodes": [{"stats": {"protocols": expected}}], "replication": {"unavailable": 0}}),
+    )
+    .map(drop)
+}
+
+#[test]
+fn mqtt_sessions_are_listed_with_their_backlog_and_deleted() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    for name in ["a.b/c *", &"long".repeat(100)] {
+        endpoint.connect(Protocol::Mqtt)?.create_durable(name, "news.>")?;
+    }
+    let _long = Mqtt::session(&endpoint, &"wide".repeat(100))?;
+    let mut online = Mqtt::session(&endpoint, "online")?;
+    api.shows("mqtt/sessions?connected=false", &json!({"total": 2}))?;
+    online.publish("news.today", &Message::new("a"))?;
+    api.lists("mqtt/sessions?connected=true&search=LINE", &["online"])?;
+    let page = api.lists("mqtt/sessions?sort=-name&offset=1&limit=1", &["a.b/c *"])?;
+    let shown =
+        json!({"connected": false, "backlog": 1, "subscription_list": [{"filter": "news/#", "qos": 1}]});
+    api.shows(&format!("mqtt/session?name={}", first(&page, "name")?), &shown)?;
+    for total in (1..=4).rev() {
+        let page = api.shows("mqtt/sessions", &json!({"total": total}))?;
+        api.call("DELETE", &format!("mqtt/session?name={}", first(&page, "name")?))?;
+    }
+    api.shows("mqtt/sessions", &json!({"total": 0}))?;
+    assert!(online.publish("news.today", &Message::new("b")).is_err());
+    Ok(())
+}
+
+#[test]
+fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
+    kafka::on_one_and_three(|nodes| {
+        let (api, endpoint) = (Api::of(&nodes[0])?, endpoint(&nodes[0], "app")?);
+        retry(PATIENCE, || {
+            api.create(
+                "streams",
+                &json!({"name": "orders", "subjects": ["orders.>"], "replicas": nodes.len()}),
+            )
+        })?;
+        let (mut nats, mut producer) = (Nats::connect(&endpoint)?, Kafka::connect(&endpoint)?);
+        producer.create_topic("clicks", &[])?;
+        for subject in ["orders.a", "orders.b", "orders.b"] {
+            retry(PATIENCE, || nats.store(subject, &Message::new("order")))?;
+            producer.send("clicks", &Message::new("click"))?;
+        }
+        for (name, position) in [("a", 2), ("b", 1)] {
+            retry(PATIENCE, || {
+                nats.create_consumer(
+                    "orders",
+                    name,
+                    json!({"filter_subject": format!("orders.{name}")}),
+                )
+            })?;
+            retry(PATIENCE, || {
+                api.create(
+                    "offsets/reset",
+                    &json!({"group": name, "topic": "clicks", "to": "position", "position": position}),
+                )
+            })?;
+        }
+        for node in nodes {
+            let api = Api::of(node)?;
+            for list in ["consumers", "groups"] {
+                api.shows(
+                    &format!("{list}?sort=-lag"),
+                    &json!({"items": [{"name": "b", "lag": 2}, {"name": "a", "lag": 1}]}),
+                )?;
+                api.shows(
+                    &format!("{list}?offset=1"),
+                    &json!({"total": 2, "items": [{"name": "b", "lag": 2}]}),
+                )?;
+            }
+            api.shows(
+                "group?name=a",
+                &json!({"partitions": [{"topic": "clicks", "offset": "2", "end_offset": "3"}]}),
+            )?;
+            api.shows("consumer?stream=orders&name=a", &json!({"filters": ["orders.a"]}))?;
+        }
+        for (path, list) in [
+            ("consumer?stream=orders&name=a", "consumers"),
+            ("group?name=a", "groups"),
+        ] {
+            retry(PATIENCE, || {
+                let response = api.0.send("DELETE", &format!("/api/v1/{path}"), b"")?;
+                ensure!(matches!(response.status, 204 | 404), "{}", response.text());
+                Ok(())
+            })?;
+            api.lists(list, &["b"])?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn accounts_and_permissions_bound_an_administrator() -> Result<()> {
+    let user = |name, account| json!({"name": name, "password": name, "account": account, "admin_role": "administrator"});
+    let mut limited = user("limited", "A");
+    limited["permissions"] = json!({"publish": {"allow": ["own.>"]}, "subscribe": {"allow": ["own.>"]}});
+    let users = [user("ann", "A"), user("bob", "B"), user("sys", "$SYS"), limited];
+    let server = kafka::start(
+        &json!({"auth": {"accounts": [{"name": "A"}, {"name": "B"}], "users": users}}).to_string(),
+    )?;
+    let api = Api::of(&server)?;
+    let [ann, bob, sys, limited] = ["ann", "bob", "sys", "limited"].map(|user| api.login(user));
+    let _client = Mqtt::session(&endpoint(&server, "ann")?, "device")?;
+    let page = sys.shows(
+        "connections",
+        &json!({"items": [{"account": "A", "user": "ann", "name": "device"}]}),
+    )?;
+    let mut paths = vec![
+        format!("connection?id={}", first(&page, "id")?),
+        "mqtt/session?name=device".to_owned(),
+    ];
+    for kind in ["stream", "bucket", "topic", "queue"] {
+        ann.create(&format!("{kind}s"), &json!({"name": kind}))?;
+        bob.lists(&format!("{kind}s"), &[])?;
+        sys.lists(&format!("{kind}s?account=A"), &[kind])?;
+        assert_eq!(
+            limited.refusal("POST", &format!("{kind}s"), &json!({"name": "new"}))?,
+            403,
+            "{kind}"
+        );
+        assert_eq!(
+            limited.refusal("POST", &format!("{kind}/purge?name={kind}"), &Value::Null)?,
+            403,
+            "{kind}"
+        );
+        paths.push(format!("{kind}?name={kind}"));
+    }
+    for path in paths {
+        assert_eq!(bob.refusal("DELETE", &path, &Value::Null)?, 404, "{path}");
+        assert_eq!(limited.refusal("DELETE", &path, &Value::Null)?, 403, "{path}");
+        ann.get(&path)?;
+    }
+    limited.lists("topics", &[])?;
+    bob.shows("overview", &json!({"totals": {"connections": 0, "queues": 0}}))
+        .map(drop)
+}

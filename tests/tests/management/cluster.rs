@@ -1,0 +1,129 @@
+//! Any node answers for the cluster, also while others are down.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::protocols::{Mqtt, Nats, Protocol, is_timeout, retry};
+use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::{cluster, http, kafka};
+use serde_json::{Value, json};
+
+use crate::support::{Api, contains, endpoint, first};
+
+#[test]
+fn clients_of_every_protocol_are_disconnected_through_another_node() -> Result<()> {
+    let nodes = kafka::start_cluster()?;
+    let (api, endpoint) = (Api::of(&nodes[0])?, endpoint(&nodes[1], "app")?);
+    let disconnect = |protocol: &str| {
+        let list = format!("connections?protocol={protocol}");
+        let page = api.shows(&list, &json!({"items": [{"node": "n1"}]}))?;
+        retry(PATIENCE, || {
+            api.call("DELETE", &format!("connection?id={}", first(&page, "id")?))
+        })?;
+        api.shows(&list, &json!({"total": 0, "missing": []}))
+    };
+    for protocol in Protocol::ALL {
+        let mut client = retry(PATIENCE, || endpoint.connect(protocol))?;
+        disconnect(protocol.name())?;
+        assert!(
+            client.subscribe("a.>").is_err_and(|error| !is_timeout(&error)),
+            "{protocol}"
+        );
+    }
+    let mut events = http::Client::of(&nodes[1], "http")?
+        .with("accept", "text/event-stream")
+        .open("GET", "/v1/nats/news", b"")?;
+    assert_eq!(events.head()?.status, 200);
+    disconnect("http")?;
+    let error = std::iter::repeat_with(|| events.chunk())
+        .find_map(Result::err)
+        .context("no end")?;
+    assert!(!is_timeout(&error));
+    Ok(())
+}
+
+#[test]
+fn absent_nodes_are_named_and_the_rest_is_shown() -> Result<()> {
+    let nodes = kafka::start_cluster()?;
+    let api = Api::of(&nodes[0])?;
+    retry(PATIENCE, || {
+        api.create("streams", &json!({"name": "orders", "replicas": 3}))
+    })?;
+    retry(PATIENCE, || api.create("queues", &json!({"name": "jobs"})))?;
+    let _device = retry(PATIENCE, || Mqtt::session(&endpoint(&nodes[1], "app")?, "device"))?;
+    api.shows("exchanges", &json!({"total": 5}))?;
+    api.shows(
+        "overview",
+        &json!({"missing": [], "replication": {"degraded": 0, "unavailable": 0, "under_replicated": 0}}),
+    )?;
+    let raises = |alarm: Value| {
+        retry(PATIENCE, || {
+            let overview = api.get("overview")?;
+            ensure!(
+                overview["alarms"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .any(|found| contains(found, &alarm)),
+                "{overview}"
+            );
+            Ok(())
+        })
+    };
+
+    nodes[2].pause()?;
+    api.shows(
+        "overview",
+        &json!({"missing": ["n2"], "nodes": [{"stats": {}}, {"stats": {}}, {"stats": null}]}),
+    )?;
+    nodes[2].signal(Signal::KILL)?;
+    raises(json!({"kind": "node_down", "node": "n2"}))?;
+    api.shows(
+        "overview",
+        &json!({"replication": {"healthy": 0, "unavailable": 0}}),
+    )?;
+    api.shows(
+        "queues",
+        &json!({"missing": ["n2"], "items": [{"counts": {"ready": 0}}]}),
+    )?;
+    api.shows(
+        "mqtt/sessions",
+        &json!({"missing": ["n2"], "items": [{"name": "device", "node": "n1"}]}),
+    )?;
+
+    nodes[1].signal(Signal::KILL)?;
+    raises(json!({"kind": "no_quorum"}))?;
+    api.lists("streams", &["orders"])?;
+    api.shows("exchanges", &json!({"total": 5}))?;
+    assert_eq!(api.refusal("GET", "connection?id=1-1", &Value::Null)?, 503);
+    Ok(())
+}
+
+#[test]
+fn a_node_without_streams_reports_its_clients() -> Result<()> {
+    let base = cluster::free_base(&[0, 1])?;
+    let [host, guest] = [base, base + 1].map(|port| format!("127.0.0.1:{port}"));
+    let start = |yaml, name, listen: &str| {
+        kafka::launch(yaml)?
+            .args([
+                "--server-name",
+                name,
+                "--cluster-listen",
+                listen,
+                "--cluster-peers",
+                &host,
+            ])
+            .start()
+    };
+    let (host, guest) = (
+        start("", "host", &host)?,
+        start("streams: {enabled: false}", "guest", &guest)?,
+    );
+    let (api, mut endpoint) = (Api::of(&host)?, endpoint(&host, "app")?);
+    endpoint.addresses[Protocol::Nats as usize] = guest.nats_address()?;
+    let _client = Nats::connect(&endpoint)?;
+    api.shows(
+        "overview",
+        &json!({"nodes": [{"name": "guest", "state": "no-streams"}, {"name": "host"}]}),
+    )?;
+    api.shows("connections", &json!({"items": [{"node": "guest"}]}))?;
+    api.shows("queues", &json!({"missing": []})).map(drop)
+}

@@ -1,0 +1,255 @@
+//! RabbitMQ's management API, with the requests that tools make. `make differential PROTOCOL=management` compares it with RabbitMQ.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::http::Client;
+use mainstem_tests::protocols::retry;
+use mainstem_tests::server::PATIENCE;
+use mainstem_tests::{amqp, kafka};
+use serde_json::{Value, json};
+
+use crate::access::USERS;
+
+const PUBLISH: &str = "/api/exchanges/%2F/amq.default/publish";
+
+fn message(key: &str) -> Value {
+    let properties = json!({"delivery_mode": 2, "headers": {"n": 9_007_199_254_740_993_u64}});
+    json!({"routing_key": key, "payload": "/wA=", "payload_encoding": "base64", "properties": properties})
+}
+
+fn take(mode: &str) -> Value {
+    json!({"count": "5", "ackmode": mode, "encoding": "auto"})
+}
+
+/// Waits until the response has these values at these JSON pointers.
+fn expect(api: &Client, path: &str, fields: &Value) -> Result<Value> {
+    retry(PATIENCE, || {
+        let found = api.get(&format!("/api/{path}"))?.ok()?;
+        for (pointer, value) in fields.as_object().into_iter().flatten() {
+            ensure!(
+                found.pointer(pointer) == Some(value),
+                "{path}: {pointer} is not {value} in {found}"
+            );
+        }
+        Ok(found)
+    })
+}
+
+#[test]
+fn nservicebus_keda_and_flower_get_what_they_read() -> Result<()> {
+    kafka::on_one_and_three(|nodes| {
+        let first = Client::of(&nodes[0], "management")?;
+        let api = Client::of(&nodes[nodes.len() - 1], "management")?.login("guest", "guest");
+        let put = |path: &str, body: Value| retry(PATIENCE, || first.json("PUT", path, &body)?.ok());
+        put(
+            "/api/queues/%2F/Sales.In",
+            json!({"durable": true, "arguments": {"x-queue-type": "quorum"}}),
+        )?;
+        put("/api/queues/%2F/celery", json!({"durable": true}))?;
+
+        expect(
+            &api,
+            "overview",
+            &json!({"/rabbitmq_version": "4.2.5", "/disable_stats": false, "/object_totals/queues": 2}),
+        )?;
+        expect(
+            &api,
+            "feature-flags",
+            &json!({"/1/name": "stream_queue", "/1/state": "enabled"}),
+        )?;
+        expect(
+            &api,
+            "queues/%2F/Sales.In",
+            &json!({"/type": "quorum", "/delivery_limit": 20, "/effective_policy_definition": {}}),
+        )?;
+        let (name, limit) = ("nsb.Sales.In.delivery-limit", json!({"delivery-limit": 100_000}));
+        put(
+            &format!("/api/policies/%2F/{name}"),
+            json!({"pattern": r"^Sales\.In$", "apply-to": "quorum_queues", "definition": limit, "priority": 0}),
+        )?;
+        expect(
+            &api,
+            "queues/%2F/Sales.In",
+            &json!({"/policy": name, "/delivery_limit": 100_000, "/effective_policy_definition": limit}),
+        )?;
+        expect(
+            &api,
+            "queues/%2F/?page=2&page_size=1",
+            &json!({"/page_count": 2, "/item_count": 1}),
+        )?;
+
+        let by_pattern = "queues/%2F?page=1&use_regex=true&pagination=false&name=%5Ecel.%2A&page_size=100";
+        retry(PATIENCE, || {
+            first.json("POST", PUBLISH, &message("celery"))?.ok()?;
+            let page = expect(
+                &api,
+                by_pattern,
+                &json!({"/page_count": 1, "/filtered_count": 1, "/total_count": 2}),
+            )?;
+            let queue = &page["items"][0];
+            ensure!(
+                queue["message_stats"]["publish_details"]["rate"].as_f64() > Some(0.0),
+                "{queue}"
+            );
+            ensure!(
+                queue["messages_ready"].as_u64() > Some(0) && queue["messages"] == queue["messages_ready"],
+                "{queue}"
+            );
+            Ok(())
+        })?;
+
+        expect(
+            &api,
+            "queues/%2F?sort=messages&sort_reverse=true",
+            &json!({"/0/name": "celery", "/0/consumers": 0, "/1/messages": 0}),
+        )?;
+        expect(
+            &api,
+            "nodes?sort=",
+            &json!({"/0/running": true, "/0/disk_free_alarm": false}),
+        )?;
+        expect(&api, "health/checks/alarms", &json!({"/status": "ok"})).map(drop)
+    })
+}
+
+#[test]
+fn definitions_bindings_and_messages_round_trip() -> Result<()> {
+    let server = kafka::start("")?;
+    let api = Client::of(&server, "management")?;
+    for (path, body, status) in [
+        ("queues/%2F/a%2Fb", json!({"durable": true}), 201),
+        (
+            "queues/%2F/a%2Fb",
+            json!({"durable": "true", "arguments": []}),
+            204,
+        ),
+        (
+            "queues/%2F/a%2Fb",
+            json!({"durable": true, "arguments": {"x-max-length": 1}}),
+            400,
+        ),
+        ("queues/%2F/bad", json!({"durable": 3}), 400),
+        ("queues/missing/q", json!({}), 404),
+        ("exchanges/%2F/x", json!({"type": "topic"}), 201),
+        ("vhosts/copy", json!({}), 201),
+    ] {
+        assert_eq!(
+            api.json("PUT", &format!("/api/{path}"), &body)?.status,
+            status,
+            "{path} {body}"
+        );
+    }
+    let bound = api.json(
+        "POST",
+        "/api/bindings/%2F/e/x/q/a%2Fb",
+        &json!({"routing_key": "k.#", "arguments": {"n": 1}}),
+    )?;
+    let definitions = api.get("/api/definitions/%2F")?.ok()?;
+    api.json("POST", "/api/definitions/copy", &definitions)?.ok()?;
+    assert_eq!(api.get("/api/definitions/copy")?.ok()?, definitions);
+    api.json("POST", "/api/definitions", &api.get("/api/definitions")?.ok()?)?
+        .ok()?;
+    expect(
+        &api,
+        "queues?page=2&page_size=1&columns=vhost",
+        &json!({"/items": [{"vhost": "copy"}]}),
+    )?;
+
+    let sent = message("k.1");
+    for (is_routed, status) in [(true, 204), (false, 404)] {
+        assert_eq!(
+            api.json("POST", "/api/exchanges/copy/x/publish", &sent)?.ok()?["routed"],
+            is_routed
+        );
+        let binding = format!(
+            "/api/bindings/copy/e/x/q/{}",
+            bound.header("location").context("no Location")?
+        );
+        assert_eq!(api.send("DELETE", &binding, b"")?.status, status);
+    }
+    let get = |mode| api.json("POST", "/api/queues/copy/a%2Fb/get", &take(mode))?.ok();
+    for mode in ["ack_requeue_true", "ack_requeue_false"] {
+        let got = get(mode)?;
+        for field in ["routing_key", "payload", "payload_encoding", "properties"] {
+            assert_eq!(got[0][field], sent[field], "{mode}");
+        }
+    }
+    assert_eq!(get("ack_requeue_true")?, json!([]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn connections_are_listed_and_closed() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, mut client) = (
+        Client::of(&server, "management")?,
+        amqp::Client::connect(amqp::address(&server)?).await?,
+    );
+    client.declare("q").await?;
+    client.consume("q", 1).await?;
+    api.json("POST", PUBLISH, &message("q"))?.ok()?;
+    expect(
+        &api,
+        "queues/%2F/q",
+        &json!({"/messages_unacknowledged": 1, "/consumers": 1, "/message_stats/deliver_get": 1}),
+    )?;
+    expect(&api, "consumers/%2F", &json!({"/0/queue/name": "q"}))?;
+    let all = expect(
+        &api,
+        "connections",
+        &json!({"/0/protocol": "AMQP 0-9-1", "/0/vhost": "/"}),
+    )?;
+    api.send(
+        "DELETE",
+        &format!("/api/connections/{}", all[0]["name"].as_str().context("no name")?),
+        b"",
+    )?
+    .ok()?;
+    expect(
+        &api,
+        "queues/%2F/q",
+        &json!({"/messages_ready": 1, "/consumers": 0}),
+    )
+    .map(drop)
+}
+
+#[test]
+fn roles_permissions_and_accounts_apply() -> Result<()> {
+    let server = kafka::start(USERS)?;
+    let (api, none) = (Client::of(&server, "management")?, json!({}));
+    let (get, peek) = ("/api/queues/%2F/q/get", take("ack_requeue_true"));
+    for (user, method, path, body, status) in [
+        ("nobody", "GET", "/api/overview", &none, 401),
+        ("app", "GET", "/api/overview", &none, 401),
+        ("operator", "PUT", "/api/queues/%2F/q", &none, 401),
+        ("operator", "POST", "/api/definitions", &none, 401),
+        ("admin", "PUT", "/api/queues/%2F/q", &none, 201),
+        ("viewer", "POST", PUBLISH, &message("q"), 401),
+        ("sys", "POST", PUBLISH, &message("q"), 200),
+        ("viewer", "POST", get, &peek, 401),
+        ("limited", "POST", get, &peek, 401),
+        ("operator", "POST", get, &peek, 200),
+        ("tenant", "GET", "/api/queues/%2F/q", &none, 404),
+        ("tenant", "GET", "/api/queues/$G/q", &none, 404),
+    ] {
+        let response = api.login(user, "tulip").json(method, path, body)?;
+        assert_eq!(
+            response.status,
+            status,
+            "{user} {method} {path}: {}",
+            response.text()
+        );
+    }
+    expect(&api.login("tenant", "tulip"), "queues", &json!({"": []}))?;
+    expect(
+        &api.login("sys", "tulip"),
+        "vhosts?columns=name",
+        &json!({"": [{"name": "/"}, {"name": "B"}]}),
+    )?;
+    let console = Client::of(&server, "console")?.login("admin", "tulip");
+    expect(
+        &console,
+        "v1/audit?q=limited",
+        &json!({"/items/0/via": "management", "/items/0/outcome": "refused"}),
+    )
+    .map(drop)
+}

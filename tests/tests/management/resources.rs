@@ -1,0 +1,205 @@
+//! Streams, buckets, topics, queues, exchanges and bindings.
+
+use std::collections::HashSet;
+
+use anyhow::{Context, Result};
+use mainstem_tests::kafka;
+use mainstem_tests::protocols::{Amqp, Client, Kafka, Message, Nats};
+use serde_json::{Value, json};
+
+use crate::support::{Api, encode, endpoint, first};
+
+#[test]
+fn queues_of_any_name_are_paged_sorted_purged_and_deleted() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, mut amqp) = (Api::of(&server)?, Amqp::connect(&endpoint(&server, "app")?)?);
+    let names = ["..", "<b>&name=x", "a b/%2F+", "grüße"];
+    for (name, messages) in names.into_iter().zip([1, 3, 0, 2]) {
+        api.create(
+            "queues",
+            &json!({"name": name, "arguments": {"x-queue-type": "quorum"}}),
+        )?;
+        (0..messages).try_for_each(|_| amqp.send(name, &Message::new("job")))?;
+    }
+    api.lists("queues", &names)?;
+    assert_eq!(api.lists("queues?offset=1&limit=2", &names[1..3])?["total"], 4);
+    api.lists("queues?sort=-name&limit=1", &["grüße"])?;
+    api.lists("queues?sort=-messages&limit=3", &[names[1], names[3], names[0]])?;
+    api.lists(&format!("queues?offset={}", u64::MAX), &[])?;
+    assert_eq!(
+        api.lists(&format!("queues?search={}", encode("GRÜ")), &["grüße"])?["total"],
+        1
+    );
+    api.shows(
+        "overview",
+        &json!({"totals": {"queues": 4, "streams": 0, "queue_messages": 6}}),
+    )?;
+
+    amqp.resume("..", "")?;
+    api.shows("queue?name=..", &json!({"type": "quorum", "counts": {"ready": 0, "unacknowledged": 1, "consumers": 1, "published": 1, "delivered": 1}}))?;
+    api.shows("connections?queue=..", &json!({"total": 1}))?;
+    api.shows("connections?queue=other", &json!({"total": 0}))?;
+    assert_eq!(
+        api.refusal("DELETE", "queue?name=..&if_unused=true", &Value::Null)?,
+        409
+    );
+    assert_eq!(
+        api.call("POST", &format!("queue/purge?name={}", encode(names[1])))?["messages"],
+        3
+    );
+    for name in names {
+        let path = format!("queue?name={}", encode(name));
+        assert_eq!(api.get(&path)?["name"], name);
+        api.call("DELETE", &path)?;
+        assert_eq!(api.refusal("DELETE", &path, &Value::Null)?, 404);
+    }
+    Ok(())
+}
+
+#[test]
+fn streams_buckets_and_topics_are_created_purged_and_deleted() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, endpoint) = (Api::of(&server)?, endpoint(&server, "app")?);
+    api.create(
+        "streams",
+        &json!({"name": "orders", "subjects": ["orders.>"], "max_age_seconds": 3600}),
+    )?;
+    api.create("buckets", &json!({"name": "settings", "history": 5}))?;
+    api.create("topics", &json!({"name": "web.clicks", "partitions": 2, "settings": {"retention.ms": "-1", "max.message.bytes": "5000"}}))?;
+    let mut nats = Nats::connect(&endpoint)?;
+    nats.store("orders.1", &Message::new("a"))?;
+    nats.store("$KV.settings.color", &Message::new("b"))?;
+    Kafka::connect(&endpoint)?.send("web.clicks", &Message::new("c"))?;
+
+    let expected = [
+        (
+            "stream",
+            "orders",
+            json!({"max_age_seconds": 3600.0, "stats": {"messages": 1, "last_sequence": "1"}}),
+        ),
+        (
+            "bucket",
+            "settings",
+            json!({"kind": "kv", "history": 5, "stats": {"subjects": 1}}),
+        ),
+        (
+            "topic",
+            "web.clicks",
+            json!({"messages": 1, "settings": {"max.message.bytes": "5000"}, "partition_list": [{"end_offset": "1"}, {"end_offset": "0"}]}),
+        ),
+    ];
+    assert_eq!(
+        api.refusal("DELETE", "stream?name=web%3Dclicks", &Value::Null)?,
+        409
+    );
+    for (kind, name, shown) in expected {
+        api.lists(&format!("{kind}s?sort=bytes"), &[name])?;
+        api.shows(&format!("{kind}?name={name}"), &shown)?;
+        assert_eq!(
+            api.call("POST", &format!("{kind}/purge?name={name}"))?["messages"],
+            1
+        );
+        api.call("DELETE", &format!("{kind}?name={name}"))?;
+        api.lists(&format!("{kind}s"), &[])?;
+    }
+    api.create("buckets", &json!({"name": "files", "kind": "object"}))?;
+    api.shows("bucket?name=files&kind=object", &json!({"stream": "OBJ_files"}))
+        .map(drop)
+}
+
+#[test]
+fn large_numbers_are_strings_and_bindings_are_deleted_by_id() -> Result<()> {
+    let server = kafka::start("")?;
+    let (api, large) = (Api::of(&server)?, (1_u64 << 53) + 1);
+    let mut nats = Nats::connect(&endpoint(&server, "app")?)?;
+    nats.create_stream("late", json!({"first_seq": large}))?;
+    nats.store("late.1", &Message::new("a"))?;
+    api.shows(
+        "stream?name=late",
+        &json!({"stats": {"last_sequence": large.to_string()}}),
+    )?;
+
+    api.create("exchanges", &json!({"name": "in/out", "type": "headers"}))?;
+    api.create("queues", &json!({"name": "jobs"}))?;
+    api.create(
+        "bindings",
+        &json!({"source": "in/out", "destination": "jobs", "arguments": {"id": large, "small": 7}}),
+    )?;
+    api.create("bindings", &json!({"source": "amq.topic", "destination": "in/out", "destination_type": "exchange", "routing_key": "a.#"}))?;
+    api.lists("exchanges?search=OUT", &["in/out"])?;
+    let page = api.shows(
+        "bindings?destination=jobs",
+        &json!({"items": [{"arguments": {"id": large.to_string(), "small": 7}}]}),
+    )?;
+    api.call("DELETE", &format!("binding?id={}", first(&page, "id")?))?;
+    api.shows("bindings", &json!({"items": [{"routing_key": "a.#"}]}))?;
+    api.call("DELETE", "exchange?name=in/out")?;
+    api.shows("bindings", &json!({"total": 0})).map(drop)
+}
+
+#[test]
+fn bad_requests_get_a_status_and_a_message() -> Result<()> {
+    let server = kafka::start("")?;
+    let api = Api::of(&server)?;
+    api.create("queues", &json!({"name": "jobs"}))?;
+    for (path, status) in [
+        ("queues?sort=color", 400),
+        ("queues?limit=1001", 400),
+        ("queues?offset=-1", 400),
+        ("queue", 400),
+        ("connections?protocol=ftp", 400),
+        ("topic?name=no", 404),
+        ("connection?id=x", 404),
+        ("mqtt/session?name=no", 404),
+        ("group?name=no", 404),
+    ] {
+        assert_eq!(api.refusal("GET", path, &Value::Null)?, status, "{path}");
+    }
+    for (path, body, status) in [
+        ("queues", json!({"name": ""}), 400),
+        ("queues", json!({"name": "q", "durabel": false}), 422),
+        ("queues", json!({"name": "jobs", "durable": false}), 409),
+        ("streams", json!({"name": "a.b"}), 400),
+        ("streams", json!({"name": "$QUEUE_q"}), 400),
+        ("streams", json!({"name": "s", "storage": "tape"}), 400),
+        ("buckets", json!({"name": "b", "history": 65}), 400),
+        ("topics", json!({"name": "t", "partitions": 0}), 400),
+        ("exchanges", json!({"name": "x", "type": "odd"}), 400),
+        (
+            "bindings",
+            json!({"source": "amq.topic", "destination": "no"}),
+            404,
+        ),
+    ] {
+        assert_eq!(api.refusal("POST", path, &body)?, status, "{path} {body}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_openapi_document_is_consistent() -> Result<()> {
+    let server = kafka::start("")?;
+    let document = Api::of(&server)?.get("openapi.json")?;
+    let text = document.to_string();
+    let values = |field: &'static str| {
+        text.split(field)
+            .skip(1)
+            .filter_map(|rest| rest.split('"').next())
+    };
+    for reference in values("\"$ref\":\"#") {
+        document.pointer(reference).context(reference.to_owned())?;
+    }
+    let mut operations = HashSet::new();
+    for id in values("\"operationId\":\"") {
+        assert!(operations.insert(id), "{id} is used twice");
+    }
+    assert!(operations.contains("purge_queue"));
+    let parameters = document["paths"]["/api/v1/connections"]["get"]["parameters"]
+        .as_array()
+        .context("no parameters")?;
+    assert!(
+        parameters.iter().all(|parameter| parameter["required"] != true),
+        "{parameters:?}"
+    );
+    Ok(())
+}

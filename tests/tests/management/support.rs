@@ -1,0 +1,111 @@
+//! A client of the admin API.
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::http;
+use mainstem_tests::protocols::{Endpoint, Protocol, retry};
+use mainstem_tests::server::{PATIENCE, Server};
+use serde_json::{Value, json};
+
+/// Paths are relative to `/api/v1/`.
+pub struct Api(pub http::Client);
+
+impl Api {
+    pub fn of(server: &Server) -> Result<Self> {
+        http::Client::of(server, "console").map(Self)
+    }
+
+    /// The password equals the user name.
+    pub fn login(&self, user: &str) -> Self {
+        Self(self.0.login(user, user))
+    }
+
+    pub fn get(&self, path: &str) -> Result<Value> {
+        self.call("GET", path)
+    }
+
+    pub fn call(&self, method: &str, path: &str) -> Result<Value> {
+        self.0
+            .send(method, &format!("/api/v1/{path}"), b"")?
+            .ok()
+            .with_context(|| format!("{method} {path}"))
+    }
+
+    pub fn create(&self, path: &str, body: &Value) -> Result<()> {
+        self.0
+            .json("POST", &format!("/api/v1/{path}"), body)?
+            .ok()
+            .map(drop)
+            .with_context(|| format!("{path} {body}"))
+    }
+
+    /// The status of a request that must fail with a message.
+    pub fn refusal(&self, method: &str, path: &str, body: &Value) -> Result<u16> {
+        let response = self.0.json(method, &format!("/api/v1/{path}"), body)?;
+        ensure!(
+            response.json()?["error"].is_string(),
+            "{method} {path}: {} {}",
+            response.status,
+            response.text()
+        );
+        Ok(response.status)
+    }
+
+    /// Waits until the response [contains] `expected`, and returns it.
+    pub fn shows(&self, path: &str, expected: &Value) -> Result<Value> {
+        retry(PATIENCE, || {
+            let found = self.get(path)?;
+            ensure!(
+                contains(&found, expected),
+                "{path}: expected {expected} in {found}"
+            );
+            Ok(found)
+        })
+    }
+
+    /// Waits until a list has these names, in this order.
+    pub fn lists(&self, path: &str, names: &[&str]) -> Result<Value> {
+        self.shows(
+            path,
+            &json!({"items": Value::from_iter(names.iter().map(|name| json!({"name": name})))}),
+        )
+    }
+}
+
+/// Equality, except that objects may have further fields.
+pub fn contains(found: &Value, expected: &Value) -> bool {
+    match (found, expected) {
+        (Value::Object(found), Value::Object(fields)) => fields
+            .iter()
+            .all(|(name, value)| found.get(name).is_some_and(|found| contains(found, value))),
+        (Value::Array(found), Value::Array(items)) => {
+            found.len() == items.len() && found.iter().zip(items).all(|(found, item)| contains(found, item))
+        }
+        _ => found == expected,
+    }
+}
+
+pub fn endpoint(server: &Server, user: &str) -> Result<Endpoint> {
+    let mut addresses = [server.nats_address()?; 5];
+    for protocol in Protocol::ALL {
+        addresses[protocol as usize] = server.address(protocol.name())?;
+    }
+    Ok(Endpoint {
+        addresses,
+        gateway: None,
+        user: user.to_owned(),
+        replicas: 1,
+        timeout: PATIENCE,
+    })
+}
+
+pub fn encode(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+/// A text field of a list's first item, encoded for a query.
+pub fn first(page: &Value, field: &str) -> Result<String> {
+    page["items"][0][field]
+        .as_str()
+        .map(encode)
+        .with_context(|| format!("no {field} in {page}"))
+}
