@@ -19,6 +19,8 @@ pub struct Message<'a> {
     pub forwarded: Option<(StreamId, SourceSeq)>,
     /// It came through an exchange, so the caller has already followed the bindings of `amq.topic`.
     pub from_exchange: bool,
+    /// A NATS message that the core does not give to taps, so the table must supply its capturing stream.
+    pub bypasses_taps: bool,
     /// Its subject is a `CC` or `BCC` key. Queues get only the original, which the caller has routed to them.
     pub is_carbon_copy: bool,
     /// Its destinations are only being looked up, so they must not count it.
@@ -57,6 +59,7 @@ impl OwnedMessage {
                 at_least_once: message.at_least_once,
                 forwarded: message.forwarded,
                 from_exchange: message.from_exchange,
+                bypasses_taps: message.bypasses_taps,
                 is_carbon_copy: message.is_carbon_copy,
                 may_be_set_aside: message.may_be_set_aside,
                 ..Message::default()

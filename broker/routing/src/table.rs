@@ -125,7 +125,7 @@ impl Table {
             }
         }
         // A NATS message reaches its stream through that stream's tap.
-        if message.origin != Origin::NATS || message.forwarded.is_some() {
+        if message.origin != Origin::NATS || message.forwarded.is_some() || message.bypasses_taps {
             self.streams.visit(subject, &mut |streams| {
                 let copy = |stream: &StreamRef| Target {
                     stream: stream.clone(),

@@ -104,6 +104,7 @@ impl Client {
                     payload: &payload,
                     id: id.as_bytes(),
                     at_least_once: true,
+                    bypasses_taps: true,
                     ..Message::default()
                 };
                 Ok(publish_live(sender, &message)
