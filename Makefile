@@ -252,9 +252,14 @@ console: $(CONSOLE_TOOLS)/installed ## format the web console's sources and rebu
 lint-console: $(CONSOLE_TOOLS)/installed
 	broker/console/tool lint $(CONSOLE_TOOLS)
 
-$(CONSOLE_TOOLS)/installed: $(addprefix broker/console/,package.json package-lock.json .npmrc)
+CONSOLE_MANIFESTS := $(addprefix $(CONSOLE_TOOLS)/,package.json package-lock.json .npmrc)
+
+# Compared by content, because checkouts share the tools.
+$(CONSOLE_MANIFESTS): $(CONSOLE_TOOLS)/%: broker/console/% always
 	@.ci/need node npm
-	@install -D -m 644 -t $(@D) $^
+	@install -D --compare -m 644 $< $@
+
+$(CONSOLE_TOOLS)/installed: $(CONSOLE_MANIFESTS)
 	cd $(@D) && npm ci --include=dev --no-audit --no-fund --loglevel=error
 	@touch $@
 
