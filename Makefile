@@ -17,6 +17,11 @@ CARGO_FLAGS := --release --locked
 WITH_ROCKSDB := $(CURDIR)/.ci/rocksdb
 CARGO := $(WITH_ROCKSDB) cargo
 
+# Sizes the thread pools and Raft groups of every broker that a target starts.
+ifdef CORES
+export MAINSTEM_LIMITS_CORES := $(CORES)
+endif
+
 ##@ Use
 .PHONY: help
 help: ## show this
@@ -85,6 +90,10 @@ test-programs: build ## compile the tests, and run none
 tests: build clients ## run some tests, as TESTS="-p mainstem-tests --test golden"
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_CLIENTS=$(CLIENTS) RUST_TEST_THREADS=$(TEST_THREADS) \
 	    $(CARGO_TEST) --no-fail-fast $(TESTS)
+
+.PHONY: test-scaled
+test-scaled: test-programs clients ## run the black-box tests and a short torture with pools sized for CORES (16)
+	@$(MAKE) $(BUILT) --keep-going CORES=$(or $(CORES),16) tests/black-box tests/torture
 
 .PHONY: test-manual
 test-manual: build clients ## run the manual's examples, and all five protocols on `make cluster`, `make demo` and compose
@@ -405,6 +414,16 @@ $(KAFKA)/installed: benches/kafka/pom.xml
 	@.ci/need java mvn
 	mvn --quiet --batch-mode --file $< dependency:copy-dependencies -DoutputDirectory=$(@D)
 	@touch $@
+
+PERF_TEST := $(CACHE)/perf-test
+
+.PHONY: bench-report
+bench-report: export PATH := $(PATH):/usr/sbin
+bench-report: build $(NATS_SERVER) $(KAFKA)/installed $(RABBITMQ)/installed clients-python clients-natscli clients-mosquitto ## measure the tables of docs/benchmarks.md, with ARGS
+	@.ci/need mosquitto openssl socat perf
+	mvn --quiet --batch-mode --file benches/report/pom.xml dependency:copy-dependencies -DoutputDirectory=$(PERF_TEST)
+	$(CLIENTS)/python/venv/bin/python -Bu benches/report/measure.py bin/mainstem $(NATS_SERVER) $(CLIENTS)/natscli/nats \
+	    $(KAFKA) $(RABBITMQ) $(PERF_TEST) --results $(CACHE)/bench-report.json $(ARGS)
 
 $(NATS_SERVER):
 	@.ci/need go

@@ -22,6 +22,8 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Blocks of rows that are kept in RAM, their indexes and filters included.
     pub state_cache_bytes: usize,
+    /// Concurrent RocksDB flushes and compactions. The databases share the threads.
+    pub background_jobs: usize,
     /// Written rows are flushed at this size. After a crash, what they stand for is applied again.
     pub state_buffer_bytes: usize,
     /// The share of dead bytes from which on the rest of a segment is copied forward, 0 to 1.
@@ -102,6 +104,7 @@ impl Default for Options {
             tail_bytes: 16 << 20,
             cache_bytes: 16 << 20,
             state_cache_bytes: 64 << 20,
+            background_jobs: 2,
             state_buffer_bytes: 16 << 20,
             garbage: 0.5,
             clean_bytes: 256 << 20,

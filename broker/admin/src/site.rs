@@ -24,6 +24,8 @@ use crate::request::{Query, Request};
 const HEALTHZ: &str = "/healthz";
 const METRICS: &str = "/metrics";
 const ROOT: &str = "/";
+/// They never wait behind requests for other paths.
+const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
 /// Handlers by path, each with the path under which it is counted.
 type Routes = BTreeMap<&'static str, (&'static str, Handler)>;
@@ -33,7 +35,7 @@ struct Endpoint {
     path: &'static str,
     handler: Handler,
     counts: Arc<RequestCounts>,
-    /// Shared by all endpoints of a listener.
+    /// Shared by all endpoints of a listener except the probes.
     turns: Arc<Semaphore>,
 }
 
@@ -80,7 +82,10 @@ fn router(registry: &Registry, base_path: &str, routes: Routes) -> Router {
             path,
             handler,
             counts: registry.request_counts(),
-            turns: Arc::clone(&turns),
+            turns: match PROBES.contains(&path) {
+                true => Arc::new(Semaphore::new(MAX_REQUESTS)),
+                false => Arc::clone(&turns),
+            },
         };
         router = router.route(
             &format!("{base_path}{route}"),

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::auth::Role;
+use crate::pools::Pools;
 
 /// Name of the account that users without an account of their own live in (as nats-server's).
 pub const GLOBAL_ACCOUNT: &str = "$G";
@@ -17,6 +18,7 @@ pub const SYSTEM_ACCOUNT: &str = "$SYS";
 pub struct CoreLimits {
     /// Worker threads that own client connections, 48 at most. 0: one for each core. Default 0.
     pub workers: usize,
+    pub pools: Pools,
     /// Bytes that may wait to be written to one connection before it is cut. Default 64 MiB, minimum 64 KiB.
     pub max_pending_bytes: usize,
     /// Bytes that may wait between two workers before publishers are held back. Default 16 MiB, minimum 1 MiB.
@@ -34,6 +36,7 @@ impl Default for CoreLimits {
     fn default() -> Self {
         Self {
             workers: 0,
+            pools: Pools::default(),
             max_pending_bytes: 64 << 20,
             worker_queue_bytes: 16 << 20,
             peer_queue_bytes: 16 << 20,

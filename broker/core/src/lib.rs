@@ -24,6 +24,7 @@ mod node;
 mod outbound;
 mod peers;
 mod permissions;
+pub mod pools;
 mod restricted;
 mod route;
 mod routes;

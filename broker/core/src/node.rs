@@ -49,7 +49,7 @@ struct Seat {
 impl Node {
     /// A node without running workers.
     pub fn new(mut limits: CoreLimits) -> Arc<Self> {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = limits.pools.cores();
         let count = if limits.workers == 0 {
             cores
         } else {

@@ -1,6 +1,7 @@
 //! Threads for parsing, comparing and converting, which can take long and need large stacks. They start on first use.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 
@@ -10,10 +11,10 @@ use crate::{Code, Error, lock};
 
 type Job = Box<dyn FnOnce() + Send>;
 
+static THREADS: AtomicUsize = AtomicUsize::new(2);
+
 static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
-    let threads = thread::available_parallelism()
-        .map_or(0, |cores| cores.get() / 2)
-        .clamp(2, 4);
+    let threads = THREADS.load(Ordering::Relaxed);
     let (sender, receiver) = mpsc::channel::<Job>(threads);
     let receiver = Arc::new(Mutex::new(receiver));
     for number in 0..threads {
@@ -27,6 +28,11 @@ static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
     }
     sender
 });
+
+/// Has no effect after the first job.
+pub fn set_compute_threads(threads: usize) {
+    THREADS.store(threads.max(1), Ordering::Relaxed);
+}
 
 /// Runs a job off the async runtime. Callers wait their turn, and a job whose caller has gone is skipped.
 pub async fn compute<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {

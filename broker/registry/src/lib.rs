@@ -25,7 +25,7 @@ use mainstem_core::auth::Principal;
 pub use mainstem_schema::{Format, Guid, Policy, Schema, SchemaId, schema_id};
 use mainstem_streams::Streams;
 
-pub use self::compute::compute;
+pub use self::compute::{compute, set_compute_threads};
 pub use self::error::{Code, Error};
 pub use self::model::{Compatibility, Config, Definition, Mode, Reference, Version, VersionId};
 pub use self::register::Submission;

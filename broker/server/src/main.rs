@@ -109,7 +109,13 @@ fn print(text: &str) -> Result<ExitCode, Failure> {
 
 fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
     match nats_server::parse(args) {
-        Ok(nats_server::Command::Run(options)) => broker(*options, Box::new(nats_server::reload)),
+        Ok(nats_server::Command::Run(options)) => broker(
+            config::with_pool_variables(*options)?,
+            Box::new(|options| {
+                config::with_pool_variables(nats_server::reload(options)?)
+                    .map_err(|failure| failure.to_string())
+            }),
+        ),
         Ok(nats_server::Command::Print(text, code)) => print(&text).map(|_| ExitCode::from(code)),
         Ok(nats_server::Command::TestConfig(line, options)) => match start::check(&options) {
             Ok(()) => {

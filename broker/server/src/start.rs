@@ -44,6 +44,7 @@ use mainstem_bridge::Bridges;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_net::tls::ServerConfig;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
 use self::changes::Changes;
@@ -60,10 +61,9 @@ use crate::options::{Options, Personality};
 /// Reads the configuration again; the current options are given.
 pub type Reload = Box<dyn Fn(&Options) -> Result<Options, String> + Send>;
 
-/// Fewest threads that check password hashes; half as many as there are cores, if that is more.
-const HASH_THREADS: usize = 2;
-/// Threads for handshakes, monitoring and signals.
-const SERVICE_THREADS: usize = 2;
+/// Monitoring has its own runtime, so that clients cannot starve health probes. One thread answers them while the other renders
+/// a large response.
+const MONITOR_THREADS: usize = 2;
 /// How long it may take, when the broker stops, to tell those who wait for a stream's messages.
 const TELLING: Duration = Duration::from_secs(1);
 
@@ -73,15 +73,13 @@ const STOPPING: Duration = Duration::from_secs(5);
 /// Runs until the process is told to stop.
 pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
     announce::starting(&options);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(SERVICE_THREADS)
-        .thread_name("services")
-        .enable_all()
-        .build();
-    let outcome = match runtime {
-        Ok(runtime) => {
-            let outcome = runtime.block_on(serve(options.clone(), log.clone(), reload));
-            runtime.shutdown_timeout(Duration::from_millis(200));
+    let runtimes = runtime("services", options.limits.pools.service_threads())
+        .and_then(|services| Ok((services, runtime("monitor", MONITOR_THREADS)?)));
+    let outcome = match runtimes {
+        Ok((services, monitor)) => {
+            let outcome = services.block_on(serve(options.clone(), log.clone(), reload, monitor.handle()));
+            monitor.shutdown_timeout(Duration::from_millis(200));
+            services.shutdown_timeout(Duration::from_millis(200));
             outcome
         }
         Err(error) => Err(StartError::Threads(error)),
@@ -98,6 +96,14 @@ pub fn run(options: Options, log: LogHandle, reload: Reload) -> ExitCode {
             }
         }
     }
+}
+
+fn runtime(name: &str, threads: usize) -> std::io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name(name)
+        .enable_all()
+        .build()
 }
 
 /// All that runs.
@@ -124,12 +130,17 @@ struct Broker {
     readiness: Arc<Readiness>,
 }
 
-async fn serve(options: Options, log: LogHandle, reload: Reload) -> Result<ExitCode, StartError> {
+async fn serve(
+    options: Options,
+    log: LogHandle,
+    reload: Reload,
+    monitor: &Handle,
+) -> Result<ExitCode, StartError> {
     let mut signals = Signals::listen()?;
     let changes = Changes::since(&options);
     // A large store may take its time; who does not want to wait for it says so.
     let mut broker = tokio::select! {
-        broker = Broker::start(options) => broker?,
+        broker = Broker::start(options, monitor) => broker?,
         () = signals.another_stop() => {
             tracing::info!("stopped while starting");
             log.flush();
@@ -181,13 +192,14 @@ fn end_within(limit: Duration, exit: Exit, log: &LogHandle) {
 }
 
 impl Broker {
-    async fn start(mut options: Options) -> Result<Self, StartError> {
+    async fn start(mut options: Options, monitor: &Handle) -> Result<Self, StartError> {
         check(&options)?;
         let open_files = OpenFiles::raise(&options);
         open_files.bound(&mut options.nats);
         let node = Node::new(options.limits.clone());
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        let access = Access::start(&options.auth, &node.accounts, HASH_THREADS.max(cores / 2))?;
+        let compute_threads = options.limits.pools.compute_threads();
+        mainstem_registry::set_compute_threads(compute_threads);
+        let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
         let front = Arc::new(Front::new(
             Arc::clone(&node),
             options.nats.clone(),
@@ -235,7 +247,7 @@ impl Broker {
         shown.set(streams.as_ref());
         let readiness = Arc::new(Readiness::default());
         let fronts = (&front, &others, &bridges);
-        let admin = monitoring::start(&options, tls, fronts, (&shown, &readiness), stopping).await?;
+        let admin = monitoring::start(&options, tls, fronts, (&shown, &readiness), stopping, monitor).await?;
         announce::admin(&options, &admin);
         if let Some(cluster) = &mut cluster {
             cluster.await_links().await;

@@ -56,6 +56,7 @@ pub use service::import::StoreBatch;
 pub use service::messages::{Batch, BatchEnd};
 pub use service::outbox::Outgoing;
 pub use service::replication::{Replication, UnderReplicated};
+pub use service::standalone::MAX_STANDALONE_GROUPS;
 pub use service::survey::{Definition, RosterNode};
 pub use service::tail::Tail;
 pub use service::{

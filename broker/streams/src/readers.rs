@@ -1,5 +1,4 @@
-//! A small pool of threads that read the disk, for those who must not wait for it: all that works on streams shares one or two
-//! threads, and publishes are among it.
+//! Threads that read the disk, so that the streams runtime never waits for it.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,13 +7,10 @@ use std::thread;
 
 use arc_swap::ArcSwapOption;
 use crossbeam::channel::{Sender, bounded};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
 use crate::machine::{GroupMachine, Misses, View};
-
-/// A disk answers several reads at once sooner than one after the other.
-pub(crate) const THREADS: usize = 4;
 
 /// Reads that may wait; those beyond are refused, or tried again.
 const MAX_WAITING: usize = 1024;
@@ -32,8 +28,8 @@ struct Pool {
     under_way: Arc<AtomicUsize>,
     /// Told when a thread has ended.
     ended: Mutex<Vec<oneshot::Receiver<()>>>,
-    /// One thread at a time decompresses, so that the others remain free for the disk.
-    decompressing: Arc<tokio::sync::Mutex<()>>,
+    /// At most a quarter of the threads decompress, so that the others remain free for the disk.
+    decompressing: Arc<Semaphore>,
 }
 
 /// Counts as a read until it is dropped.
@@ -48,10 +44,10 @@ impl Drop for UnderWay {
 impl Readers {
     /// # Errors
     /// The system has no thread left.
-    pub(crate) fn start() -> io::Result<Self> {
+    pub(crate) fn start(threads: usize) -> io::Result<Self> {
         let (sender, receiver) = bounded::<Read>(MAX_WAITING);
         let mut all_ended = Vec::new();
-        for _ in 0..THREADS {
+        for _ in 0..threads {
             let (end, ended) = oneshot::channel();
             let receiver = receiver.clone();
             thread::Builder::new().name("reader".into()).spawn(move || {
@@ -65,7 +61,7 @@ impl Readers {
             reads: ArcSwapOption::from_pointee(sender),
             under_way: Arc::default(),
             ended: Mutex::new(all_ended),
-            decompressing: Arc::default(),
+            decompressing: Arc::new(Semaphore::new(threads.div_ceil(4))),
         })))
     }
 
@@ -120,12 +116,12 @@ impl Readers {
         }
     }
 
-    /// Runs CPU-bound work on a large batch, in the order of the calls.
+    /// Runs CPU-bound work on a large batch. Calls start in order.
     pub(crate) async fn decompress<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let turn = Arc::clone(&self.0.decompressing).lock_owned().await;
+        let turn = Arc::clone(&self.0.decompressing).acquire_owned().await;
         self.ask(move || {
             let _turn = turn;
             work()

@@ -94,7 +94,7 @@ impl LogDb {
             Access::Create | Access::Write => DB::open_cf_with_opts(&base, &path, families),
         };
         let db = opened.map_err(|error| storage_error(&path, &error))?;
-        let mut cold_base = base_options(access);
+        let mut cold_base = base_options(access, options);
         cold_base.set_write_buffer_size(memtable_bytes(options));
         let cold_options = family_options(&cold_base, DEFAULT_COLUMN_FAMILY_NAME, options, &cache);
         // Only families that are named have a handle.
@@ -341,13 +341,13 @@ fn find<'a>(db: &'a DB, name: &str, folder: &Path) -> Result<&'a ColumnFamily, S
 }
 
 /// What both databases have in common.
-pub fn base_options(access: Access) -> rocksdb::Options {
+pub fn base_options(access: Access, options: &Options) -> rocksdb::Options {
     let mut base = rocksdb::Options::default();
     base.create_if_missing(access == Access::Create);
     base.create_missing_column_families(access == Access::Create);
     base.set_paranoid_checks(access != Access::Salvage);
     base.set_max_open_files(open_tables());
-    base.set_max_background_jobs(2);
+    base.set_max_background_jobs(options.background_jobs as i32);
     base.set_bytes_per_sync(1 << 20);
     base.set_ttl(0);
     base.set_periodic_compaction_seconds(0);
@@ -363,7 +363,7 @@ pub fn base_options(access: Access) -> rocksdb::Options {
 }
 
 fn db_options(access: Access, options: &Options) -> rocksdb::Options {
-    let mut base = base_options(access);
+    let mut base = base_options(access, options);
     base.set_recycle_log_file_num(RECYCLED_WALS);
     // The mode that recycling works with. What it cuts off silently, the watermark finds.
     base.set_wal_recovery_mode(DBRecoveryMode::PointInTime);

@@ -146,7 +146,7 @@ impl RocksState {
 }
 
 fn db_options(access: Access, options: &Options) -> rocksdb::Options {
-    let mut base = base_options(access);
+    let mut base = base_options(access, options);
     let cache = Cache::new_lru_cache(options.state_cache_bytes);
     let mut table = BlockBasedOptions::default();
     // Rows are read one by one, anywhere: each read unpacks a block.

@@ -16,6 +16,7 @@ mod ready;
 mod recover;
 mod replication;
 mod restart;
+mod scale;
 mod shared;
 mod young;
 mod zones;

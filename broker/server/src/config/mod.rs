@@ -75,6 +75,25 @@ pub struct Settable {
     pub help: String,
 }
 
+/// Sizes thread pools from the environment, for nats-server mode, whose file and flags have no such settings.
+///
+/// # Errors
+/// A `MAINSTEM_LIMITS_*` variable is invalid.
+pub fn with_pool_variables(mut options: Options) -> Result<Options, Failure> {
+    let mut environment = Sources::environment();
+    environment.retain(|(name, _)| name.starts_with("MAINSTEM_LIMITS_"));
+    if !environment.is_empty() {
+        let limits = Sources {
+            environment,
+            ..Sources::default()
+        }
+        .load()?
+        .limits;
+        (options.limits.workers, options.limits.pools) = (limits.workers, limits.pools);
+    }
+    Ok(options)
+}
+
 impl Sources {
     /// The variables of this process that concern it.
     pub fn environment() -> Vec<(String, String)> {

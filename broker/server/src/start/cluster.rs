@@ -303,9 +303,7 @@ impl Clustered {
             others,
             tags: options.all_tags().map(Box::from).collect(),
             groups_per_node: match options.groups_per_node {
-                0 => std::thread::available_parallelism()
-                    .map_or(1, usize::from)
-                    .min(MAX_GROUPS),
+                0 => front.node.limits.pools.cores().min(MAX_GROUPS),
                 groups => groups,
             },
             members_changed: Arc::new(move |recorded| members.set_recorded(recorded)),

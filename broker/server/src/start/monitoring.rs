@@ -7,6 +7,7 @@ use mainstem_admin::Registry;
 use mainstem_admin::process::BuildInfo;
 use mainstem_bridge::Bridges;
 use mainstem_net::tls::{ServerConfig, TlsError, server_config};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::fronts::Others;
@@ -33,6 +34,7 @@ pub(super) async fn start(
     (front, others, bridges): (&Arc<Front>, &Others, &Arc<Bridges>),
     (streams, readiness): (&streams::Shown, &Arc<Readiness>),
     mut stopping: watch::Receiver<bool>,
+    runtime: &Handle,
 ) -> Result<mainstem_admin::Serving, StartError> {
     let monitoring = announce::monitoring_address(options);
     let digest = options.config_digest.clone().unwrap_or_default();
@@ -55,5 +57,9 @@ pub(super) async fn start(
         // An error means that the broker is gone.
         let _ = stopping.wait_for(|stop| *stop).await;
     };
-    Ok(mainstem_admin::serve(&options.admin, tls, registry, stopped).await?)
+    let config = options.admin.clone();
+    let serving = runtime.spawn(async move { mainstem_admin::serve(&config, tls, registry, stopped).await });
+    Ok(serving
+        .await
+        .map_err(|panic| StartError::Threads(panic.into()))??)
 }

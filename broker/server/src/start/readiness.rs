@@ -1,12 +1,18 @@
 //! `/readyz` and `/livez`, for those who look after many processes: whether clients should be sent here, and whether this one is
 //! still at work.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use mainstem_admin::{Registry, Reply, Unhealthy, handler};
 use mainstem_core::Node;
 use mainstem_streams::Streams;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// A runtime that has not started a task for this long is stuck, not busy.
+const STUCK: Duration = Duration::from_secs(60);
 
 /// How far the broker is. Once it is ready it stays so until it leaves: a quorum that is lost concerns all nodes, and taking them
 /// out of service would leave clients with none.
@@ -70,6 +76,25 @@ impl Readiness {
     }
 }
 
+/// Checks that a runtime makes progress, without waiting for it: each check looks at the task that an earlier one spawned.
+struct Progress {
+    runtime: Handle,
+    ping: Mutex<Option<(JoinHandle<()>, Instant)>>,
+}
+
+impl Progress {
+    fn check(&self, now: Instant) -> Result<(), Unhealthy> {
+        let mut ping = self.ping.lock().unwrap_or_else(PoisonError::into_inner);
+        ping.take_if(|(task, _)| task.is_finished());
+        let (_, since) = ping.get_or_insert_with(|| (self.runtime.spawn(async {}), now));
+        match now - *since < STUCK {
+            true => Ok(()),
+            false => Err(Unhealthy::unavailable("the service threads are not responding")),
+        }
+    }
+}
+
+/// Call it on the service runtime.
 pub(super) fn register(registry: &mut Registry, readiness: &Arc<Readiness>, node: &Arc<Node>) {
     let readiness = Arc::clone(readiness);
     registry.route(
@@ -80,14 +105,19 @@ pub(super) fn register(registry: &mut Registry, readiness: &Arc<Readiness>, node
         }),
     );
     let node = Arc::clone(node);
+    let services = Progress {
+        runtime: Handle::current(),
+        ping: Mutex::default(),
+    };
     registry.route(
         "/livez",
         handler(move |_| {
             let node = Arc::clone(&node);
+            let progress = services.check(Instant::now());
             async move {
                 // A thread that never answers keeps this one waiting, and who asks gives up.
                 node.ask_all(|_| ()).await;
-                Reply::well()
+                progress.map(|()| Reply::well())
             }
         }),
     );
@@ -109,6 +139,20 @@ mod tests {
         assert_eq!(status(&readiness), 200);
         readiness.leave();
         assert_eq!(status(&readiness), 503);
+    }
+
+    #[test]
+    fn a_busy_runtime_is_alive_and_a_stuck_one_is_not() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let progress = Progress {
+            runtime: runtime.handle().clone(),
+            ping: Mutex::default(),
+        };
+        let start = Instant::now();
+        assert!(progress.check(start).is_ok() && progress.check(start + STUCK / 2).is_ok());
+        assert!(progress.check(start + STUCK).is_err());
+        runtime.block_on(runtime.spawn(async {})).unwrap();
+        assert!(progress.check(start + STUCK).is_ok());
     }
 
     #[test]

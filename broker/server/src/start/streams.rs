@@ -4,7 +4,6 @@ mod settings;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use front_nats::Front;
@@ -27,14 +26,6 @@ use super::outlet::Fronts;
 use super::{StartError, damage, http, identity, recover};
 use crate::nats_server::default_store_dir;
 use crate::options::{Options, Personality, StreamsOptions};
-
-/// Threads of streams: proposing, delivering, timers. Where the fronts' own threads fill the cores, a second one only costs
-/// hand-overs: 16 clients that put a value at a time get a sixth more without it. A node of a cluster has it all the same: a
-/// group that works for long must not keep the others from being heard.
-fn threads(is_clustered: bool) -> usize {
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    if is_clustered || cores > 2 { 2 } else { 1 }
-}
 
 /// How long tasks may take to end when a reload turns streams off.
 const ENDING: Duration = Duration::from_secs(5);
@@ -153,8 +144,9 @@ pub(super) async fn start(
         tracing::warn!("forced recovery: continuing as a single node; data held only by other nodes is lost");
     }
     let jetstream = JetStream::new(front, front_config(options, &folder, &bounds));
+    let pools = options.limits.pools;
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads(cluster.is_some()))
+        .worker_threads(pools.stream_threads(cluster.is_some()))
         .event_interval(TASKS_A_LOOK)
         .thread_name("streams")
         .enable_all()
@@ -163,6 +155,8 @@ pub(super) async fn start(
     // From here on the runtime ends where nothing waits for it.
     let mut running = Starting(Some(runtime));
     let mut settings = service_options(&options.streams, &bounds);
+    settings.reader_threads = pools.reader_threads();
+    settings.standalone_groups = pools.stream_groups();
     if let Some(cluster) = cluster {
         settings.raft.node_id = cluster.transport.node_id();
         settings.raft.snapshot_send_bytes_per_s = options.cluster.snapshot_bytes_per_s;
@@ -295,9 +289,10 @@ async fn open_in(options: &Options, folder: PathBuf) -> Result<Opened, StartErro
     let bounds = Bounds::of(&options.streams, &folder)?;
     announce(&options.streams, &folder, &bounds);
     let opening = (options.streams.clone(), folder.clone());
+    let jobs = options.limits.pools.storage_jobs();
     // On a thread of its own: a large store takes its time, and signals are answered meanwhile.
     #[allow(clippy::disallowed_methods, reason = "once, at the start")]
-    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1)).await;
+    let opened = tokio::task::spawn_blocking(move || open(&opening.0, &opening.1, jobs)).await;
     let store = opened.map_err(|panic| StartError::Streams(panic.to_string()))?;
     Ok(Opened {
         folder,
@@ -471,7 +466,7 @@ pub(super) fn folder(options: &Options) -> PathBuf {
     }
 }
 
-fn open(options: &StreamsOptions, folder: &Path) -> Result<Storage, StartError> {
+fn open(options: &StreamsOptions, folder: &Path, background_jobs: usize) -> Result<Storage, StartError> {
     let of_disk = mainstem_storage::Options::on(folder);
     let store_options = mainstem_storage::Options {
         tail_bytes: options.tail_bytes,
@@ -480,6 +475,7 @@ fn open(options: &StreamsOptions, folder: &Path) -> Result<Storage, StartError> 
         mark_bytes: options.min_free_bytes.unwrap_or(of_disk.mark_bytes),
         garbage: f64::from(options.max_garbage_percent) / 100.0,
         check_group: mainstem_streams::check_group,
+        background_jobs,
         ..of_disk
     };
     let store = Storage::open(folder, store_options).map_err(|source| StartError::Store {

@@ -15,7 +15,7 @@ mod zones;
 pub(crate) use command::{Changed, MetaCommand, MetaOutcome};
 pub(crate) use machine::MetaMachine;
 pub(crate) use machine::restore::{OperationId, RestoreCommand, Staged};
-pub(crate) use members::{GroupRecord, Members, NodeRecord};
+pub(crate) use members::{FIRST_GROUP, GroupRecord, Members, NodeRecord};
 pub use members::{NodeState, Start};
 pub(crate) use mend::mend;
 pub(crate) use names::{Moves, Names, Placed};

@@ -207,6 +207,7 @@ impl Streams {
         }
         self.check_room(account, config, 0)?;
         let group = self.group_for_new(config).await?;
+        let _reservation = self.pending.reserve(group);
         if let Some(reason) = self.meta_group.is_full() {
             return Err(reason.into());
         }

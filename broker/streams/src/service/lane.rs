@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::machine::{GroupMachine, Position, View};
 use crate::outlet::Outlet;
 use crate::proposer::{Door, Leader, Way};
-use crate::readers::{self, Readers};
+use crate::readers::Readers;
 use crate::types::StoredMessage;
 use crate::unpack::{Found, Unpacked, find};
 
@@ -25,11 +25,11 @@ const READ_BYTES: usize = 512 << 10;
 /// What one of several readers takes, about.
 const SHARE_BYTES: u64 = 256 << 10;
 
+/// Readers that work for one request at most.
+const SHARES: usize = 4;
+
 /// The group of names.
 pub(super) const META: u32 = 0;
-
-/// The data groups of a node that is alone: their numbers, and how each is kept.
-pub(super) const GROUPS: [(u32, Kept); 3] = [(1, Kept::Synced), (2, Kept::Memory), (3, Kept::Async)];
 
 /// A data group of which this node has a replica.
 pub(crate) struct Lane {
@@ -131,7 +131,7 @@ impl Lane {
         };
         let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
         let shares = rest.chunks(SHARE_BYTES.div_ceil(entry_bytes.max(1)) as usize);
-        let shares = shares.take(readers::THREADS).map(<[u64]>::to_vec);
+        let shares = shares.take(SHARES).map(<[u64]>::to_vec);
         let read = shares.map(async |share| (share.len(), self.stored_entries(share).await));
         for (wanted, read) in join_all(read).await {
             match read {

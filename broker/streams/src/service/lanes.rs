@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
-use mainstem_storage::Kept;
 use tokio::task::JoinHandle;
 
 use super::lane::{Entrance, Lane};
@@ -45,11 +44,6 @@ impl Lanes {
     /// Their numbers.
     pub(super) fn known(&self) -> Vec<u32> {
         self.entrances.load().keys().copied().collect()
-    }
-
-    /// The first group here that is kept in a way.
-    pub(super) fn kept(&self, kept: Kept) -> Option<Arc<Lane>> {
-        self.here.load().values().find(|lane| lane.kept == kept).cloned()
     }
 
     /// The way into a group, wherever its replicas are.

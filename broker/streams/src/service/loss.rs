@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mainstem_record::EntryReader;
 use mainstem_storage::{Batch, GroupId, Kept, LogStore, LostRows, Note, StateStore, Storage, StorageError};
 
-use super::lane;
+use super::{lane, standalone};
 use crate::command::{Decoded, StreamId};
 use crate::keys::stream::{self, StreamRow};
 use crate::keys::{self, Kind, behind, of_kind, of_stream};
@@ -32,14 +32,20 @@ pub async fn accept_loss(store: &Storage) -> Result<Vec<String>, StorageError> {
                 .into(),
         );
     }
-    let fixed = lane::GROUPS
+    let fixed = standalone::BASE
         .into_iter()
         .filter(|(_, kept)| *kept != Kept::Memory)
         .map(|(number, _)| number);
-    let groups: BTreeSet<u32> = fixed
+    let mut groups: BTreeSet<u32> = fixed
         .chain([lane::META])
         .chain(durable.keys().map(|group| group.0))
         .collect();
+    // The watermark may be lost, or older than a group.
+    for number in standalone::EXTRA {
+        if log.bounds(GroupId(number)).next > 0 || has_rows(&**state, number)? {
+            groups.insert(number);
+        }
+    }
     // The metadata group comes first: it has the names that the report uses.
     for group in groups.iter().copied().map(GroupId) {
         log.open_group(group, Kept::Synced)?;
@@ -314,6 +320,13 @@ impl Hurt<'_> {
         };
         Ok(meta.with(of_group))
     }
+}
+
+fn has_rows(state: &dyn StateStore, group: u32) -> Result<bool, StorageError> {
+    let (start, end) = (group.to_be_bytes(), (group + 1).to_be_bytes());
+    let mut rows = state.rows(start.as_slice()..end.as_slice());
+    rows.seek(&start)?;
+    Ok(rows.current().is_some())
 }
 
 /// Streams as a group's rows have them.

@@ -27,6 +27,7 @@ pub(crate) mod outbox;
 mod own;
 mod reconcile;
 pub mod replication;
+pub mod standalone;
 mod start;
 mod steward;
 mod streams;
@@ -89,6 +90,8 @@ pub struct Streams {
     meta_group: Arc<Group>,
     meta_way: Arc<Way>,
     lanes: Arc<Lanes>,
+    standalone: standalone::Standalone,
+    pending: steward::placement::Pending,
     registry: Arc<Registry>,
     outlet: Arc<dyn Outlet>,
     clock: Arc<dyn Clock>,
@@ -283,6 +286,7 @@ impl Streams {
         if let Some(follower) = follower {
             let _ = follower.await;
         }
+        drop(self.standalone.creating.lock().await);
         self.lanes.close().await;
         self.readers.close().await;
         let cleaner = self.cleaner.lock().unwrap_or_else(PoisonError::into_inner).take();

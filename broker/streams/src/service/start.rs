@@ -19,6 +19,7 @@ use super::availability::Alarms;
 use super::cleaner::{self, Cleaner};
 use super::heights::Heights;
 use super::lane::{self, Entrance, Lane};
+use super::standalone::Standalone;
 use super::steward::before;
 use super::turns::Turns;
 use crate::clock::Clock;
@@ -51,6 +52,10 @@ pub struct Options {
     pub max_request_batch: i64,
     /// Time between two cleanings of the log.
     pub clean_every: Duration,
+    /// Threads that read the disk; at least 1.
+    pub reader_threads: usize,
+    /// Groups that a standalone node spreads new fsynced streams over.
+    pub standalone_groups: usize,
     /// How groups behave.
     pub raft: mainstem_raft::Options,
 }
@@ -66,6 +71,8 @@ impl Default for Options {
             max_ack_pending: 0,
             max_request_batch: 0,
             clean_every: Duration::from_secs(2),
+            reader_threads: 4,
+            standalone_groups: 1,
             raft: mainstem_raft::Options::default(),
         }
     }
@@ -201,17 +208,20 @@ impl Streams {
             return Err(StartError::NoNumber);
         }
         let registry = Registry::new(&options);
-        let streams = Arc::new(Self {
+        let readers = Readers::start(options.reader_threads)?;
+        let streams = Arc::new_cyclic(|streams| Self {
             options,
             groups,
             meta_way: Way::new(lane::META, Some(Arc::clone(&meta_group)), peers.clone()),
             meta,
             meta_group,
             lanes: Arc::default(),
+            standalone: Standalone::new(Weak::clone(streams)),
+            pending: Default::default(),
             registry: Arc::new(registry),
             outlet,
             clock,
-            readers: Readers::start()?,
+            readers,
             began: Instant::now(),
             log,
             state,
@@ -253,21 +263,6 @@ impl Streams {
         let cleaner = streams.start_cleaner()?;
         *streams.cleaner.lock().unwrap_or_else(PoisonError::into_inner) = Some(cleaner);
         Ok(streams)
-    }
-
-    async fn start_alone(self: &Arc<Self>) -> Result<(), StartError> {
-        let mut lanes = Vec::new();
-        for (number, kept) in lane::GROUPS {
-            lanes.push(self.open_lane(number, kept, None).await?);
-        }
-        // What is put right is proposed, before any consumer gets something.
-        for lane in lanes {
-            let engine = self.supervise(&lane);
-            self.lanes.add(&lane, engine);
-        }
-        self.reconcile().await;
-        self.register_all();
-        Ok(())
     }
 
     fn start_cleaner(self: &Arc<Self>) -> std::io::Result<Cleaner> {

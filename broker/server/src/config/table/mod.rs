@@ -273,12 +273,57 @@ static ADMIN: &[Key<AdminConfig>] = &[
 
 static LIMITS: &[Key<CoreLimits>] = &[
     Key::value(
+        "cores",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.cores),
+        "Number of cores that thread pools and Raft groups are sized for. 0: those available, within the CPU affinity and cgroup quota.",
+    ),
+    Key::value(
         "workers",
         Kind::Count { min: 0, max: 1024 },
         at!(CoreLimits, workers),
         "Worker threads for client connections. 0: one per core.",
     )
     .flag("workers"),
+    Key::value(
+        "service_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.service_threads),
+        "Threads for Kafka and HTTP connections, TLS handshakes and cluster links. 0: one per core, at least 2.",
+    ),
+    Key::value(
+        "stream_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.stream_threads),
+        "Threads for Raft groups and consumers. 0: one per core; with up to two cores, 1 on a standalone node and 2 in a cluster.",
+    ),
+    Key::value(
+        "reader_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.reader_threads),
+        "Threads for disk reads. 0: one per core, at least 4.",
+    ),
+    Key::value(
+        "compute_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.compute_threads),
+        "Threads for password hashes, and as many for schemas. 0: half the cores, at least 2.",
+    ),
+    Key::value(
+        "storage_jobs",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.storage_jobs),
+        "Concurrent RocksDB flushes and compactions. 0: half the cores, at least 2.",
+    ),
+    Key::value(
+        "stream_groups",
+        Kind::Count {
+            min: 0,
+            max: mainstem_streams::MAX_STANDALONE_GROUPS as u64,
+        },
+        at!(CoreLimits, pools.stream_groups),
+        "Raft groups that a standalone node spreads new streams, queues and partitions over. 0: one per two cores, up to 13.",
+    ),
     Key::value(
         "max_pending",
         Kind::Size {

@@ -144,7 +144,7 @@ fn keys_that_do_not_exist() {
         (
             "limits:\n  zebra: 1\n",
             &[
-                "2:3: limits.zebra: unknown key; allowed: workers, max_pending, worker_queue, route_cache_entries, request_budget",
+                "2:3: limits.zebra: unknown key; allowed: cores, workers, service_threads, stream_threads, reader_threads, compute_threads, storage_jobs, stream_groups, max_pending, worker_queue, route_cache_entries, request_budget",
             ],
         ),
         (

@@ -7,8 +7,10 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use mainstem_storage::Kept;
+
 use crate::meta::{GroupRecord, MetaCommand};
-use crate::service::{Streams, lane};
+use crate::service::Streams;
 
 /// The number of a node that is alone, see raft's `Options`.
 pub(in crate::service) const ALONE: u64 = 1;
@@ -17,8 +19,8 @@ pub(in crate::service) const ALONE: u64 = 1;
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// Has the names know the groups that the node had while it was alone.
-pub(in crate::service) async fn adopt_groups(streams: Weak<Streams>) {
-    for (id, kept) in lane::GROUPS {
+pub(in crate::service) async fn adopt_groups(streams: Weak<Streams>, groups: Vec<(u32, Kept)>) {
+    for (id, kept) in groups {
         loop {
             let Some(streams) = streams.upgrade() else { return };
             if streams.meta.with_members(|members| members.group(id).is_some()) {

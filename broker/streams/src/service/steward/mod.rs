@@ -11,7 +11,7 @@ mod leave;
 pub(super) mod level;
 mod moves;
 pub(super) mod nodes;
-mod placement;
+pub(super) mod placement;
 pub(super) mod plan;
 mod recover;
 mod replicas;
@@ -86,7 +86,7 @@ impl Streams {
             tokio::spawn(learn_leaders(weak())),
         ];
         if self.node_id() == grow::ALONE {
-            tasks.push(tokio::spawn(grow::adopt_groups(weak())));
+            tasks.push(tokio::spawn(grow::adopt_groups(weak(), self.standalone_groups())));
         }
         self.tasks
             .lock()

@@ -1,7 +1,7 @@
 //! Which group a stream belongs to, and which streams are in one where they do not.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -25,6 +25,34 @@ const AGAIN: Duration = Duration::from_secs(20);
 
 /// The same after a successful move: long enough for the old group to drop its copy.
 const AFTER_MOVE: Duration = Duration::from_secs(3);
+
+/// The groups of streams that this node is creating. Without them, the partitions of a topic would all pick the same group.
+#[derive(Default)]
+pub(in crate::service) struct Pending(Mutex<BTreeMap<u32, i64>>);
+
+/// Counts as a stream of its group until it is dropped.
+pub(in crate::service) struct Reservation<'a>(&'a Pending, u32);
+
+impl Pending {
+    pub(in crate::service) fn reserve(&self, group: u32) -> Reservation<'_> {
+        *self.lock().entry(group).or_default() += 1;
+        Reservation(self, group)
+    }
+
+    fn count(&self, group: u32) -> i64 {
+        self.lock().get(&group).copied().unwrap_or(0)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, i64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        *self.0.lock().entry(self.1).or_default() -= 1;
+    }
+}
 
 /// The group may hold a stream of this configuration, as far as its members go.
 fn fits(members: &Members, group: &GroupRecord, config: &StreamConfig) -> bool {
@@ -78,7 +106,13 @@ pub(in crate::service) fn replicas(config: &StreamConfig) -> usize {
 
 /// The fitting group with the fewest streams, of those that most members of are up and stay. A stream that is to be alone
 /// takes an empty one, which is not the only one of its members.
-fn best(members: &Members, names: &Names, config: &StreamConfig, is_up: impl Fn(u64) -> bool) -> Option<u32> {
+fn best(
+    members: &Members,
+    names: &Names,
+    pending: &Pending,
+    config: &StreamConfig,
+    is_up: impl Fn(u64) -> bool,
+) -> Option<u32> {
     let is_well = |id: &&u64| is_up(**id) && members.is_active(**id);
     let missing = |group: &GroupRecord| {
         let well = group.members.iter().filter(is_well).count();
@@ -97,7 +131,13 @@ fn best(members: &Members, names: &Names, config: &StreamConfig, is_up: impl Fn(
     let fitting = members.groups().filter(|group| fits(members, group, config));
     fitting
         .filter(|group| has_room(group) && is_spread(members, group, config))
-        .min_by_key(|group| (missing(group), names.load(group.id).streams, group.id))
+        .min_by_key(|group| {
+            (
+                missing(group),
+                names.load(group.id).streams + pending.count(group.id),
+                group.id,
+            )
+        })
         .map(|group| group.id)
 }
 
@@ -140,16 +180,13 @@ fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> u
 pub(in crate::service) struct Beginnings(BTreeMap<StreamId, (Instant, u64)>);
 
 impl Streams {
-    /// The data group that a new stream belongs to.
+    /// The cluster's data group that a new stream belongs to.
     pub(in crate::service) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
-        let Some(peers) = &self.peers else {
-            let lane = self.lanes.kept(kept(config)).ok_or(Error::NotAvailable)?;
-            return Ok(lane.number());
-        };
+        let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
         self.check_cluster(config)?;
         let is_up = |node: u64| node == peers.node_id() || peers.is_connected(node);
         self.meta
-            .with_all(|names, members| best(members, names, config, is_up))
+            .with_all(|names, members| best(members, names, &self.pending, config, is_up))
             .ok_or(Error::NoSuitablePeers)
     }
 
@@ -163,6 +200,9 @@ impl Streams {
 
     /// The group of a stream that is created now.
     pub(in crate::service) async fn group_for_new(&self, config: &StreamConfig) -> Result<u32, Error> {
+        if !self.is_clustered() {
+            return Ok(self.standalone_group_for(config).await);
+        }
         let until = Instant::now() + LEADER_PATIENCE;
         loop {
             match self.any_group_for(config).await {
@@ -340,10 +380,28 @@ mod tests {
     fn the_group_with_the_fewest_streams_is_taken() {
         let (members, one, three) = (cluster(), config(1, &[], &[]), config(3, &[], &[]));
         let names = names(&[(16, &one), (18, &one), (19, &three)]);
-        assert_eq!(best(&members, &names, &one, |_| true), Some(17));
-        assert_eq!(best(&members, &names, &one, |id| id != 2), Some(16));
-        assert_eq!(best(&members, &names, &three, |_| true), Some(20));
-        assert_eq!(best(&members, &names, &config(5, &[], &[]), |_| true), None);
+        assert_eq!(
+            best(&members, &names, &Pending::default(), &one, |_| true),
+            Some(17)
+        );
+        assert_eq!(
+            best(&members, &names, &Pending::default(), &one, |id| id != 2),
+            Some(16)
+        );
+        assert_eq!(
+            best(&members, &names, &Pending::default(), &three, |_| true),
+            Some(20)
+        );
+        assert_eq!(
+            best(
+                &members,
+                &names,
+                &Pending::default(),
+                &config(5, &[], &[]),
+                |_| true
+            ),
+            None
+        );
         assert!(moving(&names, &members).is_empty());
     }
 
@@ -351,7 +409,15 @@ mod tests {
     fn tags_are_those_of_all_members() {
         let members = cluster();
         let names = Names::default();
-        let best = |replicas, tags: &[&str]| best(&members, &names, &config(replicas, tags, &[]), |_| true);
+        let best = |replicas, tags: &[&str]| {
+            best(
+                &members,
+                &names,
+                &Pending::default(),
+                &config(replicas, tags, &[]),
+                |_| true,
+            )
+        };
         assert_eq!(best(1, &["az:2", "ssd"]), Some(17));
         assert_eq!(best(3, &["ssd"]), Some(19));
         assert_eq!(best(3, &["az:2"]), None);
@@ -366,8 +432,11 @@ mod tests {
         let (pinned, free) = (config(3, &["mainstem.zone:a"], &[]), config(3, &[], &[]));
         let names = names(&[(19, &pinned), (19, &free), (20, &free)]);
         assert_eq!(moving(&names, &members), [2], "group 20 moves as a whole");
-        assert_eq!(best(&members, &names, &free, |_| true), None);
-        assert_eq!(best(&members, &names, &pinned, |_| true), Some(20));
+        assert_eq!(best(&members, &names, &Pending::default(), &free, |_| true), None);
+        assert_eq!(
+            best(&members, &names, &Pending::default(), &pinned, |_| true),
+            Some(20)
+        );
     }
 
     #[test]
@@ -407,10 +476,19 @@ mod tests {
         );
         let shared = names(&[(19, &other), (19, &alone)]);
         assert_eq!(moving(&shared, &members), [2]);
-        assert_eq!(best(&members, &shared, &alone, |_| true), Some(20));
+        assert_eq!(
+            best(&members, &shared, &Pending::default(), &alone, |_| true),
+            Some(20)
+        );
         let apart = names(&[(19, &other), (20, &alone)]);
         assert!(moving(&apart, &members).is_empty());
-        assert_eq!(best(&members, &apart, &other, |_| true), Some(19));
-        assert_eq!(best(&members, &apart, &alone, |_| true), None);
+        assert_eq!(
+            best(&members, &apart, &Pending::default(), &other, |_| true),
+            Some(19)
+        );
+        assert_eq!(
+            best(&members, &apart, &Pending::default(), &alone, |_| true),
+            None
+        );
     }
 }

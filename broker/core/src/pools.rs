@@ -1,0 +1,58 @@
+//! Sizes of the thread pools.
+
+/// Configured sizes. The methods derive those that are 0 from the number of cores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pools {
+    pub cores: usize,
+    pub service_threads: usize,
+    pub stream_threads: usize,
+    pub reader_threads: usize,
+    pub compute_threads: usize,
+    pub storage_jobs: usize,
+    pub stream_groups: usize,
+}
+
+impl Pools {
+    /// Detection honors the CPU affinity mask and cgroup quotas.
+    pub fn cores(&self) -> usize {
+        or(self.cores, || {
+            std::thread::available_parallelism().map_or(1, usize::from)
+        })
+    }
+
+    pub fn service_threads(&self) -> usize {
+        or(self.service_threads, || self.cores().max(2))
+    }
+
+    /// On two cores a second thread only adds context switches: 16 synchronous publishers are a sixth faster without it.
+    /// A cluster node needs it anyway, so that a busy group does not delay the heartbeats of others.
+    pub fn stream_threads(&self, is_clustered: bool) -> usize {
+        or(self.stream_threads, || match self.cores() {
+            ..=2 if !is_clustered => 1,
+            cores => cores.max(2),
+        })
+    }
+
+    /// Readers mostly wait for the disk, so a small machine has more of them than cores.
+    pub fn reader_threads(&self) -> usize {
+        or(self.reader_threads, || self.cores().max(4))
+    }
+
+    /// Threads for password hashes, and as many for schemas.
+    pub fn compute_threads(&self) -> usize {
+        or(self.compute_threads, || (self.cores() / 2).max(2))
+    }
+
+    pub fn storage_jobs(&self) -> usize {
+        or(self.storage_jobs, || (self.cores() / 2).max(2))
+    }
+
+    /// Raft groups of a standalone node. Each can keep two threads busy: one stores while another delivers.
+    pub fn stream_groups(&self) -> usize {
+        or(self.stream_groups, || self.cores().div_ceil(2))
+    }
+}
+
+fn or(configured: usize, derive: impl FnOnce() -> usize) -> usize {
+    if configured == 0 { derive() } else { configured }
+}
