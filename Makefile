@@ -335,6 +335,11 @@ bench-fixtures: build ## measure the rate and memory of fixtures on one core, wi
 	@.ci/need python3
 	python3 benches/fixtures.py bin/mainstem $(ARGS)
 
+.PHONY: bench-idle-sessions
+bench-idle-sessions: build ## measure three restarted nodes with 1,000,000 offline MQTT sessions, with ARGS
+	@.ci/need python3
+	python3 -B benches/idle_sessions.py bin/mainstem $(ARGS)
+
 .PHONY: bench-console
 bench-console: build ## measure list pages at 100,000 queues and sessions, and what an open console costs, with ARGS
 	@.ci/need python3

@@ -20,6 +20,7 @@ mod publish;
 mod redelivery;
 mod refusals;
 mod retained;
+mod retention;
 mod rumqttc_v4;
 mod rumqttc_v5;
 mod scram;

@@ -38,6 +38,7 @@ mod remove;
 mod rows;
 mod runs;
 mod stream;
+mod subject_map;
 mod subjects;
 #[cfg(test)]
 mod tests;

@@ -2,17 +2,17 @@
 
 use std::ops::ControlFlow;
 
-use foldhash::HashMap;
 use mainstem_storage::{Batch, StorageError};
 
 use super::Position;
 use super::postings::{at, block, blocks_of, last_posting, next_in, next_posting, remove_posting};
 use super::rows::Rows;
+use super::subject_map::{SubjectMap, SubjectRange};
 use crate::command::StreamId;
 use crate::keys::posting::{self, Posting};
 use crate::keys::subject::{self, SubjectRow};
 use crate::keys::{self, Kind, of_stream};
-use crate::matching::{Filters, literal_prefix};
+use crate::matching::Filters;
 
 /// A subject in RAM.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ impl Held {
 /// Subjects of one stream: those that changed, and some that were used lately.
 #[derive(Debug, Default)]
 pub(crate) struct Subjects {
-    held: HashMap<Box<[u8]>, Held>,
+    held: SubjectMap<Held>,
 }
 
 /// About what a subject costs at a checkpoint.
@@ -98,7 +98,7 @@ impl Subjects {
 
     /// Forgets what the rows have.
     pub(crate) fn forget(&mut self) {
-        self.held.retain(|_, held| held.changed);
+        self.held.retain(|held| held.changed);
     }
 
     pub(crate) fn clear(&mut self, rows: &mut Rows, stream: StreamId) {
@@ -124,7 +124,7 @@ impl Subjects {
     /// The store has what was put into the last batch. New subjects are forgotten: many are never used again, and the others are
     /// read once.
     pub(crate) fn written(&mut self) {
-        self.held.retain(|_, held| {
+        self.held.retain(|held| {
             held.changed = false;
             !held.is_new
         });
@@ -341,15 +341,14 @@ impl Subjects {
             }
             return Ok(());
         }
-        for (subject, held) in &self.held {
-            if !held.gone && filters.matches(subject) && show(subject, &held.row)?.is_break() {
+        for (subject, held) in self.held.matching(filters) {
+            if !held.gone && show(subject, &held.row)?.is_break() {
                 return Ok(());
             }
         }
-        for prefix in prefixes(filters) {
-            let key = subject::key(rows.group(), stream, prefix);
+        for (start, end) in key_ranges(rows, stream, filters) {
             let mut ended = false;
-            rows.scan_prefix(&key, |key, value| {
+            rows.scan(&start, &end, |key, value| {
                 let subject = subject::subject_of(key);
                 if !filters.matches(subject) || self.held.contains_key(subject) {
                     return Ok(ControlFlow::Continue(()));
@@ -378,18 +377,17 @@ impl Subjects {
         mut show: impl FnMut(&[u8], &SubjectRow) -> Result<(), StorageError>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let Some(from) = from else {
-            for (subject, held) in &self.held {
-                if !held.gone && filters.matches(subject) {
+            for (subject, held) in self.held.matching(filters) {
+                if !held.gone {
                     show(subject, &held.row)?;
                 }
             }
             return Ok(Some(Vec::new()));
         };
         let (mut shown, mut next) = (0, None);
-        for prefix in prefixes(filters) {
-            let of_prefix = subject::key(rows.group(), stream, prefix);
-            let first = subject::key(rows.group(), stream, from.max(prefix));
-            rows.scan_prefix_from(&first, &of_prefix, |key, value| {
+        for (start, end) in key_ranges(rows, stream, filters) {
+            let first = subject::key(rows.group(), stream, from).max(start);
+            rows.scan(&first, &end, |key, value| {
                 let subject = subject::subject_of(key);
                 if shown == most {
                     next = Some(subject.to_vec());
@@ -424,16 +422,14 @@ impl Subjects {
         }
         let mut held: Vec<(&[u8], &Held)> = self
             .held
-            .iter()
-            .map(|(subject, held)| (&**subject, held))
-            .filter(|(subject, held)| !held.gone && filters.matches(subject))
+            .matching(filters)
+            .filter(|(_, held)| !held.gone)
             .collect();
         held.sort_unstable_by_key(|(subject, _)| *subject);
         let mut held = held.into_iter().peekable();
-        for prefix in prefixes(filters) {
-            let key = subject::key(rows.group(), stream, prefix);
+        for (start, end) in key_ranges(rows, stream, filters) {
             let mut ended = false;
-            rows.scan_prefix(&key, |key, value| {
+            rows.scan(&start, &end, |key, value| {
                 let subject = subject::subject_of(key);
                 let mut flow = ControlFlow::Continue(());
                 while flow.is_continue()
@@ -460,15 +456,17 @@ impl Subjects {
     }
 }
 
-/// What the subjects that match begin with: none begins with another one, so that each row is looked at once.
-fn prefixes(filters: &Filters) -> Vec<&[u8]> {
-    if filters.is_all() {
-        return vec![b"".as_slice()];
-    }
-    let mut prefixes: Vec<&[u8]> = filters.iter().map(literal_prefix).collect();
-    prefixes.sort_unstable();
-    prefixes.dedup_by(|next, kept| next.starts_with(kept));
-    prefixes
+/// The sorted, disjoint ranges of keys that contain the matching subjects.
+fn key_ranges(rows: &Rows, stream: StreamId, filters: &Filters) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    SubjectRange::covering(filters).into_iter().map(move |range| {
+        let start = subject::key(rows.group(), stream, range.prefix);
+        let end = if range.is_exact {
+            keys::after(&start)
+        } else {
+            keys::behind(&start)
+        };
+        (start, end)
+    })
 }
 
 /// What adding a message did.

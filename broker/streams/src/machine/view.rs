@@ -1,7 +1,7 @@
 //! Questions to the state.
 
 use std::collections::HashMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use mainstem_storage::StorageError;
 
@@ -363,21 +363,21 @@ impl View {
         Ok((last.positions(rows, stream)?, next))
     }
 
-    /// The subjects alone, in the same steps.
+    /// The subjects with their first and last sequences, in the same steps.
     pub(crate) fn some_subjects(
         &self,
         id: StreamId,
         filters: &Filters,
         step: (Option<&[u8]>, usize),
-        found: &mut Vec<Box<[u8]>>,
+        found: &mut Vec<(Box<[u8]>, RangeInclusive<u64>)>,
     ) -> Result<Option<Vec<u8>>, StorageError> {
         let Some(stream) = self.streams.get(&id) else {
             return Ok(None);
         };
         stream
             .subjects
-            .scan_some(&self.cx.rows, id, filters, step, |subject, _| {
-                found.push(subject.into());
+            .scan_some(&self.cx.rows, id, filters, step, |subject, row| {
+                found.push((subject.into(), row.first..=row.last.seq));
                 Ok(())
             })
     }

@@ -1,5 +1,6 @@
 //! What this node knows, for administration. Nothing here needs a quorum.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Streams;
@@ -7,13 +8,16 @@ use super::inquiries::ask;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::machine::StreamState;
+use crate::machine::{StreamState, View};
 use crate::matching::Filters;
 use crate::meta::{NodeState, Placed};
 use crate::types::{ConsumerInfo, StreamInfo};
 
 /// Streams or subjects that are read under one lock.
 const STEP: usize = 2_048;
+
+/// Subjects with their first and last sequences, and the cursor of the next page.
+type SubjectPage = (Vec<(Box<[u8]>, RangeInclusive<u64>)>, Option<Vec<u8>>);
 
 #[derive(Clone, Debug, Default)]
 pub struct RosterNode {
@@ -163,23 +167,58 @@ impl Streams {
         filter: &str,
         mut visit: impl FnMut(&[u8]) + Send,
     ) -> Result<(), Error> {
-        let (placed, lane) = self.locate(account, stream)?;
-        let (id, mut from) = (placed.id, None::<Vec<u8>>);
+        let mut from = None;
         loop {
-            let (machine, filters) = (Arc::clone(&lane.machine), Filters::new([filter]));
-            let step = move || {
-                let mut subjects = Vec::new();
-                let next = machine
-                    .with(|view| view.some_subjects(id, &filters, (from.as_deref(), STEP), &mut subjects));
-                (subjects, next)
-            };
-            let (subjects, next) = self.readers.ask(step).await?;
-            subjects.iter().for_each(|subject| visit(subject));
-            from = next?;
+            let (subjects, next) = self.subject_page(account, stream, filter, from).await?;
+            subjects.iter().for_each(|(subject, _)| visit(subject));
+            from = next;
             if from.is_none() {
                 return Ok(());
             }
         }
+    }
+
+    /// One step of [`visit_subjects`](Self::visit_subjects). The first takes no cursor, and the last returns none.
+    #[crate::boxed]
+    pub async fn subject_page(
+        &self,
+        account: &str,
+        stream: &str,
+        filter: &str,
+        from: Option<Vec<u8>>,
+    ) -> Result<SubjectPage, Error> {
+        let (placed, lane) = self.locate(account, stream)?;
+        let (id, machine, filters) = (placed.id, Arc::clone(&lane.machine), Filters::new([filter]));
+        let step = move || {
+            let mut subjects = Vec::new();
+            let next =
+                machine.with(|view| view.some_subjects(id, &filters, (from.as_deref(), STEP), &mut subjects));
+            (subjects, next)
+        };
+        let (subjects, next) = self.readers.ask(step).await?;
+        Ok((subjects, next?))
+    }
+
+    /// Those of `seqs` that the local replica has removed, and how many messages it has below `end` at the same moment.
+    #[crate::boxed]
+    pub async fn removed_among(
+        &self,
+        account: &str,
+        stream: &str,
+        seqs: &[u64],
+        end: u64,
+    ) -> Result<(Vec<u64>, u64), Error> {
+        let (placed, lane) = self.locate_whole(account, stream)?;
+        let look = |view: &mut View| {
+            let state = view.stream(placed.id).filter(|state| state.last_seq + 1 >= end);
+            let total = state.ok_or(Error::NotAvailable)?.msgs;
+            let later = view.count_from(placed.id, &Filters::all(), end)?;
+            Ok((
+                view.not_there(placed.id, seqs.iter().copied())?,
+                total.saturating_sub(later),
+            ))
+        };
+        lane.look(look).await
     }
 
     fn answers_for(&self, group: u32) -> bool {

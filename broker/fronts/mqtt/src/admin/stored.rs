@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_streams::error::Error;
+use mainstem_streams::matching::Filters;
 use mainstem_streams::{GetBatch, Place, StoredMessage};
 
 use crate::session::journal;
@@ -45,6 +46,9 @@ impl Walk<'_> {
     ) -> Result<Option<Mark>, Error> {
         let all = self.store.node.accounts.all();
         let mut looked_at = 0;
+        // A filtered read counts all matches first. Nearly every row is a session, so those are filtered here instead.
+        let reads_all = self.stream.name == SESSIONS.name && self.filters == ["*"];
+        let filters = Filters::new(self.subjects().iter().map(|subject| subject.as_bytes()));
         for account in all.iter() {
             let is_wanted = self.account.as_ref().is_none_or(|only| only.id == account.id);
             if account.id.0 < from.account || !is_wanted || !self.has(account) {
@@ -56,7 +60,7 @@ impl Walk<'_> {
             };
             loop {
                 let get = GetBatch {
-                    subjects: self.subjects(),
+                    subjects: if reads_all { Vec::new() } else { self.subjects() },
                     seq: mark.seq,
                     batch: PIECE,
                     ..GetBatch::default()
@@ -75,6 +79,9 @@ impl Walk<'_> {
                 let next_piece = last.seq + 1;
                 looked_at += piece.len();
                 for mut stored in piece {
+                    if !filters.matches(&stored.subject) {
+                        continue;
+                    }
                     if self.stream.name == SESSIONS.name {
                         let sessions = self.store.table(&account.name, &SESSIONS);
                         let Some(whole) = journal::resolve(sessions, stored.clone()).await? else {

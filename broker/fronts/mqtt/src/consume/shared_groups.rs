@@ -15,10 +15,10 @@ use tokio::time::Instant;
 use crate::connection::Local;
 use crate::consume::shared;
 use crate::session::client::Subjects;
+use crate::session::index::Index;
 use crate::session::record::text;
 use crate::session::remote::Question;
-use crate::session::retention::Waiting;
-use crate::session::store::{MESSAGES, Shelf, Store};
+use crate::session::store::{MESSAGES, Store};
 
 /// How long a message is a client's alone whose node says nothing any more.
 const ACK_WAIT_NS: i64 = 30_000_000_000;
@@ -36,9 +36,9 @@ const PREFIX: &str = "mqtt-share-";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
     name: Box<str>,
-    filter: Box<str>,
+    pub(crate) filter: Box<str>,
     /// All messages up to this are acknowledged.
-    ack_floor: u64,
+    pub(crate) ack_floor: u64,
 }
 
 /// Looks after the deliveries of this node's members, for as long as there is a store.
@@ -121,32 +121,36 @@ impl Store {
         made.map(drop)
     }
 
-    /// Adds what groups still need to what waits, and removes those that nobody is a member of now, nor was at the last look.
-    pub(crate) async fn look_at_groups(
-        &self,
-        shelf: &Shelf,
-        waiting: &mut Waiting,
-        empty: &mut HashSet<Box<str>>,
-    ) -> Result<(), Error> {
-        let account = &*shelf.account.name;
+    /// The groups of an account.
+    pub(crate) async fn groups(&self, account: &str) -> Result<Vec<Group>, Error> {
         let question = Question::Groups {
             account: account.into(),
         };
-        let groups = match self.ask(account, &MESSAGES, &question).await? {
-            Some(answer) => decode(&answer).map_err(|_| Error::NotAvailable)?,
-            None => self.groups_here(account).await?,
-        };
+        match self.ask(account, &MESSAGES, &question).await? {
+            Some(answer) => decode(&answer).map_err(|_| Error::NotAvailable),
+            None => self.groups_here(account).await,
+        }
+    }
+
+    /// Removes the groups that have no members now, and had none at the previous call.
+    pub(crate) async fn remove_empty_groups(
+        &self,
+        account: &str,
+        groups: &[Group],
+        index: &Index,
+        empty: &mut HashSet<Box<str>>,
+    ) -> Result<(), Error> {
         let was_empty = std::mem::take(empty);
         for group in groups {
-            if waiting.has_members(&group.filter) {
-                waiting.add_group(&group.filter, group.ack_floor + 1);
-            } else if was_empty.contains(&group.name) {
+            if index.members(&group.filter).is_some() {
+                continue;
+            }
+            if was_empty.contains(&group.name) {
                 self.streams
                     .delete_consumer(account, MESSAGES.name, &group.name)
                     .await?;
             } else {
-                waiting.add_group(&group.filter, group.ack_floor + 1);
-                empty.insert(group.name);
+                empty.insert(group.name.clone());
             }
         }
         Ok(())

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use mainstem_streams::StoredMessage;
 use mainstem_streams::error::Error;
 use mainstem_streams::matching::Filters;
 
@@ -85,27 +84,18 @@ impl Store {
         }
     }
 
-    /// The same for a session as it is kept. Returns whether its record is another one now.
-    pub(crate) async fn shorten_kept(
-        &self,
-        shelf: &Shelf,
-        stored: &StoredMessage,
-        record: &Record,
-        end: u64,
-    ) -> bool {
-        if record.attached != 0 {
-            return false;
+    /// The same for the offline session whose row has the sequence `seq`.
+    pub(crate) async fn shorten_kept(&self, shelf: &Shelf, seq: u64, end: u64) -> Result<(), Error> {
+        let account = &*shelf.account.name;
+        if let Some((stored, mut record)) = self.session_at(account, seq).await?
+            && self.shorten(account, &mut record, end).await?
+        {
+            match self.rewrite(shelf, (&stored.subject, seq), &record).await {
+                // A client that has come back meanwhile goes on as it is.
+                Ok(_) | Err(Error::WrongLastSequence { .. }) => {}
+                Err(error) => return Err(error),
+            }
         }
-        let (account, mut record) = (&*shelf.account.name, record.clone());
-        let written = match self.shorten(account, &mut record, end).await {
-            Ok(false) => return false,
-            // A client that has come back meanwhile goes on as it is.
-            Ok(true) => self.rewrite(shelf, (&stored.subject, stored.seq), &record).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = &written {
-            tracing::debug!(account, "failed to trim a session's queue: {error}");
-        }
-        written.is_ok()
+        Ok(())
     }
 }

@@ -17,7 +17,7 @@ use crate::session::persistence;
 use crate::session::record::Record;
 use crate::session::store::{SESSIONS, Shelf, Store, session_subject};
 
-/// Wills and expiries that are due within this time get a timer. The periodic scan finds the others.
+/// Wills and expiries that are due within this time get a timer. The leader's index has the deadlines of all.
 const SOON_S: u32 = 60;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

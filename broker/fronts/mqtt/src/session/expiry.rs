@@ -1,51 +1,31 @@
-//! What becomes of sessions without their clients: wills, expiry, and messages that nobody waits for any more.
+//! What becomes of sessions without their clients: wills and expiry.
 //!
 //! One node looks after an account's sessions, the one that leads their stream. Each process with clients says now and then that
 //! it lives, in the same stream: where that ends, its clients have `mqtt.return_grace` to come back by another node before their
 //! wills go out.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
-use mainstem_streams::{Place, StoredMessage, StreamRef};
+use mainstem_streams::{StoredMessage, StreamRef};
+use tokio::task::JoinSet;
 
 use crate::consume::message::now_ms;
 use crate::publish::will::Will;
 use crate::session::fence::Fence;
-use crate::session::journal;
+use crate::session::index::Index;
+use crate::session::maintenance::{CONCURRENCY, join};
 use crate::session::record::Record;
-use crate::session::retention::Waiting;
-use crate::session::store::{MESSAGES, SESSIONS, Shelf, Store};
+use crate::session::store::{Shelf, Store};
 
-/// Time between two looks. There are three at least in the time that clients have to come back.
-const LOOK: Duration = Duration::from_secs(5);
-/// A look may take so much of the time; it comes less often where there are many sessions.
-const SHARE: u32 = 20;
-/// Messages stay for so many looks at least: for clients whose sessions end with their connections.
-const LOOKS_KEPT: usize = 12;
 /// Stored wills that are published at once. The others wait for the next pass.
 const MAX_WILLS: usize = 4_096;
 /// Below the prefix of sessions: one token more than any of them has.
 const NODES: &str = "$MQTT.sess.node.";
-
-/// What earlier looks at an account have seen.
-#[derive(Default)]
-struct Seen {
-    /// Where the stream of messages ended.
-    ends: VecDeque<u64>,
-    /// Every session was done with all messages below this.
-    lowest: Option<u64>,
-    /// As [`Waiting::unclaimed`].
-    unclaimed: Vec<Vec<u8>>,
-    /// Groups without members.
-    empty_groups: HashSet<Box<str>>,
-    /// Since when processes could say here that they live, in milliseconds since the Unix epoch; 0: this node did not listen.
-    heard_since_ms: u64,
-}
 
 /// Says for as long as there are clients' streams that this process lives, however long looks take.
 pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
@@ -59,108 +39,41 @@ pub(crate) async fn live(store: Weak<Store>, shelf: Weak<Shelf>) {
                 tracing::debug!(account, "failed to store this node's MQTT heartbeat: {error}");
             }
             // Who does not say in time that it lives counts as gone.
-            LOOK.min(Duration::from_millis(store.grace_ms.load(Ordering::Relaxed) / 3))
+            store.tick()
         };
         tokio::time::sleep(pause).await;
-    }
-}
-
-/// Looks after sessions for as long as there is a store.
-pub(crate) async fn run(store: Weak<Store>) {
-    let mut accounts: HashMap<Box<str>, Seen> = HashMap::new();
-    let mut pause = Duration::from_secs(1);
-    loop {
-        tokio::time::sleep(pause).await;
-        let Some(store) = store.upgrade() else { return };
-        let look = Duration::from_millis(store.grace_ms.load(Ordering::Relaxed) / 3);
-        let began = std::time::Instant::now();
-        for shelf in store.shelves() {
-            let account = &*shelf.account.name;
-            let seen = accounts.entry(account.into()).or_default();
-            if let Err(error) = store.look_after(&shelf, seen).await {
-                tracing::debug!(account, "MQTT session maintenance failed; will retry: {error}");
-            }
-        }
-        pause = LOOK.max(began.elapsed() * SHARE).min(look);
     }
 }
 
 impl Store {
-    async fn look_after(self: &Arc<Self>, shelf: &Arc<Shelf>, seen: &mut Seen) -> Result<(), Error> {
-        let account = &*shelf.account.name;
-        // Two nodes may lead these streams: each looks after its own.
-        let has_sessions = self.streams.place_of(&shelf.sessions) == Place::Here;
-        let has_messages = self.streams.place_of(&shelf.messages) == Place::Here;
-        if !has_sessions {
-            shelf.away.store(0, Ordering::Relaxed);
-            seen.heard_since_ms = 0;
-        }
-        if !has_messages {
-            seen.ends.clear();
-            seen.empty_groups.clear();
-        }
-        if !has_sessions && !has_messages {
-            return Ok(());
-        }
-        // First: the process of a later record may have begun after those that live were counted.
-        let known_end = self.end_of(account, &SESSIONS).await?;
-        let living = match has_sessions {
-            true => self.living(shelf, &mut seen.heard_since_ms).await?,
-            false => None,
-        };
-        let end = match has_messages {
-            true => self.end_of(account, &MESSAGES).await?,
-            false => 0,
-        };
-        let sweeps_below = seen.ends.front().filter(|_| seen.ends.len() >= LOOKS_KEPT);
-        let sweeps_below = sweeps_below.map(|old| old + 1);
-        let mut waiting = match sweeps_below.filter(|most| seen.lowest.is_some_and(|lowest| lowest < *most)) {
-            Some(most) => Waiting::for_subjects(self.subjects_to_sweep(account, &seen.unclaimed).await, most),
-            None => Waiting::default(),
-        };
-        let (mut sessions, mut away) = (self.sessions(account), 0);
-        let (table, mut journals) = (self.table(account, &SESSIONS), journal::Collector::default());
-        while let Some(stored) = sessions.next().await? {
-            journals.add(&stored);
-            let Some(stored) = journal::resolve(table, stored).await? else {
-                continue;
-            };
-            let Some(record) = Record::decode(&stored.payload) else {
-                continue;
-            };
-            waiting.add(&record);
-            if stored.seq > known_end {
-                continue;
+    /// Reviews the sessions whose deadline has passed or whose process has failed. The index must be older than this call: the
+    /// process of a later record may not be counted as living yet.
+    pub(super) async fn review_due(
+        self: &Arc<Self>,
+        shelf: &Arc<Shelf>,
+        index: &Index,
+        heard_since_ms: &mut u64,
+    ) -> Result<(), Error> {
+        let living = self.living(shelf, heard_since_ms).await?.map(Arc::new);
+        let mut due = living
+            .as_ref()
+            .map_or_else(Vec::new, |living| index.orphans(living));
+        due.extend(index.due(now_ms()));
+        let mut result = Ok(());
+        for seqs in due.chunks(CONCURRENCY) {
+            let mut reviews = JoinSet::new();
+            for &seq in seqs {
+                let (store, shelf, living) = (Arc::clone(self), Arc::clone(shelf), living.clone());
+                reviews.spawn(async move {
+                    if let Some((stored, record)) = store.session_at(&shelf.account.name, seq).await? {
+                        store.review(&shelf, &stored, record, living.as_deref()).await;
+                    }
+                    Ok(())
+                });
             }
-            away += u64::from(record.attached == 0);
-            let is_new = has_messages && self.shorten_kept(shelf, &stored, &record, end).await;
-            // What is due for it is done at the next look.
-            if has_sessions && !is_new {
-                self.review(shelf, &stored, record, living.as_ref()).await;
-            }
+            result = result.and(join(reviews).await);
         }
-        if has_sessions {
-            shelf.away.store(away, Ordering::Relaxed);
-            if let Err(error) = journals.purge(table).await {
-                tracing::debug!(
-                    account,
-                    "failed to remove subscription journals; will retry: {error}"
-                );
-            }
-        }
-        if !has_messages {
-            return Ok(());
-        }
-        self.look_at_groups(shelf, &mut waiting, &mut seen.empty_groups)
-            .await?;
-        seen.lowest = waiting.lowest();
-        seen.unclaimed = std::mem::take(&mut waiting.unclaimed);
-        let Some(most) = sweeps_below else {
-            seen.ends.push_back(end);
-            return Ok(());
-        };
-        seen.ends.clear();
-        self.sweep(account, waiting, most).await
+        result
     }
 
     /// Says that this process lives. Before it has, its clients count as gone.

@@ -294,32 +294,61 @@ pub(crate) fn session_of(row: &StoredMessage) -> String {
     }
 }
 
-/// Finds the journals that have ended, during a scan of all rows in order.
+/// Finds the journals that have ended, given all rows in order.
 #[derive(Default)]
 pub(crate) struct Collector {
-    /// Journals whose head has not been seen, with their sessions.
-    unlinked: HashMap<u64, String>,
+    journals: HashMap<u64, Collected>,
+}
+
+struct Collected {
+    session: String,
+    /// The session's last row that is known to use the journal.
+    row_seq: u64,
+    segment_seq: u64,
 }
 
 impl Collector {
     pub(crate) fn add(&mut self, row: &StoredMessage) {
         if let Some(segment) = Entry::decode(SEGMENT, &row.payload) {
-            self.unlinked
+            self.journals
                 .entry(segment.link.id)
-                .or_insert_with(|| session_of(row));
-        } else if let Some(head) = Entry::decode(HEAD, &row.payload) {
-            self.unlinked.remove(&head.link.id);
+                .or_insert_with(|| Collected {
+                    session: session_of(row),
+                    row_seq: segment.link.id,
+                    segment_seq: 0,
+                })
+                .segment_seq = row.seq;
+        } else if let Some(head) = Entry::decode(HEAD, &row.payload)
+            && let Some(journal) = self.journals.get_mut(&head.link.id)
+        {
+            journal.row_seq = row.seq;
         }
     }
 
+    /// Forgets the journals that were removed, possibly by another node.
+    pub(crate) fn forget_removed(&mut self, has_row: impl Fn(u64) -> bool) {
+        self.journals.retain(|_, journal| has_row(journal.segment_seq));
+    }
+
     /// A journal is linked by the row after the one that it repeats and by all rows until it ends, so an ended one stays unused.
-    pub(crate) async fn purge(self, sessions: Table<'_>) -> Result<(), Error> {
-        for (id, session) in self.unlinked {
+    pub(crate) async fn purge(
+        &mut self,
+        sessions: Table<'_>,
+        has_row: impl Fn(u64) -> bool,
+    ) -> Result<(), Error> {
+        let unlinked: Vec<_> = self
+            .journals
+            .iter()
+            .filter(|(_, journal)| !has_row(journal.row_seq))
+            .map(|(id, journal)| (*id, journal.session.clone()))
+            .collect();
+        for (id, session) in unlinked {
             let uses_it = |row: StoredMessage| {
                 row.seq == id || Entry::decode(HEAD, &row.payload).is_some_and(|head| head.link.id == id)
             };
             if !sessions.get(&session).await?.is_some_and(uses_it) {
                 sessions.purge(&format!("{PREFIX}{id}.>")).await?;
+                self.journals.remove(&id);
             }
         }
         Ok(())

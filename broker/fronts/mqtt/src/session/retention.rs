@@ -1,188 +1,228 @@
-//! Which stored messages sessions still wait for.
+//! Removing the messages that no session needs, and applying backlog limits.
+//!
+//! A sweep visits the subjects of the message stream, over several ticks if they are many. It runs only after a change.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use mainstem_core::interest::{Trie, Value};
-use mainstem_streams::error::Error;
-use mainstem_streams::{InfoOptions, PurgeOptions};
-use wire_mqtt::QoS;
+use mainstem_core::subject;
+use mainstem_streams::{Error, PurgeOptions};
+use tokio::task::JoinSet;
 
-use crate::consume::claims;
-use crate::consume::message::{OF_SHARED, is_of_log};
-use crate::session::client::Subjects;
-use crate::session::record::Record;
-use crate::session::store::{MESSAGES, Store};
+use crate::consume::shared_groups::Group;
+use crate::session::index::Index;
+use crate::session::maintenance::{CONCURRENCY, join};
+use crate::session::needs::{Need, Needs, Pattern};
+use crate::session::store::{MESSAGES, Shelf, Store};
 
-/// Subjects that are looked at on their own in one go: those with the most messages.
-const SUBJECTS: usize = 1_000;
+/// Messages stay for at least this many ticks, for clients whose sessions are not stored.
+const TICKS_KEPT: usize = 12;
+/// The next sweep waits this long for each subject that had nothing to remove, which bounds the CPU share of a large backlog.
+const REST_PER_SUBJECT: Duration = Duration::from_micros(100);
 
-/// Filters that are in memory together.
-const FILTERS: usize = 4_096;
+/// Everything that a sweep's result depends on.
+#[derive(Default, PartialEq)]
+struct Inputs {
+    /// Messages from here on are too recent to be removed.
+    horizon: u64,
+    last_seq: u64,
+    index_version: u64,
+    groups: Vec<Group>,
+    /// Of a backlog's messages and bytes; 0: none.
+    limits: [u64; 2],
+}
 
-/// How far sessions have come, by what they subscribe to.
 #[derive(Default)]
-pub(crate) struct Waiting {
-    /// Subjects of the stream that are looked at on their own, and below which sequence nobody needs their messages.
-    subjects: Vec<(Box<str>, u64)>,
-    /// Those that are still to be compared with the subjects, and how many were added.
-    filters: Trie<Floor>,
-    added: usize,
-    /// Every session is done with all messages below this; `None`: there are no sessions.
-    lowest: Option<u64>,
-    /// Filters of shared subscriptions, and whether any member of `a/#` may receive `a`.
-    groups: HashMap<Box<str>, bool>,
-    /// Subject filters that a group's consumer delivers, but none of its members may receive.
-    pub(crate) unclaimed: Vec<Vec<u8>>,
+pub(super) struct Retention {
+    /// The next horizon, and its age in ticks.
+    mark: Option<(u64, usize)>,
+    /// Of the last sweep.
+    inputs: Inputs,
+    /// The index's position at the start of the last sweep.
+    position: u64,
+    rest_until: Option<Instant>,
+    sweep: Option<Sweep>,
 }
 
-/// The lowest sequence that a session at this filter still needs.
-#[derive(Clone, Default)]
-struct Floor(Option<u64>);
-
-impl Value for Floor {
-    fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
+#[derive(Default)]
+struct Sweep {
+    page: Vec<(Box<[u8]>, RangeInclusive<u64>)>,
+    cursor: Option<Vec<u8>>,
+    is_last_page: bool,
+    /// With backlog limits: the last message to which they have been applied.
+    limited_through: Option<u64>,
+    /// Filters with later messages.
+    grown: BTreeSet<Pattern>,
+    /// Sessions that may exceed the limits.
+    to_shorten: BTreeSet<u64>,
+    rest: Duration,
+    has_failures: bool,
 }
 
-impl Waiting {
-    /// Tells apart what is needed of each of these subjects below `most`.
-    pub(crate) fn for_subjects(subjects: Vec<Box<str>>, most: u64) -> Self {
-        Self {
-            subjects: subjects.into_iter().map(|subject| (subject, most)).collect(),
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn lowest(&self) -> Option<u64> {
-        self.lowest
-    }
-
-    pub(crate) fn add(&mut self, record: &Record) {
-        let open = || record.open.iter().map(|open| open.seq);
-        let of_log = open().filter(|seq| is_of_log(*seq)).min();
-        let floor = of_log.map_or(record.cursor, |seq| seq.min(record.cursor));
-        let of_groups = open().filter(|seq| seq & OF_SHARED != 0).min();
-        if let Some(seq) = of_groups {
-            self.need(&[claims::SUBJECT.into()], seq & !OF_SHARED);
-        }
-        for (filter, options) in record
-            .subscriptions
-            .iter()
-            .filter(|(_, options)| options.qos != QoS::AtMostOnce)
+impl Retention {
+    /// `index` must have been refreshed after `groups` and `last_seq` were read.
+    pub(super) async fn tick(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        index: &mut Index,
+        groups: Vec<Group>,
+        last_seq: u64,
+    ) -> Result<(), Error> {
+        self.mark.get_or_insert((last_seq + 1, 0)).1 += 1;
+        if self.sweep.is_none()
+            && self.rest_until.is_none_or(|until| until <= Instant::now())
+            && let Some((horizon, _)) = self.mark.take_if(|(_, age)| *age > TICKS_KEPT)
         {
-            let Some(subjects) = options.subjects(filter) else {
-                continue;
-            };
-            if subjects.group.is_none() {
-                self.need(&subjects.filters, floor);
-                continue;
-            }
-            *self.groups.entry(filter.clone()).or_default() |= !options.is_below;
-            // What a group's consumer gave to the session for good.
-            if let Some(seq) = of_groups {
-                self.need(&subjects.filters, seq & !OF_SHARED);
-            }
+            let limits =
+                [&store.max_waiting, &store.max_waiting_bytes].map(|limit| limit.load(Ordering::Relaxed));
+            self.start(
+                index,
+                Inputs {
+                    horizon,
+                    last_seq,
+                    index_version: index.version,
+                    groups: groups.clone(),
+                    limits,
+                },
+            );
         }
-    }
-
-    /// Some session is a member of the group.
-    pub(crate) fn has_members(&self, filter: &str) -> bool {
-        self.groups.contains_key(filter)
-    }
-
-    /// A group needs the messages from `floor` on.
-    pub(crate) fn add_group(&mut self, filter: &str, floor: u64) {
-        if let Some(mut subjects) = Subjects::of(filter, usize::MAX) {
-            if self.groups.get(filter) == Some(&false) && subjects.filters.len() > 1 {
-                self.unclaimed.extend(subjects.filters.pop());
-            }
-            subjects.filters.push(claims::SUBJECT.into());
-            self.need(&subjects.filters, floor);
-        }
-    }
-
-    fn need(&mut self, filters: &[Vec<u8>], floor: u64) {
-        self.lowest = Some(self.lowest.map_or(floor, |have| have.min(floor)));
-        if self.subjects.is_empty() {
-            return;
-        }
-        for filter in filters {
-            self.filters.update(filter, |have| {
-                have.0 = Some(have.0.map_or(floor, |have| have.min(floor)));
-            });
-        }
-        self.added += filters.len();
-        if self.added >= FILTERS {
-            self.compare();
-        }
-    }
-
-    /// Notes with each subject what the filters need of it, and forgets them.
-    fn compare(&mut self) {
-        let filters = std::mem::take(&mut self.filters);
-        self.added = 0;
-        for (subject, below) in &mut self.subjects {
-            let of_client = subject.as_bytes().get(MESSAGES.prefix.len()..);
-            filters.visit(of_client.unwrap_or_default(), &mut |floor| {
-                *below = floor.0.map_or(*below, |floor| floor.min(*below));
-            });
-        }
-    }
-
-    fn into_subjects(mut self) -> Vec<(Box<str>, u64)> {
-        self.compare();
-        self.subjects
-    }
-}
-
-impl Store {
-    /// The subjects to sweep one by one. Even a single unclaimed message counts: it keeps its group's later ones stored.
-    pub(crate) async fn subjects_to_sweep(&self, account: &str, unclaimed: &[Vec<u8>]) -> Vec<Box<str>> {
-        let mut subjects = self.fullest(account, ">").await;
-        for filter in unclaimed {
-            if !(SUBJECTS..2 * SUBJECTS).contains(&subjects.len()) {
-                break;
-            }
-            subjects.extend(self.fullest(account, &String::from_utf8_lossy(filter)).await);
-        }
-        subjects
-    }
-
-    /// The subjects with the most messages; none where they can not be told now.
-    async fn fullest(&self, account: &str, filter: &str) -> Vec<Box<str>> {
-        let options = InfoOptions {
-            subjects_filter: Some(format!("{}{filter}", MESSAGES.prefix).into()),
-            ..InfoOptions::default()
+        let Some(sweep) = &mut self.sweep else {
+            return Ok(());
         };
-        let info = self.streams.stream_info(account, MESSAGES.name, &options).await;
-        let page = info.ok().and_then(|info| info.subjects);
-        let mut subjects = page.map(|page| page.items).unwrap_or_default();
-        subjects.sort_by_key(|(_, messages)| std::cmp::Reverse(*messages));
-        let fullest = subjects.into_iter().take(SUBJECTS);
-        fullest.map(|(subject, _)| subject).collect()
-    }
-
-    /// Removes messages below `most` that no session waits for.
-    pub(crate) async fn sweep(&self, account: &str, waiting: Waiting, most: u64) -> Result<(), Error> {
-        let lowest = waiting.lowest.map_or(most, |lowest| lowest.min(most));
-        self.purge_below(account, None, lowest).await?;
-        for (subject, below) in waiting.into_subjects() {
-            if below > lowest {
-                self.purge_below(account, Some(subject), below).await?;
+        let horizon = self.inputs.horizon;
+        index.pin_deliveries(store, &shelf.account.name, horizon).await?;
+        let mut others = Needs::default();
+        others.insert(0, &[Need::new(b">", horizon)]);
+        for group in groups {
+            let skips_parent = index.members(&group.filter) == Some(true);
+            others.insert(
+                0,
+                &Need::of_group(&group.filter, group.ack_floor + 1, skips_parent),
+            );
+        }
+        store
+            .purge_below(shelf, None, index.needs.lowest().min(others.lowest()))
+            .await?;
+        let deadline = Instant::now() + store.tick();
+        while Instant::now() < deadline {
+            let tasks = if !sweep.page.is_empty() {
+                sweep.purge(store, shelf, &index.needs, &others)
+            } else if !sweep.is_last_page {
+                (sweep.page, sweep.cursor) = store
+                    .streams
+                    .subject_page(&shelf.account.name, MESSAGES.name, ">", sweep.cursor.clone())
+                    .await?;
+                sweep.is_last_page = sweep.cursor.is_none();
+                continue;
+            } else if !sweep.grown.is_empty() || !sweep.to_shorten.is_empty() {
+                sweep.shorten(store, shelf, index, last_seq)
+            } else {
+                if sweep.has_failures {
+                    self.inputs = Inputs::default();
+                }
+                self.rest_until = Some(Instant::now() + sweep.rest);
+                self.sweep = None;
+                break;
+            };
+            if let Err(error) = join(tasks).await {
+                tracing::debug!(
+                    account = shelf.account.name,
+                    "MQTT message cleanup failed; will retry: {error}"
+                );
+                sweep.has_failures = true;
             }
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
 
+    fn start(&mut self, index: &Index, inputs: Inputs) {
+        if inputs == self.inputs {
+            return;
+        }
+        let sweep = self.sweep.insert(Sweep::default());
+        if inputs.limits == [0, 0] {
+            sweep.limited_through = None;
+        } else if inputs.limits == self.inputs.limits {
+            sweep.limited_through = Some(self.inputs.last_seq);
+            sweep.to_shorten = index.rows_from(self.position).collect();
+        } else {
+            sweep.limited_through = Some(0);
+        }
+        (self.inputs, self.position) = (inputs, index.position);
+    }
+}
+
+impl Sweep {
+    /// Starts to purge the next subjects.
+    fn purge(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        sessions: &Needs,
+        others: &Needs,
+    ) -> JoinSet<Result<(), Error>> {
+        let mut tasks = JoinSet::new();
+        for (stored, seqs) in self.page.drain(self.page.len().saturating_sub(CONCURRENCY)..) {
+            let topic = stored.get(MESSAGES.prefix.len()..).unwrap_or_default();
+            if self.limited_through.is_some_and(|seq| seq < *seqs.end()) {
+                self.grown
+                    .extend(sessions.matching(topic).map(|(pattern, _)| pattern));
+            }
+            let floor = sessions.floor(topic).min(others.floor(topic));
+            // As a filter, a subject with wildcards would purge other subjects too.
+            if *seqs.start() < floor
+                && !topic.is_empty()
+                && subject::is_literal(&stored)
+                && let Ok(filter) = String::from_utf8(stored.into_vec())
+            {
+                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
+                tasks.spawn(async move { store.purge_below(&shelf, Some(filter.into()), floor).await });
+            } else {
+                self.rest += REST_PER_SUBJECT;
+            }
+        }
+        tasks
+    }
+
+    /// Starts to apply the backlog limits to the next sessions.
+    fn shorten(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        index: &Index,
+        last_seq: u64,
+    ) -> JoinSet<Result<(), Error>> {
+        let mut tasks = JoinSet::new();
+        for _ in 0..CONCURRENCY {
+            if let Some(pattern) = self.grown.pop_first() {
+                self.to_shorten
+                    .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
+            } else if let Some(seq) = self.to_shorten.pop_first()
+                && index.is_offline_subscriber(seq)
+            {
+                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
+                tasks.spawn(async move { store.shorten_kept(&shelf, seq, last_seq).await });
+            }
+        }
+        tasks
+    }
+}
+
+impl Store {
     async fn purge_below(
         &self,
-        account: &str,
+        shelf: &Shelf,
         filter: Option<Box<str>>,
         below_seq: u64,
     ) -> Result<(), Error> {
-        // 0 would be all.
-        if below_seq <= 1 {
+        let account = &*shelf.account.name;
+        // 0 would be all. The sequence means nothing in a stream that was created again.
+        if below_seq <= 1 || self.streams.find(account, MESSAGES.name)?.id() != shelf.messages.id() {
             return Ok(());
         }
         let purge = PurgeOptions {
@@ -191,68 +231,5 @@ impl Store {
             ..PurgeOptions::default()
         };
         self.streams.purge(account, MESSAGES.name, purge).await.map(drop)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::consume::message::OF_RETAINED;
-    use crate::session::client::Options;
-    use crate::session::record::Open;
-
-    fn session(filter: &str, cursor: u64, open: u64) -> Record {
-        let options = Options {
-            qos: QoS::AtLeastOnce,
-            ..Options::default()
-        };
-        Record {
-            cursor,
-            subscriptions: vec![(filter.into(), options)],
-            open: vec![Open {
-                id: 1,
-                seq: open,
-                qos: QoS::AtLeastOnce,
-                is_released: false,
-            }],
-            ..Record::default()
-        }
-    }
-
-    fn waiting_for(subjects: &[&str]) -> Waiting {
-        let whole = |subject: &&str| format!("{}{subject}", MESSAGES.prefix).into();
-        Waiting::for_subjects(subjects.iter().map(whole).collect(), 100)
-    }
-
-    fn floors(waiting: Waiting) -> Vec<u64> {
-        let subjects = waiting.into_subjects().into_iter();
-        subjects.map(|(_, below)| below).collect()
-    }
-
-    #[test]
-    fn a_message_is_needed_only_by_those_whose_filters_match() {
-        let mut waiting = waiting_for(&["quiet.loud", "quiet", "x.loud", "x.y", "jobs", "tasks"]);
-        assert_eq!(waiting.lowest, None);
-        waiting.add(&session("quiet/#", 10, 7));
-        waiting.add(&session("+/loud", 50, OF_RETAINED | 3));
-        assert_eq!(waiting.lowest, Some(7));
-        waiting.add(&session("$share/g/jobs", 1, OF_SHARED | 40));
-        waiting.add(&session("$share/g/tasks", 1, OF_SHARED | 40));
-        assert!(waiting.has_members("$share/g/jobs") && !waiting.has_members("$share/h/jobs"));
-        waiting.add_group("$share/g/tasks", 20);
-        assert_eq!(floors(waiting), [7, 7, 50, 100, 40, 20]);
-    }
-
-    #[test]
-    fn filters_that_are_forgotten_still_count() {
-        let mut waiting = waiting_for(&["first", "last"]);
-        waiting.add(&session("first", 10, 10));
-        for number in 0..2 * FILTERS {
-            waiting.add(&session(&format!("other/{number}"), 1, 1));
-            assert!(waiting.added < FILTERS);
-        }
-        waiting.add(&session("first", 30, 30));
-        waiting.add(&session("last", 20, 20));
-        assert_eq!(floors(waiting), [10, 20]);
     }
 }

@@ -27,7 +27,7 @@ use crate::publish::outcomes::Tickets;
 use crate::session::record::{Open, Record};
 use crate::session::route::SessionRoute;
 use crate::session::takeover::{self, LetGo};
-use crate::session::{expiry, fence};
+use crate::session::{expiry, fence, maintenance};
 
 /// A stream of the front: its name, and what stands before the subjects of its messages.
 pub(crate) struct Kept {
@@ -178,7 +178,6 @@ impl Store {
             opening: Mutex::default(),
         });
         store.tickets.serve(&store);
-        store.runtime.spawn(expiry::run(Arc::downgrade(&store)));
         store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
         store.runtime.spawn(tidy::run(Arc::downgrade(&store)));
         store
@@ -208,7 +207,7 @@ impl Store {
         shelves.remove(account);
     }
 
-    fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
+    pub(crate) fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
         let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
         shelves.get(account).cloned()
     }
@@ -259,6 +258,8 @@ impl Store {
             .spawn(feed::run(Arc::downgrade(self), Arc::clone(&shelf), from));
         let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
         shelves.insert(account.name.as_str().into(), Arc::clone(&shelf));
+        self.runtime
+            .spawn(maintenance::run(Arc::downgrade(self), Arc::downgrade(&shelf)));
         Ok(shelf)
     }
 
