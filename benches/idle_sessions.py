@@ -15,8 +15,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from jetstream_features.broker import HOST, free_ports
-
+HOST = "127.0.0.1"
+DISABLED = ("amqp", "stomp", "kafka", "http", "rest", "registry", "console", "management")
 CLIENTS = 4
 BATCH = 400
 ATTEMPTS = 5
@@ -111,13 +111,16 @@ def main() -> None:
     parser.add_argument("--settle", type=float, default=15, help="seconds between loading and measuring")
     parser.add_argument("--seconds", type=float, default=70, help="time to measure for")
     arguments = parser.parse_args()
-    ports, total = free_ports(3 * arguments.nodes), arguments.sessions
+    total = arguments.sessions
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(3 * arguments.nodes)]
+        ports = [listener.getsockname()[1] for listener in listeners]
     mqtt, admin, peers = ports[::3], ports[1::3], [f"{HOST}:{port}" for port in ports[2::3]]
     with tempfile.TemporaryDirectory() as directory:
         commands = []
         for node, peer in enumerate(peers):
             command = [arguments.mainstem, "serve", f"--server-name=n{node}", f"--data-dir={directory}/{node}"]
-            command += [f"--set={name}.enabled=false" for name in "amqp stomp kafka http rest registry".split()]
+            command += [f"--set={name}.enabled=false" for name in DISABLED]
             for name, port in (("nats", 0), ("mqtt", mqtt[node]), ("admin", admin[node])):
                 command += [f"--{name}-host={HOST}", f"--{name}-port={port}"]
             if len(peers) > 1:
