@@ -1,0 +1,159 @@
+"""Load generators: `mainstem bench`, and each peer's own tool."""
+
+import json
+import os
+import re
+import socket
+import statistics
+import struct
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+
+from brokers import HOST, Broker
+from confluent_kafka.admin import AdminClient, NewTopic
+
+TIMEOUT = 180
+
+
+@dataclass
+class Sample:
+    rate: float
+    p99_ms: float | None = None
+    cpu_us: float | None = None
+
+
+# The number is a duration in seconds; tools that need a message count scale it.
+Load = Callable[[Broker, float], Sample]
+
+
+def output(*command: object) -> str:
+    done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    if done.returncode:
+        raise RuntimeError(f"{command} failed: {(done.stdout + done.stderr)[-1000:]}")
+    return done.stdout
+
+
+def numbers(pattern: str, text: str) -> list[float]:
+    if found := re.findall(pattern, text):
+        return [float(number.replace(",", "")) for number in found]
+    raise RuntimeError(f"unexpected output: {text[-1000:]}")
+
+
+def bench(arguments: str, tls: bool = False) -> Load:
+    words = arguments.split()
+    protocol = words[0] if words[0] in ("mqtt", "amqp", "kafka") else "nats"
+
+    def run(broker: Broker, seconds: float) -> Sample:
+        urls = broker.addresses(broker.tunnel(protocol) if tls else protocol, f"{protocol}://")
+        options = [f"--server-pid={pid}" for pid in broker.pids]
+        if "--stored" not in words:
+            options.append(f"--duration={int(seconds * 1000)}ms")
+        url = urls.split(",")[0] if protocol == "kafka" else urls
+        report = json.loads(output(broker.tools.mainstem, "bench", *words, "--json", "--url", url, *options))
+        if report["lost"] or report.get("refused"):
+            raise RuntimeError(f"messages were lost or refused: {report}")
+        p99 = report["latency"]["p99_ns"] / 1e6 if "latency" in report else None
+        return Sample(report["per_second"], p99, report["broker"]["cpu_ns_each"] / 1e3)
+
+    return run
+
+
+def nats_bench(broker: Broker, seconds: float) -> Sample:
+    nats = [broker.tools.nats, "--no-context", "--server", broker.addresses("nats")]
+    count, before = int(seconds * 150_000), broker.cpu_seconds()
+    work = "bench js pub async own --create --stream own --clients 4 --size 128 --no-progress"
+    text = output(*nats, *work.split(), "--msgs", count)
+    cpu = broker.cpu_seconds() - before
+    output(*nats, "stream", "rm", "--force", "own")
+    return Sample(max(numbers(r"stats: ([\d,]+) msgs/sec", text)), cpu_us=cpu * 1e6 / count)
+
+
+def mosquitto_clients(broker: Broker, seconds: float) -> Sample:
+    # With -l, mosquitto_pub stops early once its 16-bit message IDs wrap.
+    count = min(int(seconds * 20_000), 60_000)
+    common = ["-h", HOST, "-p", str(broker.ports[0]["mqtt"]), "--nodelay", "-q", "1", "-t", "own"]
+    output("mosquitto_pub", *common, "-r", "-m", "ready")
+    subscribe = ["mosquitto_sub", *common, "-C", str(count + 1), "-W", str(TIMEOUT), "-F", "%U"]
+    with subprocess.Popen(subscribe, stdout=subprocess.PIPE) as subscriber:
+        assert subscriber.stdout
+        subscriber.stdout.readline()
+        lines, before = broker.write("lines", *["x" * 64] * count), broker.cpu_seconds()
+        with lines.open() as file, subprocess.Popen(["mosquitto_pub", *common, "-l"], stdin=file):
+            times = subscriber.stdout.read().split()
+    if len(times) != count:
+        raise RuntimeError(f"{len(times)} of {count} messages arrived")
+    return Sample(count / (float(times[-1]) - float(times[0])), cpu_us=(broker.cpu_seconds() - before) * 1e6 / count)
+
+
+def perf_test(broker: Broker, seconds: float) -> Sample:
+    """The first half of the run warms the client's JVM."""
+    work = "com.rabbitmq.perf.PerfTest --quorum-queue -u own -s 1024 --confirm 500 --qos 500 --multi-ack-every 100"
+    options = ["--uris", broker.addresses("amqp", "amqp://guest:guest@"), "--time", max(3, int(seconds * 5))]
+    rates = numbers(
+        r"received: (\d+) msg/s", output("java", "-cp", broker.tools.perf_test / "*", *work.split(), *options)
+    )
+    return Sample(statistics.mean(rates[len(rates) // 2 :]))
+
+
+@contextmanager
+def topic(broker: Broker) -> Iterator[str]:
+    name, admin = f"t{time.time_ns()}", AdminClient({"bootstrap.servers": broker.addresses("kafka")})
+    admin.create_topics([NewTopic(name, 12, broker.nodes)])[name].result()
+    yield name
+    admin.delete_topics([name])[name].result()
+
+
+def producer_performance(broker: Broker, seconds: float, tls: bool = False) -> Sample:
+    count, properties = int(seconds * 300_000), ["acks=all"]
+    if tls:
+        properties += ["security.protocol=SSL", "ssl.truststore.type=PEM", f"ssl.truststore.location={broker.cert}"]
+    # Without a payload file, the tool spends most of its time on random numbers.
+    payloads = broker.write("payloads", *(os.urandom(512).hex() for _ in range(1000)))
+    with topic(broker) as name:
+        before = broker.cpu_seconds()
+        text = output(
+            *("java", "-Xmx512M", "-cp", broker.tools.kafka / "*", "org.apache.kafka.tools.ProducerPerformance"),
+            *("--bootstrap-server", broker.addresses("kafka-tls" if tls else "kafka"), "--topic", name),
+            *(
+                "--num-records",
+                count,
+                "--throughput",
+                -1,
+                "--payload-file",
+                payloads,
+                "--command-property",
+                *properties,
+            ),
+        )
+        cpu = broker.cpu_seconds() - before
+    rate = numbers(rf"\b{count} records sent, ([\d.]+) records/sec", text)[-1]
+    return Sample(rate, numbers(r"(\d+) ms 99th", text)[-1], cpu * 1e6 / count)
+
+
+def offset_commits(broker: Broker, seconds: float) -> Sample:
+    """On one node, 256 groups each keep one OffsetCommit (version 2) in flight."""
+
+    def string(text: str) -> bytes:
+        return struct.pack(">h", len(text)) + text.encode()
+
+    with topic(broker) as name, ExitStack() as stack:
+        address = HOST, broker.ports[0]["kafka"]
+        connections = [stack.enter_context(socket.create_connection(address, TIMEOUT)) for _ in range(256)]
+        header = struct.pack(">hhih", 8, 2, 0, 0)
+        partition = struct.pack(">ihqi", -1, 0, -1, 1) + string(name) + struct.pack(">ii", 1, 0)
+        bodies = [header + string(f"g{group}") + partition for group in range(len(connections))]
+        requests = [struct.pack(">i", len(body) + 10) + body for body in bodies]
+        # FindCoordinator creates the offsets topic.
+        find = struct.pack(">hhih", 10, 0, 0, 0) + string("g0")
+        connections[0].sendall(struct.pack(">i", len(find)) + find)
+        connections[0].recv(1024)
+        count, start, before = 0, time.monotonic(), broker.cpu_seconds()
+        while (elapsed := time.monotonic() - start) < seconds:
+            offset = struct.pack(">qh", count, 0)
+            for connection, request in zip(connections, requests, strict=True):
+                connection.sendall(request + offset)
+            count += sum(connection.recv(1024).endswith(b"\0\0") for connection in connections)
+        return Sample(count / elapsed, cpu_us=(broker.cpu_seconds() - before) * 1e6 / max(count, 1))

@@ -1,0 +1,114 @@
+"""Measures Mainstem beside its peers for docs/benchmarks.md."""
+
+import argparse
+import json
+import os
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import asdict, fields
+from functools import partial
+from pathlib import Path
+
+import page
+import profiles
+from brokers import Broker, Tools, mainstem, running
+from rows import PARTS, SCALING, Part, Row
+
+SECONDS = 2.0
+RUNS = 3
+LONG_SECONDS = 60
+MAX_WARM_UPS = 12
+
+
+def disk_rate(scale: float) -> float:
+    """Bytes per second of a sequential write and its fsync."""
+    block, count = os.urandom(1 << 20), max(1, int(1024 * scale))
+    os.sync()
+    with tempfile.TemporaryFile(buffering=0) as file:
+        start = time.monotonic()
+        for _ in range(count):
+            file.write(block)
+        os.fsync(file.fileno())
+        return count * len(block) / (time.monotonic() - start)
+
+
+def warm_up(row: Row, peer: Broker, scale: float) -> None:
+    """Repeats the load until two runs in a row fail to beat the best earlier one by 5%."""
+    rates: list[float] = []
+    for _ in range(int(MAX_WARM_UPS * scale)):
+        rates.append(row.load(peer, SECONDS * scale).rate)
+        if rates[:-2] and max(rates[-2:]) < 1.05 * max(rates[:-2]):
+            break
+    print("warm-up:", *map(page.rounded, rates))
+
+
+def alternate(row: Row, both: dict[str, Broker], scale: float) -> page.Results:
+    samples: page.Results = {name: [] for name in both}
+    end = time.monotonic() + (len(both) * LONG_SECONDS * scale if row.is_long else 0)
+    while len(samples["peer"]) < RUNS * scale or time.monotonic() < end:
+        for name, broker in both.items():
+            # Otherwise one broker's fsyncs would wait for the other's dirty pages.
+            os.sync()
+            samples[name].append(asdict(row.load(broker, SECONDS * scale)))
+    for name, runs in samples.items():
+        print(f"{row.title}: {name}:", *(page.rounded(run["rate"]) for run in runs))
+    return samples
+
+
+def compare(tools: Tools, part: Part, rows: list[Row], scale: float) -> Iterator[tuple[str, object]]:
+    disk = disk_rate(scale)
+    with running(tools, mainstem, part.nodes) as ours, running(tools, part.peer, part.nodes) as peer:
+        for row in rows:
+            if row.is_long:
+                warm_up(row, peer, scale)
+            yield row.title, alternate(row, {"mainstem": ours, "peer": peer}, scale) | {"disk": disk}
+
+
+def measure(tools: Tools, name: str, options: argparse.Namespace) -> Iterator[tuple[str, object]]:
+    if name == "scaling":
+        for title in (title for title in SCALING if options.rows in title):
+            with running(tools, partial(mainstem, MAINSTEM_LIMITS_CORES="16"), 1) as broker:
+                yield title, profiles.threads(broker, SCALING[title], 2 * SECONDS * options.scale)
+        return
+    part = PARTS[name]
+    rows = [row for row in part.rows if options.rows in row.title]
+    if not options.profile:
+        yield from compare(tools, part, rows, options.scale)
+        return
+    with running(tools, mainstem, part.nodes) as broker:
+        for row in rows:
+            print(f"\n{row.title}\n{profiles.functions(broker, row.load, SECONDS * options.scale)}")
+
+
+def main() -> None:
+    parser, names = argparse.ArgumentParser(description=__doc__), [*PARTS, "scaling"]
+    for field in fields(Tools):
+        parser.add_argument(field.name, type=Path)
+    parser.add_argument("--results", type=Path, required=True, help="JSON file that collects every run")
+    parser.add_argument("--parts", nargs="*", choices=names, default=names)
+    parser.add_argument("--rows", default="", help="only rows whose title contains this text")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies durations, counts and runs")
+    parser.add_argument("--profile", action="store_true", help="print a profile of each row instead")
+    parser.add_argument("--write", action="store_true", help="update the page from the collected results")
+    options = parser.parse_args()
+    tools = Tools(*(getattr(options, field.name).resolve() for field in fields(Tools)))
+    results = json.loads(options.results.read_text()) if options.results.exists() else {}
+    failed = []
+    for name in options.parts:
+        try:
+            for title, result in measure(tools, name, options):
+                results[title] = result
+                options.results.write_text(json.dumps(results, indent=1))
+        except (RuntimeError, OSError, subprocess.SubprocessError) as error:
+            print(f"{name} failed: {error}")
+            failed.append(name)
+    if failed:
+        raise SystemExit(f"failed: {' '.join(failed)}")
+    if options.write:
+        page.update(results)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""Writes results into docs/benchmarks.md: the table after each `<!-- results: NAME -->`, and a chart."""
+
+import math
+import re
+import statistics
+from html import escape
+from typing import Any
+
+from brokers import BENCHES
+from rows import PARTS, SCALING
+
+DOCS = BENCHES.parent / "docs"
+PEERS = {"nats": "nats-server", "mqtt": "Mosquitto", "amqp": "RabbitMQ", "kafka": "Kafka"}
+WRITE_AMPLIFICATION = 2
+Results = dict[str, Any]
+
+
+def median(samples: list[dict[str, float]], key: str) -> float:
+    return statistics.median(sample[key] or 0 for sample in samples)
+
+
+def rounded(value: float) -> str:
+    return f"{float(f'{value:.3g}'):,.10g}"
+
+
+def table(header: list[str], rows: list[list[str]]) -> str:
+    rule = ["---"] + ["---:"] * (len(header) - 1)
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in [header, rule, *rows])
+
+
+def chart(peer: str, ratios: dict[str, float]) -> str:
+    """Bars on a logarithmic scale, from a line at parity."""
+    parity, height = 440, 22 * len(ratios) + 44
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="780" height="{height}" style="font: 13px sans-serif">',
+        '<rect width="100%" height="100%" fill="white"/>',
+        f'<text x="10" y="20" font-weight="bold">Throughput relative to {peer} (logarithmic)</text>',
+    ]
+    for index, (title, ratio) in enumerate(ratios.items()):
+        y, width, color = 34 + 22 * index, round(40 * math.log2(ratio)), "#1f6feb" if ratio >= 1 else "#d1571a"
+        parts += [
+            f'<text x="10" y="{y + 12}">{escape(title.replace("`", ""))}</text>',
+            f'<rect x="{parity + min(width, 0)}" y="{y}" width="{abs(width)}" height="15" fill="{color}"/>',
+            f'<text x="{parity + max(width, 0) + 6}" y="{y + 12}">{ratio:.2f}x</text>',
+        ]
+    return "\n".join([*parts, f'<path d="M{parity} 30V{height - 10}" stroke="black"/>', "</svg>\n"])
+
+
+def comparison(name: str, results: Results) -> str:
+    rows, ratios = [], {}
+    for row in (row for part in PARTS.values() if part.table == name for row in part.rows):
+        result = results[row.title]
+        both = result["mainstem"], result["peer"]
+        ours, theirs = (median(samples, "rate") for samples in both)
+        ratios[row.title] = ours / theirs
+        pairs = [" / ".join(rounded(median(of, key)) for of in both if median(of, key)) for key in ("p99_ms", "cpu_us")]
+        disk = ours * row.stored_kib * 1024 * WRITE_AMPLIFICATION / result["disk"]
+        rows.append(
+            [row.title, rounded(ours), rounded(theirs), f"{ours / theirs:.2f}", *pairs, f"{disk:.0%}" if disk else ""]
+        )
+    (DOCS / f"images/benchmark-{name}.svg").write_text(chart(PEERS[name], ratios))
+    header = ["Messages/s", "Mainstem", PEERS[name], "Ratio", "p99, ms", "CPU, us", "Disk"]
+    used = [column for column in range(len(header)) if any(cells[column] for cells in rows)]
+    return table([header[column] for column in used], [[cells[column] for column in used] for cells in rows])
+
+
+def scaling(results: Results) -> str:
+    rows = []
+    for title in SCALING:
+        result = results[title]
+        name, share, _ = result["threads"][0]
+        wait = max(wait for _, _, wait in result["threads"])
+        bound = result["rate"] / result["cores"] / share
+        rows.append([title, rounded(result["rate"]), f"`{name}`", f"{share:.0%}", f"{wait:.1%}", rounded(bound)])
+    return table(["Load", "Messages/s", "Busiest thread", "CPU share", "Lock wait", "Projected bound"], rows)
+
+
+def update(results: Results) -> None:
+    def replace(marker: re.Match[str]) -> str:
+        return marker[1] + (scaling(results) if marker[2] == "scaling" else comparison(marker[2], results))
+
+    page = DOCS / "benchmarks.md"
+    page.write_text(re.sub(r"(<!-- results: (\w+) -->\n)(?:\|.*\n)*", replace, page.read_text()))

@@ -1,0 +1,148 @@
+"""What is measured against which peer."""
+
+from dataclasses import dataclass
+from functools import partial
+
+import brokers
+import loads
+from loads import Load, bench
+
+
+@dataclass
+class Row:
+    title: str
+    load: Load
+    # How many replicas store each 1 KiB message, for the share of the disk's rate.
+    stored_kib: int = 0
+    # Warm the peer up until its rate is steady, and then measure for a minute.
+    is_long: bool = False
+
+
+@dataclass
+class Part:
+    table: str
+    peer: brokers.Start
+    nodes: int
+    rows: list[Row]
+
+
+SMALL = "store --publishers 16"
+LARGE = "store --publishers 16 --outstanding 100 --size 1KiB"
+SYNCHRONOUS = "store --publishers 100 --outstanding 1"
+QOS_1 = "mqtt pubsub --qos 1"
+QUEUES = "amqp queues --queue-type quorum"
+
+PARTS = {
+    "nats": Part(
+        "nats",
+        brokers.nats_server,
+        1,
+        [
+            Row("Core 1:1, 128 B", bench("pubsub 1:1 --size 128")),
+            Row("Core 1:100, 128 B", bench("fanout 100 --size 128")),
+            Row("Request/reply 1:1", bench("request")),
+            Row("Request/reply 64:4", bench("request 64:4")),
+            Row("Stream, 16 x 500 in flight, 128 B", bench(SMALL)),
+            Row("Stream, 16 x 100 in flight, 1 KiB", bench(LARGE), 1),
+            Row("Stream, 100 synchronous publishers", bench(SYNCHRONOUS)),
+            Row("Stream, `nats bench js pub async`, 128 B", loads.nats_bench),
+            Row("Pull consumer with acks, 4 clients", bench("pull --clients 4 --stored 200000")),
+            Row("KV put, 16 clients", bench("put --clients 16")),
+            Row("KV get, 16 clients", bench("get --clients 16")),
+        ],
+    ),
+    "nats-fsync": Part(
+        "nats",
+        partial(brokers.nats_server, sync="always"),
+        1,
+        [
+            Row("KV put, 16 clients, peer fsyncs too", bench("put --clients 16")),
+        ],
+    ),
+    "nats-3": Part(
+        "nats",
+        brokers.nats_server,
+        3,
+        [
+            Row("R3 stream, 16 x 500 in flight, 128 B", bench(f"{SMALL} --replicas 3")),
+            Row("R3 stream, 16 x 100 in flight, 1 KiB", bench(f"{LARGE} --replicas 3"), 3),
+            Row("R3 stream, 100 synchronous publishers", bench(f"{SYNCHRONOUS} --replicas 3")),
+        ],
+    ),
+    "mqtt": Part(
+        "mqtt",
+        brokers.mosquitto,
+        1,
+        [
+            Row("QoS 0, 1:1", bench("mqtt pubsub")),
+            Row("QoS 1, 1:1", bench(QOS_1)),
+            Row("QoS 1, 1:1, TLS", bench(QOS_1, tls=True)),
+            Row("QoS 1, 16:16", bench(f"{QOS_1} 16:16")),
+            Row("QoS 1, 1:100", bench(f"{QOS_1} 1:100")),
+            Row("QoS 2, 1:1", bench("mqtt pubsub --qos 2")),
+            Row("QoS 1, `mosquitto_pub` to `mosquitto_sub`", loads.mosquitto_clients),
+        ],
+    ),
+    "mqtt-3": Part(
+        "mqtt",
+        brokers.mosquitto,
+        3,
+        [
+            Row("R3, QoS 1, 1:1", bench(QOS_1)),
+            Row("R3, QoS 1, 16:16", bench(f"{QOS_1} 16:16")),
+            Row("R3, QoS 1, 16:16, TLS", bench(f"{QOS_1} 16:16", tls=True)),
+        ],
+    ),
+    "amqp": Part(
+        "amqp",
+        brokers.rabbitmq,
+        1,
+        [
+            Row("1 queue", bench(QUEUES), 1),
+            Row("1 queue, TLS", bench(QUEUES, tls=True), 1),
+            Row("16 queues", bench(f"{QUEUES} 16"), 1),
+            Row("1 synchronous publisher", bench("amqp confirm --queue-type quorum"), 1),
+            Row("1 queue, `PerfTest`", loads.perf_test, 1),
+        ],
+    ),
+    "amqp-3": Part(
+        "amqp",
+        brokers.rabbitmq,
+        3,
+        [
+            Row("R3, 1 queue", bench(QUEUES), 3),
+            Row("R3, 1 queue, TLS", bench(QUEUES, tls=True), 3),
+        ],
+    ),
+    "kafka": Part(
+        "kafka",
+        brokers.kafka,
+        1,
+        [
+            Row("`ProducerPerformance`", loads.producer_performance, 1, is_long=True),
+            Row("Produce to 12 partitions", bench("kafka produce 12"), 1),
+            Row("Produce to 1 partition", bench("kafka produce"), 1),
+            Row("Consume 1 partition", bench("kafka consume --stored 300000")),
+            Row("`ProducerPerformance`, TLS", partial(loads.producer_performance, tls=True), 1, is_long=True),
+        ],
+    ),
+    "kafka-3": Part(
+        "kafka",
+        brokers.kafka,
+        3,
+        [
+            Row("R3, `ProducerPerformance`", loads.producer_performance, 3, is_long=True),
+        ],
+    ),
+}
+
+# Loads on one node whose pools are sized for 16 cores.
+SCALING = {
+    "Core NATS, 16:16": bench("pubsub 16:16"),
+    "JetStream, 16 streams, 128 B": bench(f"{SMALL} --streams 16"),
+    "JetStream, 16 streams, 1 KiB": bench(f"{LARGE} --streams 16"),
+    "MQTT QoS 1, 16:16": bench(f"{QOS_1} 16:16"),
+    "AMQP, 16 queues": bench(f"{QUEUES} 16"),
+    "Kafka, 12 partitions": bench("kafka produce 12"),
+    "Kafka offset commits, 256 groups": loads.offset_commits,
+}
