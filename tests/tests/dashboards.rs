@@ -179,7 +179,9 @@ fn every_alert_says_what_to_do_and_where_it_is_explained() -> Result<()> {
 /// An empty anchor is the page itself.
 fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
     let text = fs::read_to_string(page).with_context(|| page.display().to_string())?;
-    let mut headings = text.lines().filter_map(|line| line.strip_prefix("## "));
+    let mut headings = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("## ").or(line.strip_prefix("### ")));
     let anchored = |heading: &str| -> String {
         let kept = heading
             .chars()
