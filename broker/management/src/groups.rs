@@ -49,7 +49,22 @@ impl Service {
         let mut survey = self.survey()?;
         let mut groups = self.committed(&mut survey, actor, Some(name)).await?;
         self.add_lag(&mut survey, actor, &mut groups).await?;
-        groups.pop().ok_or_else(|| survey.not_found("group", name))
+        if let Some(group) = groups.pop() {
+            return Ok(group);
+        }
+        // While a node is missing, the coordinator can still confirm that there is no such group.
+        let call = List {
+            account: actor.account().name.clone(),
+            name: Some(name.to_owned()),
+        };
+        let store = self.store()?;
+        if !survey.missing.is_empty()
+            && let Ok(stream) = store.streams.find(&call.account, STREAM)
+            && !self.ask_leader(&stream, &call).await?.is_empty()
+        {
+            return Err(survey.not_found("group", name));
+        }
+        Err(Error::not_found("group", name))
     }
 
     /// Deletes the offsets of a group without members.

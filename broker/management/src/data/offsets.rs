@@ -47,19 +47,12 @@ impl Service {
             .partition
             .map(|number| format!(":{number}"))
             .unwrap_or_default();
-        let items = match reset.dry_run {
-            true => work.await?,
-            false => {
-                actor
-                    .change(
-                        Role::Operator,
-                        action,
-                        &format!("{reader} on {source}{partition} to {goal}"),
-                        work,
-                    )
-                    .await?
-            }
+        let (role, action) = match reset.dry_run {
+            true => (Role::Viewer, "offsets.preview"),
+            false => (Role::Operator, action),
         };
+        let target = format!("{reader} on {source}{partition} to {goal}");
+        let items = actor.change(role, action, &target, work).await?;
         Ok(OffsetChanges { items })
     }
 

@@ -63,9 +63,10 @@ pub struct NodeStats {
     pub cpu_seconds: f64,
     pub cores: usize,
     pub memory_bytes: u64,
+    /// The machine's memory or the cgroup's limit, at the start.
+    pub max_memory_bytes: u64,
     pub open_files: u64,
     pub max_open_files: Option<u64>,
-    pub disk_used_bytes: u64,
     pub disk_free_bytes: u64,
     /// Raft groups with a replica here, and those that it leads.
     pub groups: usize,

@@ -48,6 +48,7 @@ impl NodeCall for Report {
             cpu_seconds: usage.cpu_seconds,
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory_bytes: usage.resident_bytes,
+            max_memory_bytes: service.max_memory_bytes,
             open_files: usage.open_fds,
             max_open_files: usage.max_fds,
             ..NodeStats::default()
@@ -61,9 +62,8 @@ impl NodeCall for Report {
             },
         );
         if let Some(store) = &store {
-            let (disk, groups) = (store.storage.metrics(), store.streams.groups());
-            (reply.stats.disk_used_bytes, reply.stats.disk_free_bytes) =
-                (disk.segment_bytes, disk.free_bytes);
+            let groups = store.streams.groups();
+            reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
             (reply.stats.groups, reply.stats.groups_led) =
                 (groups.len(), groups.iter().filter(|group| group.leads).count());
             reply.groups = groups.iter().map(GroupView::of).collect();
@@ -120,9 +120,9 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
         sum.bytes_in += traffic.in_bytes;
         sum.bytes_out += traffic.out_bytes;
     }
-    // Records also come and go without a Kafka connection: by the REST proxy, fixtures and routes.
+    // The REST proxy and fixtures produce without a Kafka connection. A captured message counts for its own protocol.
     let kafka = all.entry(Protocol::Kafka).or_default();
-    (kafka.messages_in, kafka.messages_out) = (0, 0);
+    kafka.messages_in = 0;
     for of in service
         .node
         .accounts
@@ -131,8 +131,7 @@ async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Prot
         .filter(|of| account.is_none_or(|id| id == of.id))
     {
         for records in of.topics.snapshot(std::time::Instant::now()).values() {
-            kafka.messages_in += records.produced;
-            kafka.messages_out += records.consumed;
+            kafka.messages_in += records.produced - records.routed;
         }
     }
     all

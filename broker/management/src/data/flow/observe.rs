@@ -220,7 +220,14 @@ impl Observe {
                 let offsets: Vec<_> = partitions
                     .map(|of| (of.partition as usize, of.offset as u64))
                     .collect();
-                let detail = format!("{}, members: {}", group.state, group.members);
+                let detail = match group.members {
+                    0 if group.group.strip_prefix("mainstem.to.") == Some(topic.as_str()) => {
+                        "built-in forwarder".to_owned()
+                    }
+                    0 => "no members".to_owned(),
+                    1 => format!("{}, 1 member", group.state),
+                    members => format!("{}, {members} members", group.state),
+                };
                 (!offsets.is_empty() || subscribed.contains(&group.group)).then(|| GroupOffsets {
                     parent: parent.clone(),
                     group: group.group.clone(),
