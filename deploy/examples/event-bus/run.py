@@ -36,6 +36,7 @@ def start(stack: ExitStack, command: list[str], **options: Any) -> subprocess.Po
 def start_broker(stack: ExitStack, binary: str, directory: Path, origin: str, free_ports: bool) -> dict[str, str]:
     """Returns the ports by protocol, once the fixtures are running."""
     settings = {
+        "server_name": "demo",
         "data_dir": directory / "data",
         "ports_file_dir": directory,
         "nats.host": "127.0.0.1",

@@ -56,8 +56,11 @@ def cluster() -> None:
         console.visit("overview", "n3", "0 degraded")
         os.kill(int(re.search(r"Started n3: pid (\d+)", job.output)[1]), signal.SIGKILL)
         expect(console.row("n3")).to_contain_text("Offline")
-        console.sees(re.compile(r"[1-9]\d* degraded\s+0 unavailable"))
+        console.sees(re.compile(r"[1-9]\d*\s+degraded\s+0\s+unavailable"))
         expect(console.page.get_by_role("link", name=re.compile(r"\d alarm"))).to_be_visible()
+        # The MQTT fixture feeds a Kafka topic, which is not traffic of Kafka clients.
+        expect(views.received(console, "MQTT")).to_contain_text(views.RATE)
+        expect(views.received(console, "Kafka")).to_have_text("Kafka 0/s")
         console.visit("queues", "n3 offline")
 
     with launch("http://127.0.0.1:14900/ops/", "cluster", {"nats": 14000, "mqtt": 14200, "kafka": 14500}) as console:

@@ -43,9 +43,9 @@ def viewer(console: Console) -> None:
 def accounts(console: Console) -> None:
     console.button("Log out").click()
     log_in(console, "sys")
-    console.visit("queues")
+    console.visit("queues", "This is the system account")
     console.screenshot("system-account")
-    console.fill({"Account": "$G"})
+    console.fill({"Account": "$G (default)"})
     console.follow("refunds")
     console.sees("R-")
     console.page.get_by_role("link", name="Audit log").click()

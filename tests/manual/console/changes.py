@@ -194,11 +194,13 @@ def connection_and_session(console: Console) -> None:
     console.follow(MARKUP)
     console.sees("returns/#")
     console.screenshot("session")
-    delete(console, "session", MARKUP)
+    console.confirm("Delete", MARKUP)
+    # With a node down the broker cannot rule out that the client is connected there, so the title varies.
+    console.visit("session", "not found", name=MARKUP)
 
 
 def audit(console: Console) -> None:
-    console.visit("audit", "queue.delete", MARKUP)
+    console.visit("audit", "queue.delete", "offsets.preview", MARKUP)
     console.screenshot("audit")
     console.fill({"Search the log": "queue.purge"})
     expect(console.row("")).to_have_count(1)

@@ -2,18 +2,22 @@
 
 import re
 
-from playwright.sync_api import expect
+from playwright.sync_api import Locator, expect
 
 from .driver import BIG, Console
 
 RATE = re.compile(r"[1-9][\d.]*/s")
 
 
+def received(console: Console, protocol: str) -> Locator:
+    chart = console.main.get_by_role("region", name="Received from clients")
+    return chart.get_by_role("listitem").filter(has_text=protocol)
+
+
 def overview(console: Console) -> None:
     console.visit("overview", "Online", "healthy")
-    chart = console.main.get_by_role("region", name="Received from clients")
-    expect(chart.locator("canvas")).to_be_visible()
-    expect(chart.get_by_role("listitem").filter(has_text="MQTT")).to_contain_text(RATE)
+    expect(console.main.locator("canvas:visible")).to_have_count(2)
+    expect(received(console, "MQTT")).to_contain_text(RATE)
     console.screenshot("overview")
 
 
@@ -74,7 +78,7 @@ def seek_and_tail(console: Console) -> None:
 
 def transient_failure(console: Console) -> None:
     console.page.route("**/api/v1/messages?*", lambda route: route.fulfill(status=503, json={"error": "no leader"}))
-    console.visit("topic", "no leader", name="returns")
+    console.visit("topic", "No leader", name="returns")
     console.page.unroute("**/api/v1/messages?*")
     console.sees("parcel")
 
@@ -84,7 +88,7 @@ def flow(console: Console) -> None:
     console.screenshot("flow-start")
     console.fill({"Published to": "MQTT topic", "Name": "returns/eu/received"})
     console.button("Trace").click()
-    console.sees("RETURNS", "returns.inspection", "returns.{key}.>", RATE)
+    console.sees("RETURNS", "returns.inspection", "mainstem.from", RATE)
     console.screenshot("flow-mqtt")
     console.main.get_by_role("link", name="returns.inspection").click()
     console.sees("Unacknowledged")
@@ -95,11 +99,12 @@ def flow(console: Console) -> None:
 def demo_flow(console: Console) -> None:
     console.visit("flow", "UNPRICED", "pricing", "lag", RATE, name="checkout.A-1")
     console.screenshot("flow")
-    console.visit("flow", "notifications", "Consumer", kind="exchange", name="amq.topic", key="shop.parcels.A-1")
+    console.visit("flow", "notifier", "Consumer", kind="exchange", name="amq.topic", key="shop.parcels.A-1")
     console.screenshot("flow-exchange")
 
 
 def keyboard(console: Console) -> None:
+    console.visit("overview", "Online")
     keys = console.page.keyboard
     keys.press("Control+k")
     keys.type("refunds")

@@ -1,8 +1,10 @@
+import { capitalize } from "../lib/format";
 import { type Params, withQuery } from "../lib/query";
 import { route } from "../lib/route.svelte";
 import { session } from "../lib/session.svelte";
 
 const TIMEOUT_MS = 60_000;
+export const SESSION_URL = "api/v1/session";
 
 export class ApiError extends Error {
   /** `status` is 0 if there was no response. */
@@ -10,7 +12,7 @@ export class ApiError extends Error {
     readonly status: number,
     message: string,
   ) {
-    super(message);
+    super(capitalize(message));
   }
 
   /** The same request may succeed later, for example after a failover. */
@@ -42,6 +44,7 @@ async function request<T>(method: string, url: string, body?: object, signal?: A
   });
   if (response.ok) return (response.status === 204 ? undefined : await response.json()) as T;
   if (response.status === 401) session.needsLogin = true;
+  if (response.status === 403 && url !== SESSION_URL) session.refusals++;
   const problem: { error?: string } | null = await response.json().catch(() => null);
   throw new ApiError(response.status, problem?.error ?? `The request failed with HTTP status ${response.status}.`);
 }

@@ -29,7 +29,6 @@ export interface NodeStats {
   cores: number;
   memory_bytes: number;
   open_files: number;
-  disk_used_bytes: number;
   disk_free_bytes: number;
   groups: number;
   groups_led: number;

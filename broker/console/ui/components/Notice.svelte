@@ -20,7 +20,7 @@
     color: var(--color);
     overflow-wrap: anywhere;
   }
-  :global(.card) > .notice {
+  :global(.card:not(form)) > .notice {
     margin: 12px 16px;
   }
 </style>

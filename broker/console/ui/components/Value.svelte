@@ -31,10 +31,10 @@
     gap: 3px 8px;
     max-width: 100%;
     overflow-wrap: anywhere;
-    vertical-align: top;
+    vertical-align: middle;
   }
   .brief {
-    max-width: min(24vw, 30rem);
+    max-width: min(22vw, 30rem);
   }
   [href] {
     font-weight: 500;

@@ -3,18 +3,22 @@
   import Icon from "../components/Icon.svelte";
   import Value from "../components/Value.svelte";
   import { protocol } from "../lib/cells";
-  import { count, perSecond } from "../lib/format";
+  import { count, nodeName, perSecond } from "../lib/format";
+  import { getMonitor } from "../overview/monitor.svelte";
   import { colorOf, KINDS, pageOf } from "./kinds";
 
   const { node, parent, rate }: { node: FlowNode; parent?: FlowNode; rate?: number | null } = $props();
+  const { overview } = getMonitor();
   const href = $derived(pageOf(node, parent));
-  const detail = $derived([node.detail, node.node].filter(Boolean).join(" · "));
+  const host = $derived(overview.data?.cluster && node.node && `on ${nodeName(node.node)}`);
+  const label = $derived(KINDS[node.kind === "subscriber" && parent?.kind === "queue" ? "consumer" : node.kind].label);
+  const detail = $derived([node.detail, host].filter(Boolean).join(" · "));
 </script>
 
 <svelte:element this={href ? "a" : "div"} {href} class={["step", { entry: !parent }]} style:--color={colorOf(node)}>
   <span class="kind">
     <Icon name={KINDS[node.kind].icon} size={14} />
-    <small class="grow clip">{KINDS[node.kind].label}</small>
+    <small class="grow clip">{label}</small>
     {#if node.protocol}<Value cell={protocol(node.protocol)} />{/if}
   </span>
   <strong class="clip" title={node.name}>{node.name}</strong>

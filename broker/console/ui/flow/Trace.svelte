@@ -6,7 +6,7 @@
   import Notice from "../components/Notice.svelte";
   import Value from "../components/Value.svelte";
   import { protocol } from "../lib/cells";
-  import { plural } from "../lib/format";
+  import { capitalize, plural } from "../lib/format";
   import { PROTOCOL_IDS } from "../lib/protocols";
   import type { Params } from "../lib/query";
   import { Resource } from "../lib/resource.svelte";
@@ -25,7 +25,7 @@
 
 <Loaded {resource}>
   {#snippet content(flow)}
-    {#each flow.warnings as warning, index (index)}<Notice>{warning}</Notice>{/each}
+    {#each flow.warnings as warning, index (index)}<Notice>{capitalize(warning)}</Notice>{/each}
     {#if !stores && !readers}<Notice>No destination or subscriber that you can see matches this message.</Notice>{/if}
     <Card title="Reaches {plural(stores, 'destination')} and {plural(readers, 'consumer')}">
       {#snippet tools()}<Value cell={protocols.map(protocol)} />{/snippet}

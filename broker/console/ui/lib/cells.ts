@@ -1,6 +1,6 @@
 // Values for tables and fact lists. `Value.svelte` renders them, always as text.
 import type { Arguments, Protocol, Stats } from "../api/objects";
-import { type Count, count } from "./format";
+import { type Count, count, nodeName } from "./format";
 import { PROTOCOLS } from "./protocols";
 import type { Params } from "./query";
 import { href } from "./route.svelte";
@@ -31,6 +31,7 @@ export const link = (page: string, text: string, params: Params = { name: text }
 });
 export const badge = (text: string, tone: Tone = "muted"): Part => ({ text, color: `var(--${tone})` });
 export const code = (text?: string | null): Cell => text && { text, code: true };
+export const node = (name: string | null): Cell => name && { text: nodeName(name), title: name };
 export const protocol = (id: Protocol): Part => ({ text: PROTOCOLS[id].label, color: PROTOCOLS[id].color });
 export const lag = (value: number | null): Cell => (value ? badge(count(value), "warning") : value);
 
@@ -46,8 +47,12 @@ export function settings(values: Arguments): Cell {
 
 export function replicas(stats: Stats | null): Cell {
   if (!stats) return badge("No leader", "critical");
-  const followers = stats.followers.map(({ node, online, lag }) =>
-    online ? { ...badge(node), title: `Follower, ${count(lag)} entries behind` } : badge(`${node} offline`, "critical"),
-  );
-  return [{ ...badge(stats.leader, "good"), title: "Leader" }, followers];
+  const followers = stats.followers
+    .toSorted((one, other) => one.node.localeCompare(other.node))
+    .map(({ node, online, lag }) =>
+      online
+        ? { ...badge(nodeName(node)), title: `Follower, ${count(lag)} entries behind` }
+        : badge(`${nodeName(node)} offline`, "critical"),
+    );
+  return [{ ...badge(nodeName(stats.leader), "good"), title: "Leader" }, followers];
 }

@@ -40,4 +40,10 @@ export function time(value?: string | number | null): string {
   return new Date(date.getTime() - offsetMs).toISOString().replace("T", " ").slice(0, -1);
 }
 
+/** A node without a name goes by its server ID of 56 characters. */
+export const nodeName = (name: string) => (/^N[A-Z2-7]{55}$/.test(name) ? `${name.slice(0, 6)}…` : name);
+
+/** The broker's messages start in lower case. A leading identifier keeps its spelling. */
+export const capitalize = (text: string) => text.replace(/^[a-z](?=[a-z]*( |$))/, (letter) => letter.toUpperCase());
+
 export const zone = () => (preferences.utc ? "UTC" : "local");

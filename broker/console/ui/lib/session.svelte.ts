@@ -2,7 +2,10 @@ import type { Role, Session } from "../api/cluster";
 
 const ROLES: Role[] = ["viewer", "operator", "administrator"];
 
-export const session = $state<{ current?: Session; needsLogin: boolean }>({ needsLogin: false });
+export const session = $state<{ current?: Session; needsLogin: boolean; refusals: number }>({
+  needsLogin: false,
+  refusals: 0,
+});
 
 /** For display only: the broker enforces roles. */
 export function hasRole(role: Role): boolean {

@@ -42,7 +42,7 @@
 <List
   path="bindings"
   icon="exchange"
-  {columns}
+  columns={columns.slice(exchange ? 1 : 0)}
   key={(row) => row.id}
   filter={{ source: exchange, destination: queue, destination_type: queue && "queue" }}
   hint="A binding routes matching messages from an exchange to a queue or another exchange."

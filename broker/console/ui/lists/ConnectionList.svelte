@@ -2,27 +2,28 @@
   import type { Connection } from "../api/objects";
   import Filter from "../components/Filter.svelte";
   import List from "../components/List.svelte";
-  import { badge, code, flags, link, protocol, type Column } from "../lib/cells";
-  import { bytes } from "../lib/format";
+  import { badge, code, flags, link, node, protocol, type Column } from "../lib/cells";
+  import { bytes, nodeName } from "../lib/format";
   import { PROTOCOL_IDS, PROTOCOLS } from "../lib/protocols";
   import { route } from "../lib/route.svelte";
   import { getMonitor } from "../overview/monitor.svelte";
+  import { clientName } from "./states";
 
   const { queue }: { queue?: string } = $props();
   const { overview } = getMonitor();
   const protocols = Object.fromEntries(PROTOCOL_IDS.map((id) => [id, PROTOCOLS[id].label]));
-  const nodes = $derived(Object.fromEntries(overview.data?.nodes.map(({ name }) => [name, name]) ?? []));
+  const nodes = $derived(Object.fromEntries(overview.data?.nodes.map(({ name }) => [name, nodeName(name)]) ?? []));
 
   const columns: Column<Connection>[] = [
     {
       label: "Client",
       sort: "name",
-      cell: (row) => link("connection", row.name || row.address || row.id, { id: row.id }),
+      cell: (row) => link("connection", clientName(row), { id: row.id }),
     },
     { label: "Protocol", cell: (row) => [protocol(row.protocol), flags({ TLS: row.tls })] },
     { label: "User", cell: (row) => row.user },
     { label: "Address", cell: (row) => (row.embedded ? badge("Embedded") : code(row.address)) },
-    { label: "Node", cell: (row) => row.node },
+    { label: "Node", cell: (row) => node(row.node) },
     { label: "Subscriptions", sort: "subscriptions", numeric: true, cell: (row) => row.subscriptions },
     { label: "In", rate: (row) => row.messages_in },
     { label: "Out", rate: (row) => row.messages_out },

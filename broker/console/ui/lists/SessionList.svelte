@@ -2,7 +2,7 @@
   import type { MqttSession } from "../api/objects";
   import Filter from "../components/Filter.svelte";
   import List from "../components/List.svelte";
-  import { lag, link, type Column } from "../lib/cells";
+  import { lag, link, node, type Column } from "../lib/cells";
   import { time } from "../lib/format";
   import { route } from "../lib/route.svelte";
   import { sessionState } from "./states";
@@ -11,7 +11,7 @@
     { label: "Client ID", sort: "name", cell: (row) => link("session", row.name) },
     { label: "State", cell: sessionState },
     { label: "Since", cell: (row) => time(row.since) },
-    { label: "Node", cell: (row) => row.node },
+    { label: "Node", cell: (row) => node(row.node) },
     { label: "Subscriptions", numeric: true, cell: (row) => row.subscriptions },
     { label: "In flight", numeric: true, cell: (row) => row.inflight },
     { label: "Backlog", numeric: true, cell: (row) => lag(row.backlog) },

@@ -8,7 +8,7 @@
   import Icon from "../components/Icon.svelte";
   import Notice from "../components/Notice.svelte";
   import { badge, type Cell, code, link } from "../lib/cells";
-  import { time, zone } from "../lib/format";
+  import { capitalize, time, zone } from "../lib/format";
   import { messageId } from "./data";
   import Payload from "./Payload.svelte";
   import { readInFull } from "./reader.svelte";
@@ -23,6 +23,9 @@
   let error = $state("");
   const { key, value, headers, properties, dead_letter } = $derived(message);
   const truncated = $derived([key, value, ...headers.map((header) => header.value)].some((data) => data?.truncated));
+
+  const label = (property: string) =>
+    capitalize(property.replaceAll("_", " ").replace(/\bid$/, "ID").replace(/^qos$/, "QoS"));
 
   function inline(data: Data | null): Cell {
     return (
@@ -62,7 +65,7 @@
         ...(dead_letter && {
           "Dead letter from": [link("queue", dead_letter.queue), badge(dead_letter.reason, "warning")],
         }),
-        ...properties,
+        ...Object.fromEntries(Object.entries(properties).map(([name, text]) => [label(name), text])),
       }}
     />
     {#if value}<Payload data={value} file="message-{message.position}.bin" />{:else}<p class="muted">

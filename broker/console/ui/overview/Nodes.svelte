@@ -3,7 +3,7 @@
   import Card from "../components/Card.svelte";
   import Table from "../components/Table.svelte";
   import { badge, type Column, link } from "../lib/cells";
-  import { bytes, duration } from "../lib/format";
+  import { bytes, duration, nodeName, sum } from "../lib/format";
   import { getMonitor } from "./monitor.svelte";
 
   const { nodes }: { nodes: ClusterNode[] } = $props();
@@ -24,7 +24,10 @@
   }
 
   const columns: Column<ClusterNode>[] = [
-    { label: "Node", cell: ({ name, zone }) => [link("connections", name, { node: name }), zone && badge(zone)] },
+    {
+      label: "Node",
+      cell: ({ name, zone }) => [link("connections", nodeName(name), { node: name }), zone && badge(zone)],
+    },
     {
       label: "Status",
       cell: (node) => [status(node), nodes.length > 1 && node.metadata_leader && badge("Controller")],
@@ -34,9 +37,13 @@
       label: "Uptime",
       cell: ({ stats }) => stats && duration(Math.round((stats.time_ms - Date.parse(stats.started)) / 1000)),
     },
+    {
+      label: "Connections",
+      numeric: true,
+      cell: ({ stats }) => stats && sum(Object.values(stats.protocols).map((traffic) => traffic.connections)),
+    },
     { label: "CPU", numeric: true, cell: cpu },
     { label: "Memory", numeric: true, cell: ({ stats }) => bytes(stats?.memory_bytes) },
-    { label: "Disk used", numeric: true, cell: ({ stats }) => bytes(stats?.disk_used_bytes) },
     { label: "Disk free", numeric: true, cell: ({ stats }) => bytes(stats?.disk_free_bytes) },
     { label: "Open files", numeric: true, cell: ({ stats }) => stats?.open_files },
     { label: "Groups led", numeric: true, cell: ({ stats }) => stats && `${stats.groups_led} of ${stats.groups}` },

@@ -12,7 +12,7 @@
 </script>
 
 <Card title="Replication">
-  {#snippet tools()}<small>{plural(replication.groups, "Raft group")}</small>{/snippet}
+  {#snippet tools()}<small>{plural(replication.groups, "Raft group")} in use</small>{/snippet}
   <div class="stack padded">
     <div class="bar">
       {#each STATES as [state, color] (state)}<span style:flex={replication[state]} style:background={color}
@@ -25,7 +25,9 @@
           {state}
         </li>{/each}
       <li class="grow"></li>
-      <li class="muted">{plural(replication.under_replicated, "under-replicated stream")}</li>
+      {#if replication.under_replicated}
+        <li>{plural(replication.under_replicated, "under-replicated stream")}</li>
+      {/if}
       <li class="muted">Highest replica lag: {count(replication.max_lag)}</li>
     </ul>
   </div>

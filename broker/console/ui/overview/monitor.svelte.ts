@@ -12,6 +12,8 @@ export type Counter = Exclude<keyof Traffic, "connections">;
 export type Sample = { time: number } & Record<Counter, number[]>;
 
 const HISTORY_SECONDS = 3600;
+/** Rates are averaged over about this time, so that slow traffic does not look like bursts. */
+const WINDOW_SECONDS = 7;
 
 /** Uses each node's own clock, and leaves out nodes that restarted or did not answer. */
 function rates(before: Overview, after: Overview, counter: Counter): number[] {
@@ -34,7 +36,7 @@ export class Monitor {
     () => (route.page === "overview" ? 2000 : 10_000),
   );
   history = $state.raw<Sample[]>([]);
-  #previous?: { time: number; data: Overview };
+  #readings: { time: number; data: Overview }[] = [];
 
   /** The history survives a reload under `key`. */
   constructor(key: string) {
@@ -51,11 +53,12 @@ export class Monitor {
   }
 
   #record(data: Overview) {
-    const [time, previous] = [Date.now() / 1000, this.#previous];
+    const [time, previous] = [Date.now() / 1000, this.#readings.at(-1)];
     if (previous && Math.abs(time - previous.time) < 1) return;
-    this.#previous = { time, data };
+    const recent = this.#readings.filter((reading) => Math.abs(time - reading.time) < WINDOW_SECONDS);
+    this.#readings = [...recent, { time, data }];
     if (!previous) return;
-    const of = (counter: Counter) => rates(previous.data, data, counter);
+    const of = (counter: Counter) => rates((recent[0] ?? previous).data, data, counter);
     this.history = [
       ...this.history.filter((sample) => sample.time < time && time - sample.time < HISTORY_SECONDS),
       {

@@ -8,10 +8,11 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
-  import { code, flags, link, protocol, type Column } from "../lib/cells";
+  import { code, flags, link, node, protocol, type Column } from "../lib/cells";
   import { bytes, perSecond, plural, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
+  import { clientName } from "../lists/states";
 
   const { id = "" } = route.params;
   const resource = new Resource<Connection>(() => api("connection", { id }));
@@ -25,7 +26,7 @@
 
 <Loaded {resource}>
   {#snippet content(client)}
-    {const name = $derived(client.name || client.address || id)}
+    {const name = $derived(clientName(client))}
     <Heading
       title={name}
       about={[
@@ -53,7 +54,7 @@
             Client: client.client,
             User: client.user,
             Account: client.account,
-            Node: client.node,
+            Node: node(client.node),
             Connected: time(client.since),
             "From the client": `${plural(client.messages_in, "message")}, ${bytes(client.bytes_in)}`,
             "To the client": `${plural(client.messages_out, "message")}, ${bytes(client.bytes_out)}`,

@@ -9,7 +9,7 @@
   import Heading from "../components/Heading.svelte";
   import Loaded from "../components/Loaded.svelte";
   import Table from "../components/Table.svelte";
-  import { code, link, type Column } from "../lib/cells";
+  import { code, link, node, type Column } from "../lib/cells";
   import { duration, time } from "../lib/format";
   import { Resource } from "../lib/resource.svelte";
   import { route } from "../lib/route.svelte";
@@ -49,7 +49,7 @@
               link("connection", session.address || session.connection, { id: session.connection }),
             Version: session.version,
             User: session.user,
-            Node: session.node,
+            Node: node(session.node),
             "Will topic": code(session.will_topic),
           }}
         />

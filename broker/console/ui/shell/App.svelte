@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { api, type ApiError, asError, get } from "../api/client";
+  import { type ApiError, asError, get, SESSION_URL } from "../api/client";
   import type { Session } from "../api/cluster";
   import Loaded from "../components/Loaded.svelte";
   import { live, poll } from "../lib/live.svelte";
@@ -14,7 +14,7 @@
 
   async function identify(signal: AbortSignal) {
     try {
-      session.current = await get<Session>(api("session", { account: undefined }), signal);
+      session.current = await get<Session>(SESSION_URL, signal);
       error = undefined;
     } catch (thrown) {
       if (signal.aborted) return;
@@ -24,9 +24,9 @@
     return error;
   }
 
-  // The role may have changed since the last look.
+  // A refusal can mean that the role has changed, or that the login has expired and the default user applies.
   $effect(() => {
-    void live.changes;
+    void [live.changes, session.refusals];
     return poll(0, identify);
   });
 

@@ -5,7 +5,7 @@
   import { Form } from "../lib/form";
 
   const { reason }: { reason: string } = $props();
-  let error = $derived(reason);
+  let error = $state("");
   let busy = $state(false);
 
   async function submit(event: SubmitEvent) {
@@ -43,6 +43,9 @@
     />
     {#if error}<Notice tone="critical">{error}</Notice>{/if}
     <button class="primary" disabled={busy}>Log in</button>
+    {#if reason}<details>
+        <summary><small>Why do I have to log in?</small></summary><small>{reason}</small>
+      </details>{/if}
   </form>
 </main>
 

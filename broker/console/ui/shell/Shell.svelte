@@ -3,6 +3,7 @@
   import { asError } from "../api/client";
   import type { Session } from "../api/cluster";
   import Empty from "../components/Empty.svelte";
+  import Notice from "../components/Notice.svelte";
   import { href, route } from "../lib/route.svelte";
   import { toast } from "../lib/toast.svelte";
   import { Monitor, setMonitor } from "../overview/monitor.svelte";
@@ -30,6 +31,11 @@
     <TopBar />
     {#key route.visit}
       <main class="stack" tabindex="-1" {@attach enter}>
+        {#if (route.params.account ?? user.account) === "$SYS" && user.accounts.length > 1}
+          <Notice tone="muted">
+            This is the system account. To see streams, topics and queues, choose another account in the sidebar.
+          </Notice>
+        {/if}
         <svelte:boundary onerror={(error) => reportError(error)}>
           {#if Page}<Page />{:else}<Empty title="Page not found">
               <a href={href("overview")}>Go to the overview</a>

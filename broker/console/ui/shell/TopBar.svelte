@@ -66,6 +66,7 @@
     text-align: left;
   }
   select {
+    field-sizing: content;
     padding-inline: 4px;
     border-color: transparent;
     color: var(--muted);

@@ -10,6 +10,11 @@
   const { user }: { user: Session } = $props();
   const account = $derived(route.params.account ?? user.account);
 
+  const LABELS = new Map([
+    ["$G", "$G (default)"],
+    ["$SYS", "$SYS (system)"],
+  ]);
+  const options = $derived(Object.fromEntries(user.accounts.map((name) => [name, LABELS.get(name) ?? name])));
   const switchTo = (account?: string) => navigate(sectionOf(route.page)?.id ?? "overview", { account });
 
   async function logOut() {
@@ -23,7 +28,7 @@
 </script>
 
 {#if user.accounts.some((name) => name !== account)}
-  <Field name="account" label="Account" options={user.accounts} bind:value={() => account, switchTo} />
+  <Field name="account" label="Account" {options} bind:value={() => account, switchTo} />
 {/if}
 <footer class="row">
   <div class="grow">

@@ -6,7 +6,7 @@ import os
 
 from confluent_kafka import Consumer, Producer
 
-broker = {"bootstrap.servers": f"127.0.0.1:{os.environ.get('KAFKA_PORT', 9092)}"}
+broker = {"bootstrap.servers": f"127.0.0.1:{os.environ.get('KAFKA_PORT', 9092)}", "client.id": "inventory"}
 producer = Producer(broker)
 consumer = Consumer({**broker, "group.id": "inventory", "auto.offset.reset": "earliest", "enable.auto.commit": False})
 consumer.subscribe(["payments"])

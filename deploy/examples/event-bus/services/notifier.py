@@ -6,7 +6,9 @@ import os
 
 import pika
 
-connection = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", int(os.environ.get("AMQP_PORT", 5672))))
+port = int(os.environ.get("AMQP_PORT", 5672))
+parameters = pika.ConnectionParameters("127.0.0.1", port, client_properties={"connection_name": "notifier"})
+connection = pika.BlockingConnection(parameters)
 channel = connection.channel()
 channel.confirm_delivery()
 print("ready", flush=True)

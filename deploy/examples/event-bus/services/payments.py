@@ -7,7 +7,7 @@ import time
 
 from confluent_kafka import Consumer, Producer
 
-broker = {"bootstrap.servers": f"127.0.0.1:{os.environ.get('KAFKA_PORT', 9092)}"}
+broker = {"bootstrap.servers": f"127.0.0.1:{os.environ.get('KAFKA_PORT', 9092)}", "client.id": "payments"}
 producer = Producer(broker)
 consumer = Consumer({**broker, "group.id": "payments", "auto.offset.reset": "earliest", "enable.auto.commit": False})
 consumer.subscribe(["prices"])

@@ -11,7 +11,7 @@ CENTS = {"lamp": 4900, "kettle": 3450, "chair": 12900, "speaker": 8900}
 
 
 async def main() -> None:
-    client = await nats.connect(f"127.0.0.1:{os.environ.get('NATS_PORT', 4222)}")
+    client = await nats.connect(f"127.0.0.1:{os.environ.get('NATS_PORT', 4222)}", name="pricing")
 
     async def quote(request: Msg) -> None:
         await request.respond(json.dumps({"cents": CENTS.get(request.subject.removeprefix("price."))}).encode())
