@@ -18,6 +18,7 @@ from cross import serve
 
 CLIENTS = 64
 POLL_SECONDS = 2
+REFRESHES = 100
 # What a console requests with a list open.
 POLLED = ("overview", "queues", "connections")
 LOADS = {"Core NATS": "pubsub", "JetStream publish": "store"}
@@ -103,6 +104,21 @@ def throughput(binary: Path, load: list[str], queues: int, consoles: int) -> flo
         return float(json.loads(output)["per_second"])
 
 
+def measure_cpu(binary: Path, queues: int) -> None:
+    """CPU time shows a cost that is smaller than the spread of throughput runs."""
+    with serve(binary) as addresses, closing(HTTPConnection(addresses["console"])) as connection:
+
+        def cpu_seconds() -> float:
+            return float(json.loads(request(connection, "overview"))["nodes"][0]["stats"]["cpu_seconds"])
+
+        populate(addresses, create_queues, queues)
+        before = cpu_seconds()
+        for path in POLLED * REFRESHES:
+            request(connection, path)
+        each = (cpu_seconds() - before) / REFRESHES
+    print(f"\nA refresh takes {each * 1000:.1f} ms of the broker's CPU time: {each / POLL_SECONDS:.2%} of one core.")
+
+
 def measure_cost(binary: Path, queues: int, runs: int, options: list[str]) -> None:
     print(f"\n| With {queues:,} queues (goal: under 2%) | messages/s | with a console | cost | spread of runs |")
     print("|---|---:|---:|---:|---:|")
@@ -130,6 +146,7 @@ def main() -> None:
         measure_lists(arguments.binary.resolve(), arguments.items, arguments.runs)
     if arguments.only != "lists":
         measure_cost(arguments.binary.resolve(), arguments.queues, arguments.runs, options)
+        measure_cpu(arguments.binary.resolve(), arguments.queues)
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ def sent(url: str) -> int:
 
 def produce(binary: str, file: Path, seconds: float) -> None:
     command = [binary, "serve", f"--fixtures={file.parent}", "--log-level=error", "--nats-host=127.0.0.1"]
-    command += [f"--set={name}.enabled=false" for name in "mqtt amqp stomp kafka http rest registry".split()]
+    command += [f"--set={name}.enabled=false" for name in "mqtt amqp stomp kafka http rest registry console".split()]
     command += ["--nats-port=0", "--admin-port=0", "--set=ports_file_dir=."]
     with tempfile.TemporaryDirectory() as directory, subprocess.Popen(command, cwd=directory) as broker:
         try:

@@ -90,7 +90,7 @@ class Node:
             "cluster.advertise": address,
             "cluster.peers": ",".join(peers),
             "cluster.max_lag": f"{MAX_LAG_BYTES}B",
-            **{f"{protocol}.enabled": "false" for protocol in ("mqtt", "amqp", "stomp", "kafka")},
+            **{f"{name}.enabled": "false" for name in "mqtt amqp stomp kafka http rest registry console".split()},
         }
         self.command = [str(binary), "serve", *(f"--set={key}={value}" for key, value in settings.items())]
 
