@@ -98,17 +98,21 @@ async fn pools_follow_the_cores_and_their_keys() -> Result<()> {
         ),
         (kafka::launch(keys)?.env(CORES, "16"), [3, 5, 6, 7, 1, 4]),
     ];
-    let servers = cases.map(|(launch, sizes)| (launch.start(), sizes));
-    for (server, sizes) in servers {
-        let server = server?;
-        // A runtime's blocking threads have its name, and linger for a few seconds after startup.
+    for (launch, sizes) in cases {
+        let server = launch.start()?;
+        // Threads name themselves after they start.
         until("the pools have their sizes", async || {
             for (pool, size) in ["worker-", "services", "streams", "reader", "hash-", "rocksdb:"]
                 .into_iter()
                 .zip(sizes)
             {
                 let found = threads(&server, pool)?.len();
-                ensure!(found == size, "{pool}: {found} threads instead of {size}");
+                // The thread that opens the store has this name too, and so does the RocksDB timer that it starts.
+                let others = if pool == "services" { 2 } else { 0 };
+                ensure!(
+                    (size..=size + others).contains(&found),
+                    "{pool}: {found} threads instead of {size}"
+                );
             }
             Ok(Some(()))
         })
