@@ -14,6 +14,7 @@ import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import clients
@@ -33,12 +34,13 @@ from world import World, environment
 INSIDE = "MAINSTEM_CHART_INSIDE"
 HOSTS = 5
 LOG_LINES = 15
-AT_ONCE = 4
+# A case under load needs about one core.
+AT_ONCE = min(4, max(2, len(os.sched_getaffinity(0))))
 
 # What CI runs, the longest first.
 QUICK: dict[str, Callable[[World], None]] = {
     "upgrades_lose_nothing": upgrade.nothing_is_lost,
-    "nodes_come_and_go": scale.nodes_come_and_go,
+    "nodes_come_and_go": partial(scale.nodes_come_and_go, up_to=3),
     "every_values_file_works": values.every_file_works,
     "an_upgrade_waits_for_a_pod": quorum.upgrade_waits,
     "kafka_works_inside_and_outside": kafka_access.named_load_balancers,
@@ -48,6 +50,7 @@ QUICK: dict[str, Callable[[World], None]] = {
     "wrong_values_are_refused": values.wrong_values_are_refused,
 }
 CASES = QUICK | {
+    "five_nodes_come_and_go": partial(scale.nodes_come_and_go, up_to=5),
     "the_old_chart_upgrades": quorum.upgrade_from_old_chart,
     "helm_test_follows_health": values.helm_test_follows_health,
     "the_guard_allows_repairs": quorum.guard_allows_repairs,
@@ -100,7 +103,6 @@ def main(binary: Path, programs: Path, names: list[str]) -> int:
 
             kubelet.start()
             try:
-                # They wait more than they work.
                 with ThreadPoolExecutor(AT_ONCE) as pool:
                     failed = list(pool.map(run, names)).count(False)
             finally:
