@@ -53,9 +53,9 @@ impl Standalone {
     }
 }
 
-/// Internal streams stay together: one operation often writes to several, such as an MQTT message and its retained copy.
+/// Queues and internal streams stay together, so that a message for many of them is written once.
 fn is_spread(config: &StreamConfig) -> bool {
-    kept(config) == Kept::Synced && (!config.name.starts_with('$') || config.name.starts_with("$QUEUE_"))
+    kept(config) == Kept::Synced && !config.name.starts_with('$')
 }
 
 impl Streams {

@@ -322,7 +322,7 @@ static LIMITS: &[Key<CoreLimits>] = &[
             max: mainstem_streams::MAX_STANDALONE_GROUPS as u64,
         },
         at!(CoreLimits, pools.stream_groups),
-        "Raft groups that a standalone node spreads new streams, queues and partitions over. 0: one per two cores, up to 13.",
+        "Raft groups that a standalone node spreads new streams and partitions over. 0: one per two cores, up to 13.",
     ),
     Key::value(
         "max_pending",
