@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::{Error, Kind, Result, Service};
+use crate::{Error, Kind, Result, Service, large_replies};
 
 /// How long a read waits for a node that hangs. A disconnected node costs no time.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,6 +44,7 @@ const HANDLERS: &[(&str, Handler)] = &[
     handler::<crate::groups::Delete>(),
     handler::<crate::groups::List>(),
     handler::<crate::overview::Report>(),
+    handler::<crate::rabbitmq::Collect>(),
     handler::<crate::sessions::Describe>(),
     handler::<crate::sessions::End>(),
     handler::<crate::sessions::Ids>(),
@@ -54,12 +55,20 @@ const fn handler<C: NodeCall>() -> (&'static str, Handler) {
         Box::pin(async move {
             let call: C = serde_json::from_slice(&request.json).ok()?;
             let json = serde_json::to_vec(&call.run(&service).await).ok()?.into();
-            Some(Response { json })
+            Some(Response {
+                json: service.large_replies.offer(json),
+            })
         })
     })
 }
 
 pub(crate) async fn serve(service: Arc<Service>, request: Request) -> Option<Response> {
+    if request.name == large_replies::CHUNK {
+        return service
+            .large_replies
+            .chunk(&request.json)
+            .map(|json| Response { json });
+    }
     let (_, handler) = HANDLERS.iter().find(|(name, _)| *name == request.name)?;
     // Sorting and encoding must not delay Raft, whose threads receive the call.
     let mut task = JoinSet::new();
@@ -78,8 +87,8 @@ impl Service {
             name: C::NAME.to_owned(),
             json: serde_json::to_vec(call).map_err(malformed)?.into(),
         };
-        let response = store.streams.call_if_upgraded(node, &request).await?;
-        serde_json::from_slice(&response.json).map_err(malformed)?
+        let reply = large_replies::fetch(&store.streams, node, &request).await?;
+        serde_json::from_slice(&reply).map_err(malformed)?
     }
 
     /// Waits for an election, if there is one.

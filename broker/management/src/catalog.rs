@@ -22,7 +22,6 @@ use crate::{Error, Result, Service, Store};
 
 /// Without a quorum, a read goes on with the metadata that this node has.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-const INTERNAL: [&str; 5] = ["$MQTT_", "$KAFKA_", "$EXCHANGES", "$POLICIES", "$MAINSTEM_"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
@@ -38,7 +37,7 @@ impl Class {
         let name = &config.name;
         if name.starts_with("$QUEUE_") {
             Self::Queue
-        } else if INTERNAL.iter().any(|prefix| name.starts_with(prefix)) {
+        } else if front_nats::jetstream::is_managed(name) {
             Self::Internal
         } else if config.metadata.contains_key(mainstem_topics::MARK_KEY)
             && mainstem_topics::partition_of(name).is_some()

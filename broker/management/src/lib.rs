@@ -14,6 +14,7 @@ mod error;
 mod exchanges;
 mod groups;
 pub mod http;
+mod large_replies;
 pub mod model;
 pub mod operator;
 mod overview;

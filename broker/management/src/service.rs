@@ -20,12 +20,14 @@ use tokio::runtime::Handle;
 use crate::access::audit::AuditLog;
 use crate::access::logins::Logins;
 use crate::cache::Caches;
+use crate::large_replies::LargeReplies;
 use crate::model::Protocol;
 use crate::{Kind, Result, calls};
 
 pub struct Parts {
     pub node_name: String,
     pub system_account: String,
+    pub max_memory_bytes: u64,
     pub clients: Arc<Clients>,
     pub mqtt: Arc<front_mqtt::Front>,
     pub kafka: Arc<front_kafka::Front>,
@@ -49,6 +51,7 @@ pub struct Service {
     pub(crate) access: Arc<Access>,
     pub(crate) node_name: String,
     pub(crate) system_account: String,
+    pub(crate) max_memory_bytes: u64,
     pub(crate) clients: Arc<Clients>,
     pub(crate) mqtt: Arc<front_mqtt::Front>,
     pub(crate) kafka: Arc<front_kafka::Front>,
@@ -59,6 +62,7 @@ pub struct Service {
     pub(crate) process: u32,
     pub(crate) started: jiff::Timestamp,
     pub(crate) caches: Caches,
+    pub(crate) large_replies: LargeReplies,
     pub(crate) logins: Logins,
     pub(crate) audit: AuditLog,
     store: ArcSwapOption<Store>,
@@ -72,6 +76,7 @@ impl Service {
             access: Arc::clone(&parts.clients.access),
             node_name: parts.node_name,
             system_account: parts.system_account,
+            max_memory_bytes: parts.max_memory_bytes,
             clients: parts.clients,
             mqtt: parts.mqtt,
             kafka: parts.kafka,
@@ -81,6 +86,7 @@ impl Service {
             process: rand::random(),
             started: jiff::Timestamp::now(),
             caches: Caches::default(),
+            large_replies: LargeReplies::default(),
             logins: Logins::default(),
             audit: AuditLog::default(),
             store: ArcSwapOption::empty(),

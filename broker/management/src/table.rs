@@ -32,10 +32,11 @@ fn value(field: &Field<'_>) -> Value {
 /// The fields of a table. Integers have 64 bits.
 ///
 /// # Errors
-/// Arguments of exchanges and bindings are no lists and no tables.
+/// A name is too long, or a value is an array or a table.
 pub(super) fn write(arguments: &BTreeMap<String, Value>) -> Result<Vec<u8>, String> {
     let fields = arguments.iter().map(|(name, value)| {
-        let field = match value {
+        if name.len() > usize::from(u8::MAX) { return Err("an argument name exceeds the limit of 255 bytes".to_owned()); }
+let field = match value {
             Value::Null => Field::Void,
             Value::Bool(value) => Field::Bool(*value),
             Value::String(text) => Field::Text(text.as_bytes()),

@@ -80,8 +80,9 @@ fn consumers_and_groups_are_sorted_by_lag_on_every_node() -> Result<()> {
         })?;
         let (mut nats, mut producer) = (Nats::connect(&endpoint)?, Kafka::connect(&endpoint)?);
         producer.create_topic("clicks", &[])?;
-        for subject in ["orders.a", "orders.b", "orders.b"] {
-            retry(PATIENCE, || nats.store(subject, &Message::new("order")))?;
+        for (id, subject) in [("1", "orders.a"), ("2", "orders.b"), ("3", "orders.b")] {
+            let order = Message::new("order").with_header("Nats-Msg-Id", id);
+            retry(PATIENCE, || nats.store(subject, &order))?;
             producer.send("clicks", &Message::new("click"))?;
         }
         for (name, position) in [("a", 2), ("b", 1)] {

@@ -1,7 +1,7 @@
 //! Any node answers for the cluster, also while others are down.
 
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::protocols::{Mqtt, Nats, Protocol, is_timeout, retry};
+use mainstem_tests::protocols::{Client, Mqtt, Nats, Protocol, is_timeout, retry};
 use mainstem_tests::server::{PATIENCE, Signal};
 use mainstem_tests::{cluster, http, kafka};
 use serde_json::{Value, json};
@@ -119,11 +119,20 @@ fn a_node_without_streams_reports_its_clients() -> Result<()> {
     );
     let (api, mut endpoint) = (Api::of(&host)?, endpoint(&host, "app")?);
     endpoint.addresses[Protocol::Nats as usize] = guest.nats_address()?;
-    let _client = Nats::connect(&endpoint)?;
+    let mut client = Nats::connect(&endpoint)?;
+    // The guest's reply takes three chunks.
+    let subjects = Vec::from_iter((100..300).map(|number| number.to_string().repeat(1_000)));
+    subjects
+        .iter()
+        .try_for_each(|subject| client.subscribe(subject))?;
+    let listed = Value::from_iter(subjects.iter().map(|subject| json!({"target": subject})));
     api.shows(
         "overview",
         &json!({"nodes": [{"name": "guest", "state": "no-streams"}, {"name": "host"}]}),
     )?;
-    api.shows("connections", &json!({"items": [{"node": "guest"}]}))?;
+    api.shows(
+        "connections?subscriptions=true",
+        &json!({"items": [{"node": "guest", "subscription_list": listed}]}),
+    )?;
     api.shows("queues", &json!({"missing": []})).map(drop)
 }

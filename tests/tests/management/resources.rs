@@ -126,7 +126,7 @@ fn large_numbers_are_strings_and_bindings_are_deleted_by_id() -> Result<()> {
         &json!({"source": "in/out", "destination": "jobs", "arguments": {"id": large, "small": 7}}),
     )?;
     api.create("bindings", &json!({"source": "amq.topic", "destination": "in/out", "destination_type": "exchange", "routing_key": "a.#"}))?;
-    api.lists("exchanges?search=OUT", &["in/out"])?;
+    api.lists("exchanges?search=/OUT", &["in/out"])?;
     let page = api.shows(
         "bindings?destination=jobs",
         &json!({"items": [{"arguments": {"id": large.to_string(), "small": 7}}]}),
@@ -165,6 +165,11 @@ fn bad_requests_get_a_status_and_a_message() -> Result<()> {
         ("buckets", json!({"name": "b", "history": 65}), 400),
         ("topics", json!({"name": "t", "partitions": 0}), 400),
         ("exchanges", json!({"name": "x", "type": "odd"}), 400),
+        (
+            "exchanges",
+            json!({"name": "x", "type": "direct", "arguments": {"k".repeat(256): 1}}),
+            400,
+        ),
         (
             "bindings",
             json!({"source": "amq.topic", "destination": "no"}),
