@@ -5,6 +5,7 @@ auth:
   users:
     - name: guest
       password: guest
+      # Opens the console for the global account without a login. Remove it before exposing the ports.
       admin_role: administrator
     # Administrator with full access. Change the password before exposing the ports.
     - name: sys

@@ -27,6 +27,8 @@ pub struct Account {
     pub topics: Counters,
     /// Messages by exchange.
     pub exchanges: Counters,
+    /// Repeated deliveries by queue, as `consumed`.
+    pub redeliveries: Counters,
     limits: ArcSwap<AccountConfig>,
     connections: AtomicU32,
     subscriptions: AtomicU32,
@@ -244,6 +246,7 @@ impl Accounts {
             taps: AtomicU64::new(0),
             topics: Counters::default(),
             exchanges: Counters::default(),
+            redeliveries: Counters::default(),
             peers: Arc::clone(&self.peers),
         });
         let mut longer = Vec::clone(&list);

@@ -19,6 +19,8 @@ const SHARDS: usize = 16;
 pub struct Totals {
     pub produced: u64,
     pub consumed: u64,
+    /// Copies that an exchange has passed on.
+    pub routed: u64,
 }
 
 type ByName<T> = Mutex<HashMap<Box<[u8]>, T>>;
@@ -34,6 +36,14 @@ pub struct Counters {
 impl Counters {
     pub fn produced(&self, name: impl AsRef<[u8]>, messages: u64) {
         self.update(name.as_ref(), |totals| totals.produced += messages);
+    }
+
+    /// Counts one produced message and its copies.
+    pub fn routed(&self, name: impl AsRef<[u8]>, copies: usize) {
+        self.update(name.as_ref(), |totals| {
+            totals.produced += 1;
+            totals.routed += copies as u64;
+        });
     }
 
     pub fn consumed(&self, name: impl AsRef<[u8]>, messages: u64) {
@@ -63,6 +73,7 @@ impl Counters {
                 let sum = sums.entry(String::from_utf8_lossy(name).into()).or_default();
                 sum.produced += totals.produced;
                 sum.consumed += totals.consumed;
+                sum.routed += totals.routed;
             }
         }
         let is_full = names.len() >= MAX_NAMES;
@@ -107,7 +118,8 @@ mod tests {
             sums["7"],
             Totals {
                 produced: 1,
-                consumed: 2
+                consumed: 2,
+                routed: 0
             }
         );
     }

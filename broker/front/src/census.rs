@@ -25,6 +25,11 @@ pub trait Listed: Session {
 
     fn subscriptions(&self, conn: &Conn) -> impl Iterator<Item = Subscribed>;
 
+    /// The numbers of its open channels.
+    fn channels(&self) -> Vec<u16> {
+        Vec::new()
+    }
+
     /// The reason for a disconnect by an operator.
     fn kicked() -> Self::Close;
 
@@ -67,6 +72,7 @@ pub struct Client<'a> {
     pub traffic: Traffic,
     /// Lists up to so many subscriptions.
     pub subscriptions: &'a dyn Fn(usize) -> Vec<Subscribed>,
+    pub channels: &'a dyn Fn() -> Vec<u16>,
 }
 
 /// Open connections, and the traffic of all since the start.
@@ -133,6 +139,7 @@ impl<S: Listed> Local<S> {
                     pending_bytes: conn.pending_bytes(),
                     traffic: S::traffic(pair),
                     subscriptions: &|limit| session.subscriptions(conn).take(limit).collect(),
+                    channels: &|| session.channels(),
                 });
             }
         };

@@ -300,6 +300,11 @@ fn describe(
         bytes_in: traffic.in_bytes,
         bytes_out: traffic.out_bytes,
         subscription_list: list.collect(),
+        channel_list: if subscriptions {
+            (client.channels)()
+        } else {
+            Vec::new()
+        },
     }
 }
 

@@ -12,7 +12,8 @@ use crate::access::USERS;
 const PUBLISH: &str = "/api/exchanges/%2F/amq.default/publish";
 
 fn message(key: &str) -> Value {
-    let properties = json!({"delivery_mode": 2, "headers": {"n": 9_007_199_254_740_993_u64}});
+    let properties =
+        json!({"delivery_mode": 2, "timestamp": 1234, "headers": {"n": 9_007_199_254_740_993_u64}});
     json!({"routing_key": key, "payload": "/wA=", "payload_encoding": "base64", "properties": properties})
 }
 
@@ -100,7 +101,7 @@ fn nservicebus_keda_and_flower_get_what_they_read() -> Result<()> {
         expect(
             &api,
             "queues/%2F?sort=messages&sort_reverse=true",
-            &json!({"/0/name": "celery", "/0/consumers": 0, "/1/messages": 0}),
+            &json!({"/0/name": "celery", "/0/head_message_timestamp": 1234, "/0/consumers": 0, "/1/messages": 0}),
         )?;
         expect(
             &api,
@@ -174,7 +175,12 @@ fn definitions_bindings_and_messages_round_trip() -> Result<()> {
         }
     }
     assert_eq!(get("ack_requeue_true")?, json!([]));
-    Ok(())
+    expect(
+        &api,
+        "queues/copy/a%2Fb",
+        &json!({"/message_stats/redeliver": 1, "/head_message_timestamp": null}),
+    )
+    .map(drop)
 }
 
 #[tokio::test]
@@ -193,6 +199,14 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         &json!({"/messages_unacknowledged": 1, "/consumers": 1, "/message_stats/deliver_get": 1}),
     )?;
     expect(&api, "consumers/%2F", &json!({"/0/queue/name": "q"}))?;
+    expect(&api, "channels", &json!({"/0/number": 1, "/0/consumer_count": 1}))?;
+    api.json("POST", PUBLISH, &message("unroutable"))?.ok()?;
+    expect(
+        &api,
+        "exchanges/%2F",
+        &json!({"/0/message_stats/publish_in": 2, "/0/message_stats/publish_out": 1}),
+    )?;
+    assert!(api.get("/api/nodes")?.ok()?[0]["mem_limit"].as_u64() > Some(0));
     let all = expect(
         &api,
         "connections",
@@ -228,6 +242,16 @@ fn roles_permissions_and_accounts_apply() -> Result<()> {
         ("viewer", "POST", get, &peek, 401),
         ("limited", "POST", get, &peek, 401),
         ("operator", "POST", get, &peek, 200),
+        (
+            "operator",
+            "POST",
+            "/api/exchanges/%2F/amq.topic/publish",
+            &message("$JS.API.STREAM.DELETE.s"),
+            401,
+        ),
+        ("operator", "GET", "/api/users", &none, 401),
+        ("operator", "GET", "/api/permissions", &none, 401),
+        ("tenant", "GET", "/api/users/admin", &none, 404),
         ("tenant", "GET", "/api/queues/%2F/q", &none, 404),
         ("tenant", "GET", "/api/queues/$G/q", &none, 404),
     ] {
@@ -245,6 +269,26 @@ fn roles_permissions_and_accounts_apply() -> Result<()> {
         "vhosts?columns=name",
         &json!({"": [{"name": "/"}, {"name": "B"}]}),
     )?;
+    for (user, path, fields) in [
+        (
+            "tenant",
+            "users",
+            json!({"": [{"name": "tenant", "tags": ["administrator"], "password_hash": ""}]}),
+        ),
+        (
+            "admin",
+            "permissions/%2F/limited",
+            json!({"/write": ".*", "/read": "deny: $QUEUE.q"}),
+        ),
+        ("viewer", "queues/%2F/q", json!({"/head_message_timestamp": 1234})),
+        (
+            "limited",
+            "queues/%2F/q",
+            json!({"/head_message_timestamp": null}),
+        ),
+    ] {
+        expect(&api.login(user, "tulip"), path, &fields)?;
+    }
     let console = Client::of(&server, "console")?.login("admin", "tulip");
     expect(
         &console,

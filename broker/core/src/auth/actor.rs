@@ -80,9 +80,7 @@ impl Actor {
         let users = access.users();
         let is_system = login.account.name == users.system_account;
         let role = match login.user_config() {
-            Some(user) => user
-                .admin_role
-                .or((is_system && !login.is_restricted()).then_some(Role::Administrator)),
+            Some(user) => users.role_of(user),
             None => (!login.is_restricted()).then_some(Role::Administrator),
         };
         let request = Request {

@@ -217,6 +217,17 @@ impl Authenticator {
         self.has_users
     }
 
+    /// All users, in no particular order.
+    pub fn all(&self) -> impl Iterator<Item = &UserConfig> {
+        self.users.values().map(|user| &*user.config)
+    }
+
+    /// An unrestricted user of the system account is an administrator by default.
+    pub fn role_of(&self, user: &UserConfig) -> Option<Role> {
+        let is_default = user.account == self.system_account && user.permissions.is_none();
+        user.admin_role.or(is_default.then_some(Role::Administrator))
+    }
+
     pub fn system_account(&self) -> &str {
         &self.system_account
     }

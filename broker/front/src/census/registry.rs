@@ -103,6 +103,7 @@ impl Registry {
                     pending_bytes: 0,
                     traffic: state.traffic,
                     subscriptions: &|_| Vec::new(),
+                    channels: &Vec::new,
                 });
             }
         };

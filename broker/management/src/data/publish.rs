@@ -62,10 +62,17 @@ impl Service {
 
     async fn publish_nats(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
         check_subject(who, message.name.as_bytes(), &message.name)?;
+        let reply = message.reply_to.as_deref().unwrap_or_default();
+        // A responder would call the API in the operator's place.
+        authorize(
+            is_republish_target(reply.as_bytes()),
+            "request a reply on the reserved address",
+            reply,
+        )?;
         let client = nats::Client::connect(&self.clients, who);
         let publish = nats::Publish {
             subject: &message.name,
-            reply: message.reply_to.as_deref().unwrap_or_default(),
+            reply,
             headers: &message.headers_and_properties(),
             payload,
             id: "",

@@ -47,6 +47,8 @@ pub struct Connection {
     pub bytes_out: u64,
     /// The first 1,000, if they were asked for.
     pub subscription_list: Vec<ClientSubscription>,
+    /// The numbers of its AMQP channels, if subscriptions were asked for.
+    pub channel_list: Vec<u16>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]

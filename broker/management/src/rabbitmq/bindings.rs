@@ -87,18 +87,20 @@ pub(super) async fn list(request: Request) -> Reply {
     for vhost in &vhosts {
         // Each queue is bound to the default exchange by its name.
         if request.path("exchange").is_empty() && request.optional("destination").is_none() {
-            let is_wanted = |name: &str| request.optional("queue").is_none_or(|queue| queue == name);
-            for queue in request
-                .service
-                .queues_where(&vhost.actor, &ListQuery::all(), &is_wanted)
-                .await?
-                .items
-            {
+            let names: Vec<String> = match request.optional("queue") {
+                // As in RabbitMQ, whether or not the queue exists.
+                Some(name) => vec![name.to_owned()],
+                None => {
+                    let queues = request.service.queues(&vhost.actor, &ListQuery::all()).await?;
+                    queues.items.into_iter().map(|queue| queue.name).collect()
+                }
+            };
+            for name in names {
                 all.push((
                     vhost,
                     Binding {
-                        routing_key: queue.name.clone(),
-                        destination: queue.name,
+                        routing_key: name.clone(),
+                        destination: name,
                         ..Binding::default()
                     },
                 ));

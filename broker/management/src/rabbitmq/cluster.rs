@@ -91,6 +91,7 @@ fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
         "uptime": stats.time_ms.saturating_sub(started_ms.unsigned_abs()),
         "processors": stats.cores,
         "mem_used": stats.memory_bytes,
+        "mem_limit": stats.max_memory_bytes,
         "mem_alarm": false,
         "disk_free": stats.disk_free_bytes,
         "disk_free_alarm": alarms.iter().any(|alarm| alarm.kind == "disk_full" && alarm.node.as_ref() == Some(&node.name)),
@@ -100,14 +101,7 @@ fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
         "enabled_plugins": [],
     });
     // Typed clients require these, which have no counterpart.
-    let absent = [
-        "mem_limit",
-        "disk_free_limit",
-        "os_pid",
-        "proc_total",
-        "run_queue",
-    ]
-    .map(|name| (name, 0));
+    let absent = ["disk_free_limit", "os_pid", "proc_total", "run_queue"].map(|name| (name, 0));
     merged(merged(item, fields), absent.into_iter().collect())
 }
 
@@ -157,23 +151,17 @@ pub(super) async fn feature_flags(request: Request) -> Reply {
     Ok(request.listing()?.respond(flags)?)
 }
 
-pub(super) async fn whoami(request: Request) -> Reply {
-    let tag = match request.actor.role() {
-        Role::Viewer => "monitoring",
-        Role::Operator => "management",
-        Role::Administrator => "administrator",
-    };
-    Ok(request.one(json!({ "name": request.actor.name(), "tags": [tag] })))
-}
-
 pub(super) async fn vhosts(request: Request) -> Reply {
-    let render = |name: String| json!({ "name": name, "description": "", "tags": [], "default_queue_type": "classic", "tracing": false });
-    Ok(match request.optional("vhost") {
-        Some(_) => request.one(render(request.vhost()?.name)),
-        None => request
-            .listing()?
-            .respond(request.vhosts()?.into_iter().map(|vhost| render(vhost.name)))?,
-    })
+    let mut items = Vec::new();
+    for vhost in request.vhosts()? {
+        let mut item = json!({ "name": vhost.name, "description": "", "tags": [], "default_queue_type": "classic", "tracing": false });
+        if request.wants("messages") {
+            let overview = request.service.overview(&vhost.actor).await?;
+            item["messages"] = json!(overview.totals.queue_messages);
+        }
+        items.push(item);
+    }
+    request.one_or_all("virtual host", request.optional("vhost"), items.into_iter())
 }
 
 pub(super) async fn create_vhost(request: Request) -> Reply {

@@ -1,4 +1,4 @@
-//! Connections of the protocols that RabbitMQ has, and their consumers. A connection's name is the service's ID for it.
+//! Connections of the protocols that RabbitMQ has, and their channels and consumers. A connection's name is the service's ID for it.
 
 use std::net::SocketAddr;
 
@@ -87,6 +87,45 @@ pub(super) async fn list(request: Request) -> Reply {
         .respond(all.iter().map(|(vhost, connection)| render(vhost, connection)))?)
 }
 
+fn channel_name(connection: &Connection, number: u16) -> String {
+    format!("{} ({number})", connection.id)
+}
+
+fn render_channel(vhost: &Vhost, connection: &Connection, number: u16) -> Value {
+    let (of, consumers) = (render(vhost, connection), connection.subscription_list.iter());
+    json!({
+        "name": channel_name(connection, number),
+        "number": number,
+        "vhost": vhost.name,
+        "node": connection.node,
+        "user": of["user"],
+        "state": "running",
+        "consumer_count": consumers.filter(|consumer| consumer.channel == number).count(),
+        "connection_details": { "name": connection.id, "peer_host": of["peer_host"], "peer_port": of["peer_port"] },
+    })
+}
+
+pub(super) async fn channels(request: Request) -> Reply {
+    let (vhosts, only) = (request.vhosts()?, request.optional("channel"));
+    let mut all = all(&request, &vhosts, &[Protocol::Amqp], true).await?;
+    all.retain(|(_, connection)| !connection.embedded);
+    if request.optional("connection").is_some() {
+        let (_, wanted) = find(&request).await?;
+        all.retain(|(_, connection)| connection.id == wanted.id);
+    }
+    let channels = all.iter().flat_map(|(vhost, connection)| {
+        connection
+            .channel_list
+            .iter()
+            .map(move |number| render_channel(vhost, connection, *number))
+    });
+    request.one_or_all(
+        "channel",
+        only,
+        channels.filter(|channel| only.is_none_or(|name| channel["name"] == name)),
+    )
+}
+
 pub(super) async fn consumers(request: Request) -> Reply {
     let vhosts = request.vhosts()?;
     let all = all(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
@@ -101,7 +140,7 @@ pub(super) async fn consumers(request: Request) -> Reply {
                     "ack_required": consumer.acknowledges,
                     "queue": { "name": consumer.target, "vhost": vhost.name },
                     "channel_details": {
-                        "name": format!("{} ({})", connection.id, consumer.channel),
+                        "name": channel_name(connection, consumer.channel),
                         "number": consumer.channel,
                         "connection_name": connection.id,
                         "node": connection.node,

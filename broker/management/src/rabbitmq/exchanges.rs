@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use super::activity::Activity;
+use super::rates::add_counter;
 use super::request::{Fields, Request, Vhost};
 use super::{Reply, merged, no_content, stored};
 use crate::Result;
@@ -20,6 +23,25 @@ pub(super) fn render(vhost: &Vhost, exchange: &Exchange) -> Value {
     merged(json!(exchange), json!({ "vhost": vhost.name }))
 }
 
+/// As in RabbitMQ, an unused exchange has no `message_stats`.
+fn with_stats(request: &Request, vhost: &Vhost, exchange: &Exchange, activity: &Activity) -> Value {
+    let (mut item, account) = (render(vhost, exchange), &vhost.actor.account().name);
+    if let Some(&(published, routed)) = activity.exchanges.get(&exchange.name) {
+        let rates = request
+            .rates
+            .observe(
+                account,
+                ("exchange", &exchange.name),
+                Instant::now(),
+                [published, routed, 0],
+            )
+            .unwrap_or_default();
+        add_counter(&mut item["message_stats"], "publish_in", published, rates[0]);
+        add_counter(&mut item["message_stats"], "publish_out", routed, rates[1]);
+    }
+    item
+}
+
 pub(super) fn parse(name: &str, fields: &Fields) -> Result<Exchange> {
     Ok(Exchange {
         name: name.to_owned(),
@@ -32,19 +54,23 @@ pub(super) fn parse(name: &str, fields: &Fields) -> Result<Exchange> {
 }
 
 pub(super) async fn list(request: Request) -> Reply {
-    let (vhosts, mut all) = (request.vhosts()?, Vec::new());
-    for vhost in &vhosts {
-        let page = request.service.exchanges(&vhost.actor, &ListQuery::all()).await?;
-        all.extend(
-            [default_exchange()]
-                .into_iter()
-                .chain(page.items)
-                .map(|exchange| (vhost, exchange)),
-        );
+    let (request, mut all) = (&request, Vec::new());
+    for vhost in request.vhosts()? {
+        let mut exchanges = request
+            .service
+            .exchanges(&vhost.actor, &ListQuery::all())
+            .await?
+            .items;
+        exchanges.insert(0, default_exchange());
+        let activity = Activity::of(request, &vhost, Vec::new()).await?;
+        all.push((vhost, exchanges, activity));
     }
-    Ok(request
-        .listing()?
-        .respond(all.iter().map(|(vhost, exchange)| render(vhost, exchange)))?)
+    let items = all.iter().flat_map(|(vhost, exchanges, activity)| {
+        exchanges
+            .iter()
+            .map(move |exchange| with_stats(request, vhost, exchange, activity))
+    });
+    Ok(request.listing()?.respond(items)?)
 }
 
 pub(super) async fn show(request: Request) -> Reply {
@@ -53,7 +79,8 @@ pub(super) async fn show(request: Request) -> Reply {
         "" => default_exchange(),
         name => request.service.exchange(&vhost.actor, name).await?,
     };
-    Ok(request.one(render(&vhost, &exchange)))
+    let activity = Activity::of(&request, &vhost, Vec::new()).await?;
+    Ok(request.one(with_stats(&request, &vhost, &exchange, &activity)))
 }
 
 pub(super) async fn declare(request: Request, body: Bytes) -> Reply {

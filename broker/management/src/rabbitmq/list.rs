@@ -8,8 +8,9 @@ use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
 
+use super::Reply;
 use super::request::Request;
-use crate::{Kind, Result};
+use crate::{Error, Kind, Result};
 
 const MAX_PAGE_SIZE: usize = 500;
 const MAX_COLUMNS: usize = 128;
@@ -67,6 +68,25 @@ impl Request {
 
     pub(super) fn one(&self, item: Value) -> Response {
         Json(self.columns(item)).into_response()
+    }
+
+    /// The first item if the path has a `name`, and otherwise the list.
+    pub(super) fn one_or_all(
+        &self,
+        what: &str,
+        name: Option<&str>,
+        mut items: impl Iterator<Item = Value>,
+    ) -> Reply {
+        Ok(match name {
+            Some(name) => self.one(items.next().ok_or_else(|| Error::not_found(what, name))?),
+            None => self.listing()?.respond(items)?,
+        })
+    }
+
+    /// Whether the response needs a statistic that takes extra work.
+    pub(super) fn wants(&self, field: &str) -> bool {
+        let names = |parameter| self.query(parameter).map(|fields| fields.contains(field));
+        !self.flag("disable_stats") && (names("columns") != Some(false) || names("sort") == Some(true))
     }
 
     fn columns(&self, item: Value) -> Value {

@@ -1,5 +1,6 @@
 //! RabbitMQ's management HTTP API, as an adapter of the service. A virtual host is an account.
 
+mod activity;
 mod bindings;
 mod cluster;
 mod connections;
@@ -11,6 +12,7 @@ mod policies;
 mod queues;
 mod rates;
 mod request;
+mod users;
 
 use std::sync::Arc;
 
@@ -21,6 +23,7 @@ use axum::{Json, Router};
 use mainstem_http::{App, Rejection};
 use serde_json::{Value, json};
 
+pub(crate) use self::activity::Collect;
 use self::rates::Rates;
 use crate::{Error, Kind, Result, Service};
 
@@ -66,7 +69,17 @@ pub fn app(service: &Arc<Service>) -> App {
         .route("/nodes", get(cluster::nodes))
         .route("/nodes/{node}", get(cluster::nodes))
         .route("/feature-flags", get(cluster::feature_flags))
-        .route("/whoami", get(cluster::whoami))
+        .route("/whoami", get(users::whoami))
+        .route("/users", get(users::list))
+        .route("/users/{user}", get(users::list))
+        .route("/users/{user}/permissions", get(users::permissions))
+        .route("/permissions", get(users::permissions))
+        .route("/permissions/{vhost}/{user}", get(users::permissions))
+        .route("/vhosts/{vhost}/permissions", get(users::permissions))
+        .route("/channels", get(connections::channels))
+        .route("/channels/{channel}", get(connections::channels))
+        .route("/vhosts/{vhost}/channels", get(connections::channels))
+        .route("/connections/{connection}/channels", get(connections::channels))
         .route("/health/checks/{check}", get(cluster::health))
         .route("/aliveness-test/{vhost}", get(cluster::health))
         .route("/vhosts", get(cluster::vhosts))

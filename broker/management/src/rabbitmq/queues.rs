@@ -1,14 +1,16 @@
 //! Queues, with their counts and rates.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_queues::{policy_of, stream_of};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::activity::Activity;
 use super::list::Listing;
-use super::rates::MIN_SPAN;
+use super::rates::{MIN_SPAN, add_counter};
 use super::request::{Fields, Request, Vhost};
 use super::{Reply, merged, no_content, stored};
 use crate::model::{ListQuery, NewQueue, Queue, QueueCounts};
@@ -30,9 +32,12 @@ impl<'a> Row<'a> {
             .as_ref()
             .map(|counts| [counts.published, counts.delivered, counts.settled]);
         let rates = counters.and_then(|counters| {
-            request
-                .rates
-                .observe(&vhost.actor.account().name, &queue.name, Instant::now(), counters)
+            request.rates.observe(
+                &vhost.actor.account().name,
+                ("queue", &queue.name),
+                Instant::now(),
+                counters,
+            )
         });
         Self { vhost, queue, rates }
     }
@@ -40,10 +45,6 @@ impl<'a> Row<'a> {
 
 /// Waits until a second read will have rates, if the first lacks some. A rate of zero would make an autoscaler scale down.
 async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
-    let is_wanted = !request.flag("disable_stats")
-        && request
-            .query("columns")
-            .is_none_or(|columns| columns.contains("message_stats"));
     let lacks_rates = |row: &Row<'_>| {
         row.rates.is_none()
             && row
@@ -52,7 +53,8 @@ async fn await_rates(request: &Request, rows: &[Row<'_>]) -> bool {
                 .as_ref()
                 .is_some_and(|counts| counts.published > 0)
     };
-    let must_wait = is_wanted && rows.len() <= MAX_RESAMPLED && rows.iter().any(lacks_rates);
+    let must_wait =
+        request.wants("message_stats") && rows.len() <= MAX_RESAMPLED && rows.iter().any(lacks_rates);
     if must_wait {
         sleep(MIN_SPAN).await;
     }
@@ -74,7 +76,7 @@ pub(super) async fn list(request: Request) -> Reply {
     if request.query("name").is_some() && window.is_some() {
         rows.iter().try_for_each(require_counts)?;
     }
-    let render = renderer(&request, &vhosts)?;
+    let render = renderer(&request, &vhosts, activities(&request, &rows).await?)?;
     let items = rows.iter().map(render);
     Ok(match window {
         Some(_) => listing.page(items.map(|item| listing.encode(item)).collect(), filtered, total)?,
@@ -138,10 +140,32 @@ pub(super) async fn show(request: Request) -> Reply {
         row = Row::new(&request, vhost, request.service.queue(&vhost.actor, name).await?);
     }
     require_counts(&row)?;
-    Ok(request.one(renderer(&request, &vhosts)?(&row)))
+    let activities = activities(&request, std::slice::from_ref(&row)).await?;
+    Ok(request.one(renderer(&request, &vhosts, activities)?(&row)))
 }
 
-fn renderer(request: &Request, vhosts: &[Vhost]) -> Result<impl Fn(&Row<'_>) -> Value + use<>> {
+/// By virtual host. The rows of each are adjacent.
+async fn activities(request: &Request, mut rows: &[Row<'_>]) -> Result<HashMap<String, Activity>> {
+    let mut all = HashMap::new();
+    while let Some(Row { vhost, .. }) = rows.first() {
+        let (own, rest) = rows.split_at(rows.partition_point(|row| row.vhost.name == vhost.name));
+        let has_messages = |row: &&Row<'_>| row.queue.stats.as_ref().is_some_and(|stats| stats.messages > 0);
+        let queues = own
+            .iter()
+            .filter(has_messages)
+            .map(|row| row.queue.name.clone())
+            .collect();
+        all.insert(vhost.name.clone(), Activity::of(request, vhost, queues).await?);
+        rows = rest;
+    }
+    Ok(all)
+}
+
+fn renderer(
+    request: &Request,
+    vhosts: &[Vhost],
+    activities: HashMap<String, Activity>,
+) -> Result<impl Fn(&Row<'_>) -> Value + use<>> {
     let (store, mut policies) = (request.service.store()?, HashMap::new());
     for vhost in vhosts {
         for policy in request.service.policies(&vhost.actor)? {
@@ -151,6 +175,7 @@ fn renderer(request: &Request, vhosts: &[Vhost]) -> Result<impl Fn(&Row<'_>) -> 
             );
         }
     }
+    let samples = Arc::clone(&request.rates);
     Ok(move |Row { vhost, queue, rates }: &Row<'_>| {
         let mut item = definition(vhost, queue);
         item["exclusive"] = json!(queue.exclusive);
@@ -180,6 +205,27 @@ fn renderer(request: &Request, vhosts: &[Vhost]) -> Result<impl Fn(&Row<'_>) -> 
         item["message_bytes"] = json!(stats.bytes);
         item["consumers"] = json!(counts.consumers);
         item["message_stats"] = message_stats(counts, rates.unwrap_or_default());
+        if let Some(activity) = activities.get(&vhost.name) {
+            let (account, count) = (
+                &vhost.actor.account().name,
+                activity.redeliveries.get(&queue.name).copied(),
+            );
+            let rate = count.and_then(|count| {
+                samples.observe(
+                    account,
+                    ("redeliveries", &queue.name),
+                    Instant::now(),
+                    [count, 0, 0],
+                )
+            });
+            add_counter(
+                &mut item["message_stats"],
+                "redeliver",
+                count.unwrap_or(0),
+                rate.unwrap_or_default()[0],
+            );
+            item["head_message_timestamp"] = json!(activity.head_timestamps.get(&queue.name));
+        }
         if let Some(time) = stats.last_time.as_ref().max(counts.last_delivery.as_ref())
             && rates.iter().flatten().all(|rate| *rate == 0.0)
         {
@@ -201,8 +247,7 @@ pub(super) fn message_stats(counts: &QueueCounts, [published, delivered, settled
         ("deliver_get", counts.delivered, delivered),
         ("ack", counts.settled, settled),
     ] {
-        stats[name] = json!(count);
-        stats[format!("{name}_details")] = json!({ "rate": (rate * 100.0).round() / 100.0 });
+        add_counter(&mut stats, name, count, rate);
     }
     stats
 }

@@ -1,10 +1,11 @@
-//! Message rates of queues, from the counters that earlier requests saw. Nothing is sampled while nobody asks.
+//! Message rates, from the counters that earlier requests saw. Nothing is sampled while nobody asks.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use mainstem_inproc::lock;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 /// How long a request waits for a second sample if it took the first. Shorter spans give no rate.
@@ -12,9 +13,9 @@ pub(super) const MIN_SPAN: Duration = Duration::from_millis(500);
 /// Frequent requests get the average over one to two such intervals.
 const INTERVAL: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_secs(120);
-const MAX_QUEUES: usize = 200_000;
+const MAX_SERIES: usize = 200_000;
 
-/// Published, delivered and settled messages.
+/// Counters that restart together, which the first one shows.
 pub(super) type Counters = [u64; 3];
 type Sample = (Instant, Counters);
 
@@ -23,8 +24,8 @@ pub(super) struct Rates(Mutex<Samples>);
 
 #[derive(Default)]
 struct Samples {
-    /// The older and the newer sample, by account and queue.
-    queues: HashMap<(String, String), [Sample; 2]>,
+    /// The older and the newer sample, by account, kind and name.
+    series: HashMap<(String, &'static str, String), [Sample; 2]>,
     pruned: Option<Instant>,
 }
 
@@ -33,23 +34,23 @@ impl Rates {
     pub(super) fn observe(
         &self,
         account: &str,
-        queue: &str,
+        (kind, name): (&'static str, &str),
         now: Instant,
         counters: Counters,
     ) -> Option<[f64; 3]> {
         let (mut samples, key, sample) = (
             lock(&self.0),
-            (account.to_owned(), queue.to_owned()),
+            (account.to_owned(), kind, name.to_owned()),
             (now, counters),
         );
         if samples.pruned.is_none_or(|pruned| now - pruned > MAX_AGE) {
-            samples.queues.retain(|_, [_, newer]| now - newer.0 <= MAX_AGE);
+            samples.series.retain(|_, [_, newer]| now - newer.0 <= MAX_AGE);
             samples.pruned = Some(now);
         }
-        if samples.queues.len() >= MAX_QUEUES && !samples.queues.contains_key(&key) {
-            samples.queues.clear();
+        if samples.series.len() >= MAX_SERIES && !samples.series.contains_key(&key) {
+            samples.series.clear();
         }
-        let [older, newer] = samples.queues.entry(key).or_insert([sample; 2]);
+        let [older, newer] = samples.series.entry(key).or_insert([sample; 2]);
         let was_recreated = counters[0] < newer.1[0];
         if was_recreated || now - newer.0 > MAX_AGE {
             (*older, *newer) = (sample, sample);
@@ -61,6 +62,12 @@ impl Rates {
             [0, 1, 2].map(|index| counters[index].saturating_sub(older.1[index]) as f64 / span.as_secs_f64())
         })
     }
+}
+
+/// Adds a counter and its rate to `message_stats`.
+pub(super) fn add_counter(stats: &mut Value, name: &str, count: u64, rate: f64) {
+    stats[name] = json!(count);
+    stats[format!("{name}_details")] = json!({ "rate": (rate * 100.0).round() / 100.0 });
 }
 
 #[cfg(test)]
@@ -78,7 +85,12 @@ mod tests {
             (61, 3, None),
             (900, 9, None),
         ] {
-            let rate = rates.observe("A", "q", start + Duration::from_secs(second), [published, 0, 0]);
+            let rate = rates.observe(
+                "A",
+                ("queue", "q"),
+                start + Duration::from_secs(second),
+                [published, 0, 0],
+            );
             assert_eq!(rate.map(|rate| rate[0] as u64), expected, "at {second} s");
         }
     }

@@ -103,6 +103,7 @@ impl Others {
         );
         let management = Service::new(Parts {
             node_name: nats.server_name(),
+            max_memory_bytes: super::memory::available(),
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),
             mqtt: Arc::clone(&mqtt.front),

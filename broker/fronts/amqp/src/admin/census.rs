@@ -49,6 +49,11 @@ impl Listed for Session {
         })
     }
 
+    fn channels(&self) -> Vec<u16> {
+        let numbers = self.client.iter().flat_map(|client| client.channels.keys());
+        numbers.copied().collect()
+    }
+
     fn kicked() -> CloseReason {
         CloseReason::told(ReplyCode::CONNECTION_FORCED, "disconnected by an operator")
     }

@@ -215,6 +215,9 @@ impl Reader {
         principal.account().exchanges.consumed(&stored.exchange, 1);
         let before = delivery.held.delivered.saturating_sub(1);
         let redelivered = before > 0;
+        if redelivered {
+            principal.account().redeliveries.consumed(&*self.queue, 1);
+        }
         let counted = (redelivered && self.counts_deliveries).then(|| stored.counted(before));
         let exchange = ShortBytes(&stored.exchange);
         let routing_key = ShortBytes(&stored.routing_key);

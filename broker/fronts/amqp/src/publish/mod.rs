@@ -309,7 +309,7 @@ pub(crate) fn send(
             .principal
             .account()
             .exchanges
-            .produced(&*content.exchange, 1)
+            .routed(&*content.exchange, queues.len())
     });
     if queues.is_empty() && !content.has_receiver {
         count(&connection.local.front.counts.unroutable);

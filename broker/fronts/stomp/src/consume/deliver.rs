@@ -171,6 +171,10 @@ impl Host for Session {
         };
         let (exchange, _) = mainstem_message::route(delivery.headers).unwrap_or_default();
         client.principal.account().exchanges.consumed(exchange, 1);
+        if delivery.held.delivered > 1 {
+            let queue = &*reader.of_queue.wish().name;
+            client.principal.account().redeliveries.consumed(queue, 1);
+        }
         reader.write(out, client.version, &format!("{number}.{message}"), delivery);
         true
     }

@@ -53,7 +53,13 @@ impl Message {
     fn count(&self, connection: &Connection) {
         connection.count(|traffic| traffic.in_msgs += 1);
         if let Some(exchange) = &self.exchange {
-            connection.with_client(|client| client.principal.account().exchanges.produced(&**exchange, 1));
+            connection.with_client(|client| {
+                client
+                    .principal
+                    .account()
+                    .exchanges
+                    .routed(&**exchange, self.queues.len())
+            });
         }
     }
 

@@ -1,0 +1,108 @@
+//! Statistics that only this API reports: exchange traffic, redeliveries, and the timestamps of queues' first messages.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mainstem_core::auth::Reach;
+use mainstem_message::amqp::Stored;
+use mainstem_queues::{Wish, stream_of};
+use mainstem_streams::{Place, Streams};
+use serde::{Deserialize, Serialize};
+use wire_amqp::Properties;
+
+use super::request::{Request, Vhost};
+use crate::calls::NodeCall;
+use crate::{Result, Service};
+
+/// Each first message is a read from storage, so one request gets only so many, for only so long.
+const MAX_HEADS: usize = 1000;
+const HEADS_TIME: Duration = Duration::from_millis(500);
+
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Activity {
+    /// Published messages and their copies, by exchange.
+    pub(super) exchanges: HashMap<String, (u64, u64)>,
+    pub(super) redeliveries: HashMap<String, u64>,
+    pub(super) head_timestamps: HashMap<String, u64>,
+}
+
+impl Activity {
+    /// Sums the nodes' counters, and reads the first message of those `queues` that the actor may read in full.
+    pub(super) async fn of(request: &Request, vhost: &Vhost, mut queues: Vec<String>) -> Result<Self> {
+        let (store, who, mut sum) = (request.service.store()?, vhost.actor.principal(), Self::default());
+        let is_wanted = request.wants("head_message_timestamp") && !who.denies_any(b">", Reach::Topics);
+        queues.truncate(if is_wanted { MAX_HEADS } else { 0 });
+        queues.retain(|name| store.queues.check_subscription(who, &Wish::named(name)).is_ok());
+        if queues.is_empty() && !request.wants("message_stats") {
+            return Ok(sum);
+        }
+        let account = who.account().name.clone();
+        for part in request.service.survey()?.ask(&Collect { account, queues }).await {
+            for (name, (published, routed)) in part.exchanges {
+                let totals = sum.exchanges.entry(name).or_default();
+                *totals = (totals.0 + published, totals.1 + routed);
+            }
+            for (name, count) in part.redeliveries {
+                *sum.redeliveries.entry(name).or_default() += count;
+            }
+            sum.head_timestamps.extend(part.head_timestamps);
+        }
+        Ok(sum)
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Collect {
+    account: String,
+    queues: Vec<String>,
+}
+
+impl NodeCall for Collect {
+    const NAME: &'static str = "rabbitmq.activity";
+    type Reply = Activity;
+
+    async fn run(self, service: &Service) -> Result<Activity> {
+        let (account, start) = (service.node.accounts.get_or_create(&self.account), Instant::now());
+        let [exchanges, redeliveries] =
+            [&account.exchanges, &account.redeliveries].map(|counters| counters.snapshot(start).into_iter());
+        let mut activity = Activity {
+            exchanges: exchanges
+                .map(|(name, totals)| (name, (totals.produced, totals.routed)))
+                .collect(),
+            redeliveries: redeliveries
+                .map(|(name, totals)| (name, totals.consumed))
+                .collect(),
+            head_timestamps: HashMap::new(),
+        };
+        let Ok(store) = service.store() else {
+            return Ok(activity);
+        };
+        for queue in self.queues {
+            if start.elapsed() < HEADS_TIME
+                && let Some(timestamp) = head_timestamp(&store.streams, &self.account, &queue).await
+            {
+                activity.head_timestamps.insert(queue, timestamp);
+            }
+        }
+        Ok(activity)
+    }
+}
+
+/// The `timestamp` property of the oldest message, if this node leads the queue.
+async fn head_timestamp(streams: &Arc<Streams>, account: &str, queue: &str) -> Option<u64> {
+    let stream = stream_of(queue);
+    streams
+        .place(account, &stream)
+        .filter(|place| *place == Place::Here)?;
+    let head = streams
+        .tail(account, &stream, 1)
+        .ok()?
+        .try_next(1)
+        .await
+        .ok()?
+        .pop()?;
+    Properties::parse(&Stored::read(&head.headers, queue).properties)
+        .ok()?
+        .timestamp
+}
