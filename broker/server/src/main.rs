@@ -93,6 +93,10 @@ fn broker(options: Options, reload: Reload) -> Result<ExitCode, Failure> {
     })?;
     let code = start::run(options, log.clone(), reload);
     log.flush();
+    if code == ExitCode::SUCCESS {
+        // A background thread may still be closing RocksDB, which aborts once its static objects are destroyed.
+        exit::at_once(Exit::Ok);
+    }
     Ok(code)
 }
 
