@@ -69,3 +69,37 @@ async fn an_acknowledged_message_is_in_the_stream_that_captures_it() -> Result<(
     assert_eq!(old.end().await?, None);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_refused_packet_id_is_free_after_a_crash() -> Result<()> {
+    const PUBREC: u8 = 5;
+    let mut broker = Broker::start()?;
+    let mut nats = Api::open(&broker.server).await?;
+    nats.stream(
+        "FULL",
+        json!({"subjects": ["full"], "max_msgs": 1, "discard": "new"}),
+    )
+    .await?;
+    nats.put("full", &[], "x").await?;
+    let (reader, writer) = (Login::v5("reader").keeping(), Login::v5("writer").keeping());
+    reader
+        .connect(broker.address()?)
+        .await?
+        .subscribe("free", 1)
+        .await?;
+    for (topic, code) in [("full", 0x97), ("free", 0)] {
+        let mut wire = writer.connect(broker.address()?).await?;
+        let message = Publish {
+            packet_id: 1,
+            ..Publish::new(topic, topic).qos(2)
+        };
+        wire.send(message.encode(Version::V5)).await?;
+        assert_eq!(wire.expect_ack(PUBREC, 1).await?, code);
+        broker.crash()?;
+    }
+    assert_eq!(
+        reader.connect(broker.address()?).await?.take().await?.said(),
+        "free"
+    );
+    Ok(())
+}

@@ -125,6 +125,17 @@ impl Inbound {
         self.unsure.remove(&id);
     }
 
+    /// Frees the packet ID of a refused QoS 2 message. Returns whether the session changed.
+    pub(crate) fn release_refused(&mut self, number: u64, code: ReasonCode) -> bool {
+        let is_retried = code == ReasonCode::QUOTA_EXCEEDED && self.retries_when_full;
+        let refused = self
+            .awaited(number)
+            .filter(|awaited| awaited.qos == QoS::ExactlyOnce && !is_retried);
+        refused
+            .map(|awaited| awaited.id)
+            .is_some_and(|id| self.received.remove(&id).is_some())
+    }
+
     /// The answer for the packet id is still to come.
     pub(crate) fn awaits(&self, id: u16) -> bool {
         self.awaited.iter().any(|awaited| awaited.id == id)

@@ -18,6 +18,7 @@ use crate::consume::encoder;
 use crate::error::CloseReason;
 use crate::publish;
 use crate::publish::outcomes::{Kind, Ticket};
+use crate::session::persistence::{self, After};
 use crate::session::store::Shelf;
 
 /// The number of a QoS 0 message, which has no acknowledgement.
@@ -140,6 +141,16 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
         }
         Err(_) => ReasonCode::QUOTA_EXCEEDED,
     };
+    if code.is_error()
+        && connection.with_client(|client| client.inbound.release_refused(number, code)) == Some(true)
+    {
+        // The client may reuse the packet ID. If it survived a crash, the new message would count as a duplicate.
+        return persistence::save(connection, conn, Some(After::Refuse(number, code)));
+    }
+    finish(connection, conn, number, code);
+}
+
+pub(crate) fn finish(connection: &Connection, conn: &Rc<Conn>, number: u64, code: ReasonCode) {
     connection.with_client(|client| client.inbound.done(number, code));
     publish::answer(connection, conn);
     connection.wake();

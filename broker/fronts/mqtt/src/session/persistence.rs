@@ -52,6 +52,8 @@ pub(crate) enum After {
     Say(Vec<u8>),
     /// A message of QoS 2 that came goes to the streams.
     Store(Accepted),
+    /// A QoS 2 message with this number gets a negative PUBREC.
+    Refuse(u64, ReasonCode),
     /// Deferred publishes are routed.
     Release,
     /// A message of QoS 2 goes to the client.
@@ -336,6 +338,7 @@ fn run(connection: &Connection, conn: &Rc<Conn>, after: After) {
             worker.enqueue(conn, |out| out.extend_from_slice(&packet));
         }
         After::Release => retain::release(connection, conn),
+        After::Refuse(number, code) => storing::finish(connection, conn, number, code),
         After::Store(accepted) => storing::store(connection, conn, &accepted),
         After::Deliver { message, way, id } => {
             outbox::write(connection, conn, &message, &way, id, false);
