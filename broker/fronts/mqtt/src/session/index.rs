@@ -259,11 +259,12 @@ impl Index {
         self.deadlines.len()
     }
 
-    /// Whether the row is an offline session for which messages can wait.
-    pub(super) fn is_offline_subscriber(&self, seq: u64) -> bool {
+    /// Whether the row is an offline session for which messages can wait. A due one is excluded: rewriting its row while its will
+    /// is being published would publish the will again.
+    pub(super) fn may_shorten(&self, seq: u64) -> bool {
         self.rows
             .get(&seq)
-            .is_some_and(|row| row.process == 0 && !row.needs.is_empty())
+            .is_some_and(|row| row.process == 0 && !row.needs.is_empty() && row.due_ms > now_ms())
     }
 
     pub(super) fn rows_from(&self, seq: u64) -> impl Iterator<Item = u64> {

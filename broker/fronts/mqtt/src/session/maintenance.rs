@@ -115,6 +115,9 @@ impl Maintenance {
                 account,
                 "MQTT messages are not removed while a session record is unreadable"
             );
+            // A concurrent write can hide the gap from one refresh. Such ticks must not add up to a removal.
+            self.retention = Retention::default();
+            self.empty_groups.clear();
             return Err(Error::NotAvailable);
         }
         store

@@ -203,7 +203,7 @@ impl Sweep {
                 self.to_shorten
                     .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
             } else if let Some(seq) = self.to_shorten.pop_first()
-                && index.is_offline_subscriber(seq)
+                && index.may_shorten(seq)
             {
                 let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
                 tasks.spawn(async move { store.shorten_kept(&shelf, seq, last_seq).await });
