@@ -85,7 +85,7 @@ impl Change {
         })
     }
 
-    fn is_permitted(self, who: &Principal, verb: &str) -> Result<bool> {
+    fn authorize(self, who: &Principal, verb: &str) -> Result<bool> {
         let decision = match verb {
             "QUEUE.DECLARE" => permissions::declare_queue(who, &queues::wish(&self.queue())?),
             "QUEUE.PURGE" => permissions::read_queue(who, &self.name),
@@ -170,7 +170,7 @@ impl desk::Clerk for Clerk {
             Some((_, "LIST") | ("VHOST", _)) => true,
             Some(("POLICY", _)) => permissions::change_policies(principal).is_ok(),
             _ => read::<Change>(body)
-                .and_then(|change| change.is_permitted(principal, verb))
+                .and_then(|change| change.authorize(principal, verb))
                 .unwrap_or(true),
         }
     }

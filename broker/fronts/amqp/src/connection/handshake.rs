@@ -81,8 +81,9 @@ pub(crate) fn start_ok(
         let value = start.client_properties.get(name).unwrap_or(Value::Void);
         shorten(value.text().unwrap_or_default()).into()
     };
-    connection.session.borrow_mut().name = property("connection_name");
-    connection.session.borrow_mut().software = ["product", "version"].map(property);
+    let [name, software @ ..] = ["connection_name", "product", "version"].map(property);
+    connection.session.borrow_mut().name = name;
+    connection.session.borrow_mut().software = software;
     let capabilities = start.client_properties.get("capabilities");
     let can = |name: &str| match capabilities {
         Some(Value::Table(table)) => table.get(name) == Some(Value::Bool(true)),
