@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Streams;
-use super::lane::Lane;
+use super::lane::{Lane, Loaded};
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::machine::{Position, StreamState, View};
@@ -115,6 +115,8 @@ pub struct Batch {
     end: u64,
     /// What was not looked at yet begins here.
     unread: u64,
+    /// A message was skipped that the stream still has, but this replica's log lacks.
+    pub(crate) has_gap: bool,
     multi_last: bool,
     messages_left: usize,
     bytes_left: usize,
@@ -146,6 +148,7 @@ impl Batch {
             next: last_seq + 1,
             end: last_seq,
             unread: last_seq + 1,
+            has_gap: false,
             multi_last: get.multi_last,
             messages_left: limit(get.batch),
             bytes_left: limit(get.max_bytes),
@@ -242,6 +245,14 @@ impl Batch {
                 for (position, message) in now.iter().zip(loaded) {
                     if self.bytes_left == 0 {
                         break;
+                    }
+                    if matches!(message, Loaded::Gone) && !self.has_gap {
+                        let (stream, seq) = (self.stream, position.seq);
+                        let removed = self
+                            .lane
+                            .look(|view| Ok(view.not_there(stream, std::iter::once(seq))?))
+                            .await?;
+                        self.has_gap = removed.is_empty();
                     }
                     self.unread = position.seq + 1;
                     self.pending = self.pending.saturating_sub(1);

@@ -131,6 +131,10 @@ impl<'a> Table<'a> {
         let mut bytes = 0;
         while bytes < PAGE_BYTES {
             let found = batch.read().await?;
+            // Another replica may have the row, so the caller must not take it for deleted.
+            if batch.has_gap && self.streams.is_clustered() {
+                return Err(Error::NotAvailable);
+            }
             page.is_cut = !get.multi_last && batch.lacks_some();
             let Some(last) = found.last() else {
                 page.next = page.next.max(page.last_seq + 1);
