@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
-use mainstem_streams::{Error, StreamRef};
+use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::time::{Instant, sleep};
 
 use crate::life::owner_subject;
 use crate::names;
-use crate::queues::{Backend, Queues, Wish};
+use crate::queues::{Backend, CONSUMER, Queues, Wish};
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Checks for which a consumer on another node may still be visible after it has left.
@@ -21,6 +21,8 @@ const UNUSED_CHECKS: usize = 7;
 /// Checks in a row that must miss an exclusive queue's connection, in case its node is only reconnecting.
 const ORPHAN_CHECKS: usize = 30;
 const FAILOVER: Duration = Duration::from_secs(1);
+/// Consumer metadata that passes the time of an auto-delete queue's last declaration to the next leader.
+pub(crate) const DECLARED_KEY: &str = "mainstem.queue.declared_us";
 
 /// The consumers of an auto-delete queue subscribe to this. The leader knows only those with room or messages.
 pub(crate) fn keeper_subject(queue: &StreamRef) -> String {
@@ -50,14 +52,16 @@ impl Backend {
         };
         self.runtime.spawn(async move {
             let (account, mut unused) = (this.node.accounts.get_or_create(queue.account()), 0);
-            // When the consumer left, by the leader's clock. Network delay makes it too early, never too late, so a
+            // When the consumer left, by each leader's clock. Network delay makes it too early, never too late, so a
             // declaration that came afterwards always keeps the queue.
-            let mut left_us = 0;
+            let mut left_us: HashMap<u64, u64> = HashMap::new();
             for check in 0..needed + spare {
                 let Ok(counts) = this.queues.counts(&queue).await else {
                     return;
                 };
-                left_us = left_us.max(counts.clock_us.saturating_sub(left.elapsed().as_micros() as u64));
+                let estimate = counts.clock_us.saturating_sub(left.elapsed().as_micros() as u64);
+                let best = left_us.entry(counts.leader).or_default();
+                *best = estimate.max(*best);
                 unused += 1;
                 if account.has_named_interest(keeper_subject(&queue).as_bytes()) {
                     // It will probably stay, so declares need not wait. The first check may still see a closing connection.
@@ -67,7 +71,8 @@ impl Backend {
                     // The leader may still count the consumer that has left.
                     unused = 0;
                 } else if unused == needed {
-                    if let Err(error) = this.queues.expire_unless_declared(&queue, left_us).await {
+                    let since_us = left_us.into_values().min().unwrap_or_default();
+                    if let Err(error) = this.queues.expire_unless_declared(&queue, since_us).await {
                         tracing::warn!("failed to auto-delete {queue:?}: {error}");
                     }
                     return;
@@ -99,6 +104,13 @@ impl Queues {
     /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
     pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
         self.declared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// When an auto-delete queue was last declared, under this leader or an earlier one.
+    pub(crate) fn last_declared(&self, streams: &Streams, queue: &StreamRef) -> Option<u64> {
+        let consumer = streams.consumer_config(queue.account(), queue.name(), CONSUMER);
+        let stored = consumer.and_then(|config| config.metadata.get(DECLARED_KEY)?.parse().ok());
+        self.declared().get(&queue.id()).copied().max(stored)
     }
 
     /// Frees the name of an exclusive queue whose connection was lost with its node.
@@ -142,11 +154,15 @@ impl Queues {
         since_us: Option<u64>,
     ) -> Result<bool, Error> {
         let streams = self.streams()?;
-        let current = streams.find(account, stream)?.id();
+        let current = streams.find(account, stream)?;
+        if since_us.is_some_and(|since| since < u64::MAX) {
+            // Fails unless this node leads the queue and has applied what earlier leaders stored.
+            self.count_here(account, stream).await?;
+        }
         // A concurrent declaration is either seen here, or waits for the deletion.
         let _deleting = self.departures.begin(account, stream);
-        let declared_us = self.declared().get(&current).copied();
-        if id.is_some_and(|id| id != current.0)
+        let declared_us = self.last_declared(&streams, &current);
+        if id.is_some_and(|id| id != current.id().0)
             || declared_us
                 .zip(since_us)
                 .is_some_and(|(declared, since)| declared >= since)

@@ -28,6 +28,8 @@ pub struct Counts {
     pub redelivered: u64,
     /// The leader's clock when it answered, in Unix microseconds; 0 if unknown.
     pub clock_us: u64,
+    /// The node whose clock that is; 0 if unknown.
+    pub leader: u64,
 }
 
 impl Counts {
@@ -43,6 +45,7 @@ impl Counts {
             held: info.num_ack_pending.saturating_sub(info.num_returned) as u64,
             redelivered: info.num_redelivered as u64,
             clock_us: clock_us(),
+            leader: 0,
         }
     }
 
@@ -60,6 +63,7 @@ impl Counts {
         out.put_varint(self.held);
         out.put_varint(self.redelivered);
         out.put_varint(self.clock_us);
+        out.put_varint(self.leader);
         out.into()
     }
 
@@ -72,6 +76,7 @@ impl Counts {
             held: reader.varint().unwrap_or_default(),
             redelivered: reader.varint().unwrap_or_default(),
             clock_us: reader.varint().unwrap_or_default(),
+            leader: reader.varint().unwrap_or_default(),
         })
     }
 }
@@ -141,7 +146,11 @@ impl Queues {
             return Ok(counts.write());
         }
         let info = self.streams()?.consumer_info(account, stream, CONSUMER).await?;
-        Ok(Counts::of(&info).write())
+        let counts = Counts {
+            leader: self.streams()?.node_id(),
+            ..Counts::of(&info)
+        };
+        Ok(counts.write())
     }
 
     pub(crate) async fn purge_here(&self, account: &str, stream: &str) -> Result<Bytes, Error> {
@@ -172,12 +181,14 @@ mod tests {
             held: 7,
             redelivered: 1,
             clock_us: 9,
+            leader: 3,
         };
         assert_eq!(Counts::read(&counts.write()), Ok(counts));
         let of_older = Counts {
             held: 0,
             redelivered: 0,
             clock_us: 0,
+            leader: 0,
             ..counts
         };
         assert_eq!(Counts::read(&counts.write()[..3]), Ok(of_older));

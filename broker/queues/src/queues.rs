@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::arguments::{Arguments, Inequivalent, QUEUE_TYPE, QUORUM};
-use crate::cleanup::clock_us;
+use crate::cleanup::{DECLARED_KEY, clock_us};
 use crate::dead_letters::{Toll, UnderWay};
 use crate::departures::Departures;
 use crate::life::Life;
@@ -416,7 +416,8 @@ impl Queues {
     }
 
     async fn make_consumer_here(&self, account: &str, stream: &str) -> Result<(), Error> {
-        let config = ConsumerConfig {
+        let streams = self.streams()?;
+        let mut config = ConsumerConfig {
             durable: CONSUMER.into(),
             ack_policy: AckPolicy::Explicit,
             ack_wait_ns: ACK_WAIT_NS,
@@ -426,8 +427,14 @@ impl Queues {
             metadata: [(OWNED_KEY.into(), "true".into())].into(),
             ..ConsumerConfig::default()
         };
-        let made = self
-            .streams()?
+        if streams.is_clustered()
+            && let Some(declared_us) = self.last_declared(&streams, &streams.find(account, stream)?)
+        {
+            config
+                .metadata
+                .insert(DECLARED_KEY.into(), declared_us.to_string().into());
+        }
+        let made = streams
             .create_consumer(account, stream, config, Action::CreateOrUpdate, false)
             .await;
         made.map(drop)

@@ -220,6 +220,25 @@ fn nodes_that_are_killed_under_load_lose_nothing_and_bring_nothing_back() -> Res
 const LOOKED: Duration = Duration::from_millis(600);
 
 #[tokio::test]
+async fn a_new_leader_keeps_an_auto_delete_queue_that_was_declared_again() -> Result<()> {
+    let nodes = start_cluster()?;
+    let mut consumer = Client::connect(address(&nodes[0])?)?;
+    let mut producer = Client::connect(address(&nodes[1])?)?;
+    let mut operator = Api::open(&nodes[0]).await?;
+    let auto_delete = ("auto-delete", "true");
+    consumer.subscribe("0", "/queue/q", "auto", &[auto_delete])?;
+    consumer.ask("UNSUBSCRIBE", &[("id", "0")], "")?;
+    producer.ask("SEND", &[("destination", "/queue/q"), auto_delete], "kept")?;
+    // It may be refused while the new cluster moves the leader by itself.
+    operator
+        .call("STREAM.LEADER.STEPDOWN.$QUEUE_q", &Value::Null)
+        .await?;
+    consumer.subscribe("0", "/queue/q", "auto", &[auto_delete])?;
+    assert_eq!(consumer.message()?.body, "kept");
+    Ok(())
+}
+
+#[tokio::test]
 async fn who_waits_while_the_lead_is_handed_over_gets_each_message_for_the_first_time() -> Result<()> {
     let nodes = start_cluster()?;
     let mut client = Client::connect(address(&nodes[0])?)?;
