@@ -3,11 +3,12 @@
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::binaries;
 use mainstem_tests::mount::Mount;
-use mainstem_tests::mqtt::{Login, Publish, address};
+use mainstem_tests::mqtt::{Login, Publish, Version, address};
 use mainstem_tests::server::Launch;
 
 /// The reason code of what finds no room.
 const QUOTA_EXCEEDED: u8 = 0x97;
+const PUBREC: u8 = 5;
 
 #[tokio::test]
 #[cfg_attr(not(can_mount), ignore = "mounting a file system needs root")]
@@ -27,8 +28,15 @@ async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
     let mut publisher = Login::v5("publisher").connect(at).await?;
     let payload = |n: usize| format!("{n} {}", "f".repeat(50_000));
     ensure!(publisher.publish(&Publish::new("a", payload(0)).qos(1)).await? == 0);
+    let resender = Login::v5("resender").keeping();
+    let mut unreleased = Publish::new("a", payload(1)).qos(2);
+    unreleased.packet_id = 1;
+    let mut wire = resender.connect(at).await?;
+    wire.send(unreleased.encode(Version::V5)).await?;
+    ensure!(wire.expect_ack(PUBREC, 1).await? == 0);
+    wire.disconnect().await?;
     mount.fill(0)?;
-    let mut count = 1;
+    let mut count = 2;
     while publisher
         .publish(&Publish::new("a", payload(count)).qos(1))
         .await?
@@ -38,6 +46,11 @@ async fn sessions_come_back_and_are_done_with_what_waits() -> Result<()> {
     }
     let new = Login::v5("new").keeping().refused(at).await?;
     ensure!(new == QUOTA_EXCEEDED, "a session that nothing waits for: {new}");
+    // It is stored, so it must not get a negative PUBREC.
+    unreleased.dup = true;
+    let mut wire = resender.connect(at).await?;
+    wire.send(unreleased.encode(Version::V5)).await?;
+    assert_eq!(wire.end().await?, Some(QUOTA_EXCEEDED));
     let mut wire = device.connect(at).await?;
     for n in 0..count {
         let message = wire

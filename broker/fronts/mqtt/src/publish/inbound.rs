@@ -45,7 +45,7 @@ struct Awaited {
     /// Streams that have not said yet that they have it.
     parts: u8,
     code: ReasonCode,
-    /// Kept if it may have to be set aside.
+    /// Kept if it may have to be set aside, or is a retransmission.
     message: Option<Arc<Incoming>>,
 }
 

@@ -252,7 +252,7 @@ pub(crate) fn publish(
             },
             msg_id,
         });
-        if version != Version::V5 {
+        if version != Version::V5 || incoming.is_resent {
             client.inbound.keep(&incoming);
         }
         incoming

@@ -134,6 +134,10 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
                 _ => ReasonCode::PACKET_TOO_LARGE,
             }
         }
+        // A negative PUBREC frees the packet ID, so the client's next attempt would be a second message.
+        Err(error) if !is_inside(connection) && may_be_stored(connection, number, error) => {
+            return disconnect_later(connection, error);
+        }
         Err(_) => ReasonCode::QUOTA_EXCEEDED,
     };
     connection.with_client(|client| client.inbound.done(number, code));
@@ -141,7 +145,17 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
     connection.wake();
 }
 
-/// MQTT 3 has no negative acknowledgement, so a disconnect is the only way to ask for a retry.
+/// Whether a retransmission was refused before deduplication, which leaves the outcome of its first attempt unknown.
+fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
+    let kept = connection.with_client(|client| client.inbound.kept(number));
+    kept.flatten().is_some_and(|incoming| incoming.is_resent)
+        && matches!(
+            error,
+            Error::InsufficientResources | Error::AccountResourcesExceeded | Error::AccountDisabled
+        )
+}
+
+/// Asks for a retransmission. MQTT 3 has no other way to refuse a message.
 fn disconnect_later(connection: &Connection, error: &Error) {
     let reason = CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string());
     connection.session.borrow_mut().step = Some(Step::new(async move {
