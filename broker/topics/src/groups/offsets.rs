@@ -110,9 +110,13 @@ pub(crate) async fn each(
     group: Option<&str>,
     mut show: impl FnMut(String, Partition, u64, Committed),
 ) -> Result<(), Error> {
-    let filter = format!("{}.*.*", group.map_or_else(|| "*".to_owned(), token));
-    let mut rows = TABLE.of(streams, account).scan(Some(&filter));
+    // With `*.*.*`, every page would visit all subjects.
+    let filter = group.map(|group| format!("{}.*.*", token(group)));
+    let mut rows = TABLE.of(streams, account).scan(filter.as_deref());
     while let Some(message) = rows.next().await? {
+        if message.subject.split(|&byte| byte == b'.').count() != 3 {
+            continue;
+        }
         let group = group_of(&message.subject);
         match (place(&message.subject), Committed::decode(&message.payload)) {
             (Some(place), Ok(committed)) => show(group, place, message.seq, committed),
