@@ -33,6 +33,8 @@ const OWN_CRATES: &[&str] = &["mainstem", "front_", "wire_", "nats_conf"];
 /// Libraries that warn of what our own crates say once, or of what is no harm: of each heartbeat that a node which is down does
 /// not answer. Their errors are written.
 const NOISY_CRATES: &[&str] = &["openraft"];
+/// Its only error is that its group has stopped, as in every shutdown.
+const HEARTBEAT_WORKER: &str = "openraft::core::heartbeat::worker";
 
 /// Logs why the process has to end. The arguments are those of [`tracing::error!`].
 #[macro_export]
@@ -173,7 +175,7 @@ fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> 
         // What libraries do is of no interest; what goes wrong in them is.
         Level::INFO => least >= Level::INFO && is_own(metadata.target()),
         Level::WARN => least >= Level::WARN && (debug || !is_noisy(metadata.target())),
-        Level::ERROR => true,
+        Level::ERROR => debug || metadata.target() != HEARTBEAT_WORKER,
     };
     let widest = if trace {
         LevelFilter::TRACE

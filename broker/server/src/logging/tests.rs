@@ -144,6 +144,7 @@ fn warnings_of_each_heartbeat_are_not_written() {
     let warned = |options: LogOptions| {
         let text = logged(options, |_, _| {
             tracing::warn!(target: "openraft::core", "a warning");
+            tracing::error!(target: "openraft::core::heartbeat::worker", "a warning");
             tracing::error!(target: "openraft::core", "an error");
         });
         (text.contains("a warning"), text.contains("an error"))
