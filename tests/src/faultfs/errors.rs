@@ -1,6 +1,5 @@
 //! Disks that answer with errors: `faultfs/errors.c` is loaded into the process, and does what an order says.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -34,8 +33,13 @@ impl Errors {
             self.file().display(),
             broker.display()
         );
-        std::fs::write(&program, script)?;
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755))?;
+        // Another test's fork could inherit a file that this process writes, and running it would then fail with ETXTBSY.
+        let source = program.with_extension("sh");
+        std::fs::write(&source, script)?;
+        let status = std::process::Command::new("install")
+            .args([&source, &program])
+            .status()?;
+        anyhow::ensure!(status.success(), "cannot install {}", program.display());
         Ok(program)
     }
 
