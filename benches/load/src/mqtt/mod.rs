@@ -142,6 +142,13 @@ impl Flow {
 
     fn receive(&self, subscribers: &mut [Client], gauge: &Gauge) -> Result<Received> {
         if self.qos != Qos::AtMostOnce {
+            // A read must be able to return a whole window, or the pause between reads never ends.
+            let window_bytes = usize::try_from(self.message_len() * u64::from(self.window))?;
+            for subscriber in &mut *subscribers {
+                subscriber
+                    .input
+                    .grow(window_bytes.min(crate::input::LISTEN_BYTES));
+            }
             return take::acknowledge(subscribers, self.window, gauge);
         }
         let streams: Vec<&TcpStream> = subscribers.iter().map(|subscriber| &subscriber.stream).collect();
