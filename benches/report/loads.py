@@ -13,7 +13,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from brokers import HOST, Broker
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
 
 TIMEOUT = 180
 
@@ -100,8 +101,14 @@ def perf_test(broker: Broker, seconds: float) -> Sample:
 
 @contextmanager
 def topic(broker: Broker) -> Iterator[str]:
-    name, admin = f"t{time.time_ns()}", AdminClient({"bootstrap.servers": broker.addresses("kafka")})
+    name, admin = f"t{time.time_ns()}", AdminClient({"bootstrap.servers": broker.addresses("kafka"), "log_level": 3})
     admin.create_topics([NewTopic(name, 12, broker.nodes)])[name].result()
+    # If a partition rejects the first batch because it is still opening, Java's producer stalls for two minutes.
+    partitions = {TopicPartition(name, partition): OffsetSpec.latest() for partition in range(12)}
+    for _ in range(TIMEOUT):
+        if not any(future.exception() for future in admin.list_offsets(partitions).values()):
+            break
+        time.sleep(0.2)
     yield name
     admin.delete_topics([name])[name].result()
 
