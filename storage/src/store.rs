@@ -292,9 +292,15 @@ fn repair(folder: &Folder, options: &Options) -> Result<(Recovered, Vec<LostRows
         let opened = mark
             .check(&path)
             .and_then(|()| LogDb::open(folder, Access::Read, options));
-        if matches!(opened, Err(StorageError::Damaged { file, .. }) if file.starts_with(&path)) {
+        if let Err(StorageError::Damaged { file, .. }) = opened
+            && file.starts_with(&path)
+        {
             tracing::warn!("rebuilding {} from its remaining files", path.display());
-            let repaired = rocksdb::DB::repair(&rocksdb::Options::default(), &path);
+            let is_table = file.extension().is_some_and(|extension| extension == "sst");
+            let repaired = match path == folder.log() {
+                true => db::repair_hot(&path, options, is_table),
+                false => rocksdb::DB::repair(&rocksdb::Options::default(), &path),
+            };
             repaired.map_err(|error| storage_error(&path, &error))?;
         }
     }

@@ -29,6 +29,7 @@ use crate::options::Options;
 pub const HOT: &str = "log";
 /// Notes and directory.
 pub const META: &str = "meta";
+const FAMILIES: [&str; 3] = [DEFAULT_COLUMN_FAMILY_NAME, HOT, META];
 
 /// WAL files that are kept for writing again: a block that is overwritten is synced faster than one that is new.
 const RECYCLED_WALS: usize = 4;
@@ -79,8 +80,7 @@ impl LogDb {
         let cache = Cache::new_lru_cache(INDEX_CACHE);
         let base = db_options(access, options);
         // Nothing is in the default one. Without a word of it, RocksDB would want room for its buffer.
-        let names = [DEFAULT_COLUMN_FAMILY_NAME, HOT, META];
-        let families = names.map(|name| {
+        let families = FAMILIES.map(|name| {
             let mut family = family_options(&base, name, options, &cache);
             if name != HOT {
                 family.set_write_buffer_size(SMALL_BUFFER.min(memtable_bytes(options)));
@@ -338,6 +338,25 @@ fn find<'a>(db: &'a DB, name: &str, folder: &Path) -> Result<&'a ColumnFamily, S
         offset: 0,
         what: format!("the column family `{name}` is missing"),
     })
+}
+
+/// Rebuilds the hot database's manifest from its readable files.
+///
+/// RocksDB learns the column families from the tables. It forgets a family that has no readable table, and drops that family's
+/// writes from the WAL. So the WAL is flushed first if the manifest can be trusted, and missing families are created afterwards.
+pub fn repair_hot(path: &Path, options: &Options, is_manifest_intact: bool) -> Result<(), rocksdb::Error> {
+    let reopen = |access| {
+        let mut base = db_options(access, options);
+        base.set_disable_auto_compactions(true);
+        let cache = Cache::new_lru_cache(INDEX_CACHE);
+        let families = FAMILIES.map(|name| (name, family_options(&base, name, options, &cache)));
+        DB::open_cf_with_opts(&base, path, families).map(drop)
+    };
+    if is_manifest_intact && let Err(error) = reopen(Access::Salvage) {
+        tracing::warn!("cannot flush the WAL before the repair: {error}");
+    }
+    DB::repair(&rocksdb::Options::default(), path)?;
+    reopen(Access::Create)
 }
 
 /// What both databases have in common.

@@ -92,7 +92,7 @@ fn parse(folder: &Path, what: &str) -> StorageError {
     }
     let is_of = |kinds: &[&str]| kinds.iter().any(|kind| what.starts_with(kind));
     let is_missing = what.contains("No such file") || what.contains("does not exist");
-    let is_damage = is_of(&["Corruption:"])
+    let is_damage = is_of(&["Corruption:", "Invalid argument: Column family not found"])
         || (is_missing && is_of(&["IO error:", "Invalid argument:", "NotFound:"]))
         || (is_unreadable(what) && is_of(&["IO error:"]));
     match is_damage {

@@ -360,3 +360,39 @@ fn a_lost_vote_is_found_although_no_entry_is_missing() {
     accept_loss(folder.path()).close().unwrap();
     assert!(open(folder.path()).unwrap().read_only().is_none());
 }
+
+#[test]
+fn a_repair_keeps_the_wal_of_a_column_family_whose_only_table_is_lost() {
+    let (folder, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    append(&*open(folder.path()).unwrap().log, A, 20, 200);
+    let storage = open(folder.path()).unwrap();
+    append(&*storage.log, B, 10, 200);
+    copy_folder(folder.path(), crashed.path());
+    let tables = files(&crashed.path().join("log"), |name| name.ends_with(".sst"));
+    assert!(!tables.is_empty());
+    for lost in tables.chunks(1).chain([&tables[..]]) {
+        for fault in ["cut", "gone", "gone with the manifest"] {
+            let copy = tempfile::tempdir().unwrap();
+            copy_folder(crashed.path(), copy.path());
+            let log = copy.path().join("log");
+            for table in lost.iter().map(|table| log.join(table.file_name().unwrap())) {
+                match fault {
+                    "cut" => fs::write(&table, &fs::read(&table).unwrap()[..100]).unwrap(),
+                    _ => fs::remove_file(table).unwrap(),
+                }
+            }
+            let has_manifest = fault != "gone with the manifest";
+            if !has_manifest {
+                fs::remove_file(log.join("CURRENT")).unwrap();
+            }
+            println!("{fault}: {lost:?}");
+            accept_loss(copy.path()).close().unwrap();
+            let repaired = open(copy.path()).unwrap();
+            if has_manifest {
+                check(&*repaired.log, B, 0..10, 200);
+            }
+            append(&*repaired.log, B, 20, 200);
+            check(&*repaired.log, B, 0..20, 200);
+        }
+    }
+}
