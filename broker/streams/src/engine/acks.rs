@@ -37,8 +37,7 @@ impl Engine {
                 self.confirm_at_once(key, ack.reply);
             }
             AckKind::Unseen => {
-                self.uncount(key, ack.stream_seq);
-                self.nak(key, &ack, 0);
+                self.requeue_unseen(key, ack.stream_seq);
                 self.confirm_at_once(key, ack.reply);
             }
             AckKind::Nak { delay_ns } => {

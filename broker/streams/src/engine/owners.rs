@@ -62,6 +62,10 @@ pub(super) struct Owners {
     look_ns: u64,
     /// Until then, what has no owner waits for one.
     claims_end_ns: Option<u64>,
+    /// The highest stream sequence that was sent, and its inbox.
+    highest: (u64, Bytes),
+    /// The highest that was sent to any other inbox.
+    highest_elsewhere: u64,
 }
 
 #[derive(Debug)]
@@ -87,6 +91,13 @@ impl Owners {
     /// Who listens at `inbox` has the message now.
     pub(super) fn took(&mut self, (seq, consumer_seq): (u64, u64), inbox: &Bytes, now_ns: u64) {
         self.let_go(seq);
+        if self.highest.1 != *inbox {
+            self.highest_elsewhere = self.highest_elsewhere.max(seq.min(self.highest.0));
+            if seq > self.highest.0 {
+                self.highest.1 = inbox.clone();
+            }
+        }
+        self.highest.0 = self.highest.0.max(seq);
         let owner = Owner {
             inbox: inbox.clone(),
             consumer_seq,
@@ -180,6 +191,14 @@ impl Owners {
         self.claims_end_ns.is_some()
     }
 
+    /// Whether a later message went to another consumer than this message's owner.
+    fn is_overtaken(&self, seq: u64) -> bool {
+        match self.of.get(&seq) {
+            Some(owner) if owner.inbox == self.highest.1 => self.highest_elsewhere > seq,
+            _ => self.highest.0 > seq,
+        }
+    }
+
     fn has_owner(&self, seq: u64) -> bool {
         self.of.contains_key(&seq)
     }
@@ -269,9 +288,7 @@ impl Engine {
             single.withdraw(inbox);
         }
         for seq in owners.withdraw(inbox, seen) {
-            self.uncount(key, seq);
-            self.put_off(key, seq, 0);
-            self.again(key, seq);
+            self.requeue_unseen(key, seq);
         }
         self.look_for_active(key);
         self.make_ready(key);
@@ -314,12 +331,20 @@ impl Engine {
             && !self.is_anothers(key, ack)
     }
 
-    /// The last delivery of a message has reached no client.
-    pub(super) fn uncount(&mut self, key: Key, seq: u64) {
+    /// Requeues a message whose last delivery reached no client. That never exhausts its delivery limit.
+    pub(super) fn requeue_unseen(&mut self, key: Key, seq: u64) {
+        let mut is_overtaken = false;
         if let Some(consumer) = self.consumers.get_mut(&key)
-            && consumer.owners.is_some()
+            && let Some(owners) = &consumer.owners
         {
+            is_overtaken = owners.is_overtaken(seq);
             consumer.pending.uncount(seq);
+        }
+        self.put_off(key, seq, 0);
+        self.again(key, seq);
+        // Only a redelivery may reach a consumer after a later message.
+        if is_overtaken && let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.pending.count_at_least_once(seq);
         }
     }
 

@@ -112,6 +112,13 @@ impl Pending {
         }
     }
 
+    /// Makes the next delivery a redelivery.
+    pub(super) fn count_at_least_once(&mut self, seq: u64) {
+        if let Some(unacked) = self.unacked.get_mut(&seq) {
+            unacked.count = unacked.count.max(1);
+        }
+    }
+
     /// Changes when the message is delivered again; it no longer waits for that now.
     pub(super) fn set_deadline(&mut self, seq: u64, deadline_ns: u64) {
         let Some(unacked) = self.unacked.get_mut(&seq) else {

@@ -145,3 +145,23 @@ async fn a_delivery_that_reached_no_client_does_not_count() {
     assert_eq!(seqs(&take(&bench, "a", 2).await), [(1, 2), (2, 1)]);
     assert_eq!(bench.consumer_info("Q", "c").await.num_redelivered, 1);
 }
+
+#[tokio::test]
+async fn an_unseen_message_is_a_redelivery_once_a_later_one_has_overtaken_it() {
+    for withdraws in [true, false] {
+        let bench = queue().await;
+        let mut unseen = take(&bench, "a", 2).await;
+        assert_eq!(seqs(&take(&bench, "b", 1).await), [(3, 1)]);
+        unseen.extend(take(&bench, "a", 1).await);
+        match withdraws {
+            true => ask(&bench, "a", 1, (0, 0)),
+            false => unseen
+                .iter()
+                .for_each(|got| bench.ack("Q", "c", got, AckKind::Unseen)),
+        }
+        let of_b = take(&bench, "b", 4).await;
+        assert_eq!(seqs(&of_b), [(1, 2), (2, 2), (4, 1), (5, 1)]);
+        bench.ack("Q", "c", &of_b[0], AckKind::Unseen);
+        assert_eq!(seqs(&take(&bench, "b", 1).await), [(1, 2)], "it counts once");
+    }
+}
