@@ -360,13 +360,16 @@ impl<'a> Relay<'a> {
         } else {
             Passed::Never
         };
-        let observed = match way == Way::In && message.retain {
+        let mut observed = match way == Way::In && message.retain {
             true => self
                 .memory
                 .ledger
                 .observe(source, local, &message.payload, is_marked),
             false => Observed::Live,
         };
+        if way == Way::In && message.qos != QoS::AtMostOnce && !is_marked {
+            observed = self.memory.ledger.review_unmarked(observed);
+        }
         let is_skipped = match observed {
             Observed::Current => false,
             Observed::Redundant => true,

@@ -25,7 +25,7 @@ const PROBE: &str = "";
 /// The longest that the peer's backlog delays the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest window that common brokers default to.
-const SMALL_WINDOW: usize = 10;
+pub(crate) const SMALL_WINDOW: usize = 10;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]

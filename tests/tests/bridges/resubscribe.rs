@@ -60,7 +60,8 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
 }
 
 /// Repeats and then changes a value at the peer, just before the last of these packets of the second connection gets there.
-async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool) -> Result<()> {
+/// A `burst` of other messages goes first.
+async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool, burst: usize) -> Result<()> {
     let mosquitto = Mosquitto::start()?;
     let there = mosquitto.address();
     let awaited = Mutex::new([&[CONNECT, CONNECT], packets].concat().into_iter().peekable());
@@ -68,7 +69,8 @@ async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool) -> Result<
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        runtime.block_on(send(there, ["same", "other"].map(value)))
+        let others = (0..burst).map(|_| Publish::new("in/burst", "m").qos(2));
+        runtime.block_on(send(there, others.chain(["same", "other"].map(value))))
     };
     let proxy = Proxy::with_hook(there, move |kind, _| {
         let is_due = awaited
@@ -85,22 +87,30 @@ async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool) -> Result<
     send(there, is_deleted.then(|| value("").qos(0))).await?;
     proxy.restore();
     assert_eq!(reader.take_until("other").await?, ["same"]);
-    send(there, [Publish::new("in/a", "end").qos(2)]).await?;
-    assert_eq!(reader.take().await?.said(), "end");
+    // After a burst, the stored value may be delivered too.
+    if burst == 0 {
+        send(there, [Publish::new("in/a", "end").qos(2)]).await?;
+        assert_eq!(reader.take().await?.said(), "end");
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
     for keys in ["", V3] {
-        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false).await?;
+        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false, 0).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_repeated_value_that_the_snapshot_lacks_is_delivered() -> Result<()> {
-    repeats_before("", &[PINGREQ, SUBSCRIBE, PINGREQ], true).await
+    repeats_before("", &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0).await
+}
+
+#[tokio::test]
+async fn a_repeated_value_queued_behind_the_suback_is_delivered() -> Result<()> {
+    repeats_before(V3, &[PINGREQ, SUBSCRIBE], false, 100).await
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use super::ledger::{ABSENT, Change, Ledger, Local, MAX_TOPICS, Progress};
+use crate::subscribe::SMALL_WINDOW;
 use crate::topics::{Way, matches};
 use crate::wire::digest;
 
@@ -15,7 +16,7 @@ pub(crate) enum Observed {
     Current,
     /// The peer's current value, which this broker has or has superseded.
     Redundant,
-    /// It loses to a local change, but may be a live message, so subscribers get it without the retain flag.
+    /// It changes no local value, but may be a live message, so subscribers get it without the retain flag.
     Conflicting,
 }
 
@@ -38,6 +39,10 @@ pub(super) struct Snapshot {
     pub(super) phase: Phase,
     /// The peer still has a value that both brokers had.
     pub(super) has_match: bool,
+    /// Live QoS 1 and 2 messages between the last SUBSCRIBE and its SUBACK.
+    early: usize,
+    /// They may have filled the peer's window, which queues further ones behind the SUBACK.
+    is_congested: bool,
 }
 
 #[derive(Debug, Default)]
@@ -119,7 +124,24 @@ impl Ledger {
         let snapshot = self.snapshot.get_or_insert_default();
         snapshot.earlier = snapshot.filters.len();
         snapshot.filters.extend(filters.into_iter().map(str::to_owned));
-        snapshot.phase = Phase::Subscribing;
+        (snapshot.phase, snapshot.early) = (Phase::Subscribing, 0);
+    }
+
+    /// Reviews an unmarked QoS 1 or 2 message. After a burst, an apparent copy may be a live message, and must not be dropped.
+    pub(crate) fn review_unmarked(&mut self, observed: Observed) -> Observed {
+        let Some(snapshot) = self
+            .snapshot
+            .as_mut()
+            .filter(|snapshot| !snapshot.filters.is_empty())
+        else {
+            return observed;
+        };
+        snapshot.early += usize::from(observed == Observed::Live && snapshot.phase == Phase::Subscribing);
+        snapshot.is_congested |= snapshot.early >= SMALL_WINDOW;
+        match observed {
+            Observed::Redundant if snapshot.is_congested => Observed::Conflicting,
+            _ => observed,
+        }
     }
 
     pub(crate) fn subscribed(&mut self) {
