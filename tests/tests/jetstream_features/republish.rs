@@ -81,6 +81,36 @@ async fn a_full_destination_bounds_the_backlog_and_a_sealed_one_is_skipped() -> 
 }
 
 #[tokio::test]
+async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    let blocked = json!({"subjects": ["a.blocked", "b.blocked"], "discard": "new", "max_msgs": 1});
+    api.stream("blocked", blocked).await?;
+    api.stored("a.blocked", "").await?;
+    for (name, other) in [("a", "b"), ("b", "a")] {
+        let republish = json!({"src": format!("{name}.to.>"), "dest": format!("{other}.>")});
+        api.stream(
+            name,
+            json!({"subjects": [format!("{name}.to.>"), format!("{name}.copy")], "republish": republish}),
+        )
+        .await?;
+        // Large enough to be forwarded alone, and small enough for the backlog to stay full without it.
+        api.stored(&format!("{name}.to.blocked"), &"x".repeat(530_000))
+            .await?;
+    }
+    let (payload, mut stored) = (vec![b'x'; 1_000_000], 0);
+    for subject in ["a.to.copy", "b.to.copy"] {
+        while api.request(subject, &[], &payload).await?.status() != Some(429) {
+            stored += 1;
+            ensure!(stored < 80, "the backlog is unbounded");
+        }
+    }
+    api.done("STREAM.DELETE.blocked", &Value::Null).await?;
+    await_messages(&mut api, "a", stored + 1).await?;
+    await_messages(&mut api, "b", stored + 1).await
+}
+
+#[tokio::test]
 async fn a_cycle_through_two_streams_ends() -> Result<()> {
     let server = start("")?;
     let mut api = Api::open(&server).await?;

@@ -97,7 +97,7 @@ impl StreamState {
                 return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
             }
         }
-        if let Some(error) = self.check_outbox(cx)? {
+        if let Some(error) = self.check_outbox(cx, message.subject)? {
             return Ok(Outcome::Refused(error));
         }
         if let Some(record) = &import.record {

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
 use crate::keys::{Kind, of_stream};
 
-/// Above this, the stream refuses messages.
+/// Above this, the stream refuses messages that it would republish.
 const MAX_BYTES: u64 = 32 << 20;
 
 /// What a row costs in memory besides its value.
@@ -67,10 +67,15 @@ fn read(
 }
 
 impl StreamState {
-    /// Backpressure from a destination that is full or unavailable.
+    /// Backpressure from a destination that is full or unavailable. It spares subjects that are not republished, or two streams
+    /// that republish into each other would deadlock.
     #[inline]
-    pub(super) fn check_outbox(&self, cx: &Context) -> Result<Option<Error>, StorageError> {
-        let is_full = self.config.republish.is_some() && totals(&cx.rows, self.id)?.bytes >= MAX_BYTES;
+    pub(super) fn check_outbox(&self, cx: &Context, subject: &[u8]) -> Result<Option<Error>, StorageError> {
+        let Some(republish) = &self.config.republish else {
+            return Ok(None);
+        };
+        let is_full = totals(&cx.rows, self.id)?.bytes >= MAX_BYTES
+            && republish.transform.apply_seeded(subject, || 0).is_some();
         Ok(is_full.then_some(Error::TooManyRequests))
     }
 

@@ -133,7 +133,10 @@ impl StreamState {
         {
             return Ok(Some(outcome));
         }
-        if let Some(error) = self.check_size(message).or(self.check_outbox(cx)?) {
+        if let Some(error) = self
+            .check_size(message)
+            .or(self.check_outbox(cx, message.subject)?)
+        {
             return Ok(Some(Outcome::Refused(error)));
         }
         if let Some(subject) = self.cancelled_by(message)

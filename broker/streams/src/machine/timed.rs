@@ -120,8 +120,8 @@ impl StreamState {
         if self.config.sealed {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
-        if timed.record.is_some()
-            && let Some(error) = self.check_writable().or(self.check_outbox(cx)?)
+        if let Some(message) = timed.record.as_ref().and_then(Message::of)
+            && let Some(error) = self.check_writable().or(self.check_outbox(cx, message.subject)?)
         {
             return Ok(Outcome::Refused(error));
         }
