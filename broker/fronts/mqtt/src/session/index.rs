@@ -21,7 +21,7 @@ use crate::session::store::{MESSAGES, SESSIONS, Store};
 
 /// Rows that are checked for removal at once.
 const STEP: usize = 1_024;
-/// An index that cannot be checked against a local replica is rebuilt after this time per row, which bounds its share of the CPU.
+/// An index that cannot be checked for removals is rebuilt after this time per row, which bounds its share of the CPU.
 const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
 
 /// A keyed 128-bit hash of a row's subject.
@@ -68,8 +68,8 @@ impl Index {
     pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
         let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
         let stream = streams.find(account, SESSIONS.name)?.id();
-        let is_local = streams.has_replica(account, SESSIONS.name);
-        let lifetime = match is_local && !self.has_gaps {
+        let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_level() >= 5;
+        let lifetime = match sees_removals && !self.has_gaps {
             true => Duration::MAX,
             false => LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64),
         };
@@ -84,7 +84,7 @@ impl Index {
             };
         }
         self.read(table).await?;
-        if is_local && self.drop_removed(store, account).await? {
+        if sees_removals && self.drop_removed(store, account).await? {
             self.journals.forget_removed(|seq| self.rows.contains_key(&seq));
             // Some were not removed, but replaced since the read.
             self.read(table).await?;
@@ -132,10 +132,7 @@ impl Index {
         let (before, mut below) = (self.rows.len(), self.position);
         let mut seqs: Vec<u64> = self.due(now_ms()).take(STEP).collect();
         loop {
-            let (removed, count) = store
-                .streams
-                .removed_among(account, SESSIONS.name, &seqs, self.position)
-                .await?;
+            let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
             removed.into_iter().for_each(|seq| self.remove(seq));
             self.has_gaps |= count > self.rows.len() as u64;
             if count >= self.rows.len() as u64 {

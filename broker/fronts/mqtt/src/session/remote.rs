@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_record::{Reader, Truncated, Writer};
-use mainstem_streams::Service;
 use mainstem_streams::table::Query;
+use mainstem_streams::{Error, Service};
 
 use crate::consume::shared_groups;
 use crate::session::record::text;
-use crate::session::store::{KEPT, Store};
+use crate::session::store::{KEPT, SESSIONS, Store};
 use crate::session::tables::{decode_query, encode_page, encode_query};
 
 const MARK: u8 = Service::Mqtt as u8;
@@ -29,6 +29,12 @@ pub(crate) enum Question {
     Share { account: Box<str>, filter: Box<str> },
     /// Which consumers of shared subscriptions there are, and how far they have come.
     Groups { account: Box<str> },
+    /// See [`Store::removed_sessions`]. Requires format 5.
+    Removed {
+        account: Box<str>,
+        end: u64,
+        seqs: Vec<u64>,
+    },
 }
 
 impl Question {
@@ -51,6 +57,12 @@ impl Question {
                 out.put_u8(2);
                 out.put_bytes(account.as_bytes());
                 out.put_bytes(filter.as_bytes());
+            }
+            Self::Removed { account, end, seqs } => {
+                out.put_u8(4);
+                out.put_bytes(account.as_bytes());
+                out.put_varint(*end);
+                put_seqs(&mut out, seqs);
             }
             Self::Groups { account } => {
                 out.put_u8(3);
@@ -83,9 +95,23 @@ impl Question {
                 filter: text(&mut reader)?,
             },
             3 => Self::Groups { account },
+            4 => Self::Removed {
+                account,
+                end: reader.varint()?,
+                seqs: read_seqs(&mut reader)?,
+            },
             _ => return Err(Truncated),
         })
     }
+}
+
+fn put_seqs(out: &mut Vec<u8>, seqs: &[u64]) {
+    out.put_varint(seqs.len() as u64);
+    seqs.iter().for_each(|seq| out.put_varint(*seq));
+}
+
+fn read_seqs(reader: &mut Reader<'_>) -> Result<Vec<u64>, Truncated> {
+    (0..reader.varint()?).map(|_| reader.varint()).collect()
 }
 
 pub(crate) fn index_of(stream: &str) -> u8 {
@@ -95,6 +121,30 @@ pub(crate) fn index_of(stream: &str) -> u8 {
 }
 
 impl Store {
+    /// Which of these session rows were removed, and how many rows there are below `end`.
+    pub(super) async fn removed_sessions(
+        &self,
+        account: &str,
+        seqs: &[u64],
+        end: u64,
+    ) -> Result<(Vec<u64>, u64), Error> {
+        if !self.streams.has_replica(account, SESSIONS.name) && self.streams.load_level() >= 5 {
+            let question = Question::Removed {
+                account: account.into(),
+                end,
+                seqs: seqs.to_vec(),
+            };
+            if let Some(answer) = self.ask(account, &SESSIONS, &question).await? {
+                let mut reader = Reader::new(&answer);
+                let decoded = read_seqs(&mut reader).and_then(|removed| Ok((removed, reader.varint()?)));
+                return decoded.map_err(|_| Error::NotAvailable);
+            }
+        }
+        self.streams
+            .removed_among(account, SESSIONS.name, seqs, end)
+            .await
+    }
+
     /// Answers the same front of another node; `None`: it has to ask elsewhere.
     pub(crate) async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
         let question = match Question::decode(&question) {
@@ -121,6 +171,13 @@ impl Store {
             Question::Share { account, filter } => {
                 let made = self.make_share_here(&account, &filter).await;
                 made.ok().map(|()| Bytes::new())
+            }
+            Question::Removed { account, end, seqs } => {
+                let found = self.streams.removed_among(&account, SESSIONS.name, &seqs, end);
+                let ((removed, count), mut out) = (found.await.ok()?, Vec::new());
+                put_seqs(&mut out, &removed);
+                out.put_varint(count);
+                Some(out.into())
             }
             Question::Groups { account } => {
                 let groups = self.groups_here(&account).await;
@@ -161,6 +218,11 @@ mod tests {
                 filter: "$share/g/a/#".into(),
             },
             Question::Groups { account: "A".into() },
+            Question::Removed {
+                account: "A".into(),
+                end: 400,
+                seqs: vec![300, 2],
+            },
         ];
         for question in questions {
             let bytes = question.encode();
