@@ -155,21 +155,31 @@ impl Queues {
     ) -> Result<bool, Error> {
         let streams = self.streams()?;
         let current = streams.find(account, stream)?;
-        if since_us.is_some_and(|since| since < u64::MAX) {
+        let is_conditional = since_us.is_some_and(|since| since < u64::MAX);
+        if is_conditional {
             // Fails unless this node leads the queue and has applied what earlier leaders stored.
             self.count_here(account, stream).await?;
         }
         // A concurrent declaration is either seen here, or waits for the deletion.
         let _deleting = self.departures.begin(account, stream);
-        let declared_us = self.last_declared(&streams, &current);
-        if id.is_some_and(|id| id != current.id().0)
-            || declared_us
-                .zip(since_us)
-                .is_some_and(|(declared, since)| declared >= since)
-        {
+        let is_declared = || is_conditional && self.last_declared(&streams, &current) >= since_us;
+        if id.is_some_and(|id| id != current.id().0) || is_declared() {
             return Ok(false);
         }
-        streams.delete_stream(account, stream).await?;
+        if is_conditional
+            && streams.is_clustered()
+            && let Some(level) = streams.level_5().await?
+        {
+            // A new leader may accept a declaration before the deletion commits.
+            let intent = streams.prepare_deletion(&current, level).await?;
+            streams.catch_up(account, stream).await?;
+            if is_declared() {
+                return Ok(false);
+            }
+            streams.commit_deletion(intent).await?;
+        } else {
+            streams.delete_stream(account, stream).await?;
+        }
         Ok(true)
     }
 }

@@ -389,14 +389,15 @@ impl Queues {
         let (account, stream) = (asked.account, asked.stream);
         match asked.order {
             Order::MakeConsumer if self.is_log_here(account, stream) => {}
-            Order::MakeConsumer => {
-                if asked.name.is_some() {
-                    let id = self.streams()?.find(account, stream)?.id();
-                    self.declared().insert(id, clock_us());
-                    self.departures.wait(account, Some(stream)).await;
-                }
+            Order::MakeConsumer if asked.name.is_some() => {
+                let streams = self.streams()?;
+                let queue = streams.find(account, stream)?;
+                self.declared().insert(queue.id(), clock_us());
+                self.departures.wait(account, Some(stream)).await;
                 self.make_consumer_here(account, stream).await?;
+                streams.cancel_deletion(&queue).await?;
             }
+            Order::MakeConsumer => self.make_consumer_here(account, stream).await?,
             Order::Delete => {
                 let [id, since_us] = [asked.name, asked.text].map(|text| text?.parse().ok());
                 if !self.delete_here(account, stream, id, since_us).await? {

@@ -27,6 +27,7 @@ const REMOVE_GROUP: u8 = 34;
 const STARTED: u8 = 35;
 const USE_LEVEL: u8 = 36;
 const UPDATE_IF: u8 = 37;
+const DELETE_IF: u8 = 38;
 const RESTORE: u8 = 40;
 
 /// What changes names. Time and limits stand in it, put there by the leader.
@@ -52,6 +53,11 @@ pub(crate) enum MetaCommand {
     },
     Delete {
         id: StreamId,
+    },
+    /// A deletion that is refused unless the configuration is still `expected`. Requires format 5.
+    DeleteIf {
+        id: StreamId,
+        expected: StreamConfig,
     },
     /// A node is there, or says something else of itself than before.
     PutNode(NodeRecord),
@@ -163,6 +169,11 @@ impl MetaCommand {
                 out.put_u8(DELETE);
                 out.put_varint(id.0);
             }
+            Self::DeleteIf { id, expected } => {
+                out.put_u8(DELETE_IF);
+                out.put_varint(id.0);
+                expected.encode(&mut out);
+            }
             Self::PutNode(node) => {
                 out.put_u8(PUT_NODE);
                 node.encode(&mut out);
@@ -244,6 +255,10 @@ impl MetaCommand {
             DELETE => Ok(Self::Delete {
                 id: StreamId(bytes.varint()?),
             }),
+            DELETE_IF => Ok(Self::DeleteIf {
+                id: StreamId(bytes.varint()?),
+                expected: StreamConfig::decode(&mut bytes)?,
+            }),
             PUT_NODE => Ok(Self::PutNode(NodeRecord::decode(&mut bytes)?)),
             ADD_GROUP => Ok(Self::AddGroup(GroupRecord::decode_new(&mut bytes)?)),
             SET_STATE => Ok(Self::SetState {
@@ -295,6 +310,10 @@ mod tests {
                 created_ns: 1 << 60,
                 max_streams: -1,
                 config: config.clone(),
+            },
+            MetaCommand::DeleteIf {
+                id: StreamId(8),
+                expected: config.clone(),
             },
             MetaCommand::Update {
                 id: StreamId(300),

@@ -184,7 +184,12 @@ impl State {
                 self.put(&placed);
                 Ok(Changed::Stream(placed))
             }
-            MetaCommand::Delete { id } => {
+            MetaCommand::DeleteIf { id, expected }
+                if self.names.get(id).is_some_and(|now| *now.config != expected) =>
+            {
+                Err(Error::NotAvailable)
+            }
+            MetaCommand::Delete { id } | MetaCommand::DeleteIf { id, .. } => {
                 let Some(placed) = self.names.remove(id) else {
                     return Err(Error::StreamNotFound);
                 };

@@ -9,6 +9,7 @@ mod cluster;
 mod consumer_control;
 mod consumers;
 mod create;
+mod deletion;
 pub mod enforce;
 mod epoch;
 pub mod fetch;

@@ -4,6 +4,7 @@ use std::sync::{Arc, PoisonError};
 
 use super::Streams;
 use super::consumers::check_consumers;
+use super::deletion::DeletionIntent;
 use super::inquiries::consumers_of;
 use super::lane::Lane;
 use super::reconcile::done;
@@ -109,8 +110,17 @@ impl Streams {
     }
 
     /// Deletes a stream. Where nobody leads its group, what it held is removed when somebody does.
-    #[crate::boxed]
     pub async fn delete_stream(&self, account: &str, name: &str) -> Result<(), Error> {
+        self.delete(account, name, None).await
+    }
+
+    #[crate::boxed]
+    pub(super) async fn delete(
+        &self,
+        account: &str,
+        name: &str,
+        intent: Option<&DeletionIntent>,
+    ) -> Result<(), Error> {
         let turn = self.turns.of(account, name).await;
         let placed = self.meta.with(|names| names.find(account, name));
         let placed = placed.ok_or(Error::StreamNotFound)?;
@@ -121,10 +131,20 @@ impl Streams {
         }
         let stream = self.registry.by_id(placed.id);
         let consumers = lane.as_ref().map(|lane| consumers_of(lane, placed.id));
-        if let Some(stream) = &stream {
-            self.announce_config(stream, None);
-        }
-        let deleted = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
+        let unroute = || {
+            stream
+                .iter()
+                .for_each(|stream| self.announce_config(stream, None))
+        };
+        let deleted = if let Some(DeletionIntent(prepared)) = intent {
+            let (id, expected) = (prepared.id, StreamConfig::clone(&prepared.config));
+            // It may be refused, so the stream keeps its routes until it commits.
+            let deleted = self.change_stream(&MetaCommand::DeleteIf { id, expected }).await;
+            deleted.inspect(|_| unroute())
+        } else {
+            unroute();
+            self.change_stream(&MetaCommand::Delete { id: placed.id }).await
+        };
         if let Err(error) = &deleted {
             let error = error.clone();
             match (&stream, &self.peers) {

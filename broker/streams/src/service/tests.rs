@@ -244,3 +244,24 @@ async fn a_conditional_update_does_not_revert_another() {
     assert!(streams.change_names(&update(8)).await.is_err());
     assert_eq!(streams.locate(ACCOUNT, "s").unwrap().0.config.max_msgs, 7);
 }
+
+#[tokio::test]
+async fn a_cancelled_deletion_cannot_commit() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_storage, streams) = start(folder.path()).await;
+    create(&streams, "s").await;
+    let stream = streams.find(ACCOUNT, "s").unwrap();
+    let level = streams.level_5().await.unwrap().unwrap();
+    let cancelled = streams.prepare_deletion(&stream, level).await.unwrap();
+    streams.cancel_deletion(&stream).await.unwrap();
+    assert_eq!(
+        streams.commit_deletion(cancelled).await,
+        Err(crate::Error::NotAvailable)
+    );
+    let intent = streams.prepare_deletion(&stream, level).await.unwrap();
+    streams.commit_deletion(intent).await.unwrap();
+    assert_eq!(
+        streams.cancel_deletion(&stream).await,
+        Err(crate::Error::StreamNotFound)
+    );
+}
