@@ -16,7 +16,7 @@ use crate::error::BridgeError;
 use crate::events::Event;
 use crate::flow::suspects::Suspects;
 use crate::relay::Relay;
-use crate::retained::{Ledger, rows};
+use crate::retained::{Ledger, SnapshotFailures, rows};
 use crate::status::{State, Status};
 use crate::subscribe::Subscriptions;
 use crate::topics::Topics;
@@ -48,6 +48,7 @@ pub(crate) struct Bridge {
 pub(crate) struct Memory {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) ledger: Ledger,
+    pub(crate) snapshot_failures: SnapshotFailures,
     pub(crate) negotiation: Negotiation,
     /// Outward and inward.
     pub(crate) suspects: (Suspects, Suspects),
@@ -68,6 +69,7 @@ impl Memory {
         };
         memory.subscriptions.active = self.subscriptions.active;
         memory.subscriptions.granted = self.subscriptions.granted;
+        memory.subscriptions.may_be_lost = self.subscriptions.may_be_lost;
         memory.ledger.is_peer_reset = self.ledger.is_peer_reset;
         memory
     }
@@ -78,6 +80,11 @@ impl Bridge {
         self.front
             .bridge_store(&self.config.account, &self.config.name)
             .await
+    }
+
+    /// The client ID of the snapshot connection.
+    pub(crate) fn snapshot_id(&self) -> String {
+        format!("{}.snapshot", self.peer_id)
     }
 
     /// Records whether a broker refuses a filter, and logs a new refusal.
@@ -115,10 +122,12 @@ impl Bridge {
                 (failed_attempts, backoff, is_announced) = (0, 0, false);
                 continue;
             }
+            let is_takeover = matches!(error, BridgeError::Takeover);
             let is_sound = std::mem::take(&mut memory.has_suspect)
+                || is_takeover
                 || connected_at.is_some_and(|since| since.elapsed() >= SOUND);
             backoff = if is_sound { 1 } else { backoff.saturating_add(1) };
-            failed_attempts = if connected_at.is_some() {
+            failed_attempts = if connected_at.is_some() || is_takeover {
                 0
             } else {
                 failed_attempts.saturating_add(1)

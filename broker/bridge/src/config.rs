@@ -40,6 +40,8 @@ pub struct BridgeConfig {
     pub remote_retain: bool,
     /// Identify as a bridge with MQTT 3.1.1, unless the peer refuses that.
     pub bridge_flag: bool,
+    /// Read the peer's retained values on a second connection.
+    pub snapshot_connection: bool,
     /// Attempts in a row that may fail; `None`: any number.
     pub max_attempts: Option<u32>,
     pub topics: Vec<TopicConfig>,
@@ -120,6 +122,7 @@ impl Default for BridgeConfig {
             max_packet_bytes: None,
             remote_retain: true,
             bridge_flag: true,
+            snapshot_connection: true,
             max_attempts: None,
             topics: Vec::new(),
         }

@@ -96,7 +96,7 @@ pub(crate) async fn forget(bridge: &Bridge) -> Result<()> {
     Ok(())
 }
 
-async fn in_time<T>(what: &'static str, step: impl Future<Output = Result<T>>) -> Result<T> {
+pub(crate) async fn in_time<T>(what: &'static str, step: impl Future<Output = Result<T>>) -> Result<T> {
     timeout(PATIENCE, step)
         .await
         .map_err(|_| BridgeError::Late(what))?
@@ -241,7 +241,7 @@ async fn negotiate(
                 dialect = dialect.without(code).ok_or(error)?;
                 continue;
             }
-            welcome => welcome?,
+            welcome => welcome.inspect_err(|_| memory.subscriptions.may_be_lost = true)?,
         };
         memory.is_session_lost |= !welcome.session_present;
         let default_window = if config.version == Version::V5 {
@@ -260,6 +260,24 @@ async fn negotiate(
         limits.retain &= dialect.retain;
         return Ok((peer, welcome, dialect));
     }
+}
+
+/// Opens the snapshot connection. Unless `is_clean`, it has the bridge's session settings.
+pub(crate) async fn connect_snapshot(bridge: &Bridge, is_clean: bool) -> Result<(Link, Welcome)> {
+    let config = &bridge.config;
+    let mut hello = Hello {
+        client_id: bridge.snapshot_id(),
+        will: None,
+        is_marked: false,
+        ..hello(bridge, 1, Dialect::full(config))?
+    };
+    if is_clean {
+        (hello.clean_start, hello.expiry_s) = (true, 0);
+    }
+    let socket = in_time("connection attempt", open(config)).await?;
+    let mut link = Link::new(PEER, config.version, socket);
+    let welcome = in_time("CONNECT", link.handshake(hello)).await?;
+    Ok((link, welcome))
 }
 
 /// It announces no packet size limit: the peer would silently discard larger messages, which the bridge sets aside.

@@ -40,6 +40,10 @@ pub enum BridgeError {
         code: Option<u8>,
         why: String,
     },
+    #[error("the snapshot connection failed: {0}")]
+    Snapshot(String),
+    #[error("the peer closed the bridge's connection when a second one was opened")]
+    Takeover,
     #[error("another node runs the bridge")]
     Moved,
     #[error("reconnecting for the messages that the peer sent while this broker was full")]

@@ -156,6 +156,22 @@ impl Pen {
         }
     }
 
+    /// Subscribes at QoS 0 without Retain As Published, so that only stored messages have the retain flag.
+    pub(crate) fn subscribe_stored(&mut self, filter: &str) {
+        match self.version {
+            Version::V5 => {
+                let mut packet = v5::Subscribe::new(v5::Filter::new(filter, QoS::AtMostOnce), None);
+                packet.pkid = SUBSCRIBE_ID;
+                self.write_v5(&v5::Packet::Subscribe(packet));
+            }
+            Version::V3_1_1 => self.subscribe(
+                &[(filter.to_owned(), 0)],
+                &v5::RetainForwardRule::OnEverySubscribe,
+                None,
+            ),
+        }
+    }
+
     pub(crate) fn unsubscribe(&mut self, filters: Vec<String>) {
         match self.version {
             Version::V5 => self.write_v5(&v5::Packet::Unsubscribe(v5::Unsubscribe {

@@ -21,7 +21,7 @@ use crate::events::Event;
 use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
 use crate::link::Link;
 use crate::pen::Pen;
-use crate::retained::Observed;
+use crate::retained::{Arrival, Observed};
 use crate::subscribe::SNAPSHOT_ID;
 use crate::topics::Way;
 use crate::via::{Passed, Via};
@@ -30,6 +30,15 @@ use crate::wire::{Packet, Step};
 /// How often keep-alives and the bridge's placement are checked.
 const TICK: Duration = Duration::from_secs(1);
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the snapshot connection may hold up outbound messages.
+const MAX_OPEN_DELAY: Duration = Duration::from_secs(2);
+
+/// The connection that a message arrived on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Session,
+    Snapshot,
+}
 
 pub(crate) struct Relay<'a> {
     pub(crate) bridge: &'a Bridge,
@@ -40,12 +49,14 @@ pub(crate) struct Relay<'a> {
     pub(crate) peer: Link,
     pub(crate) outward: Flow,
     pub(crate) inward: Flow,
-    /// QoS 1 and 2 messages that the peer has sent on this connection.
-    pub(crate) arrivals: usize,
-    /// Some of them were ignored for lack of room. The peer resends those on the next connection.
+    /// The peer's QoS 1 and 2 messages that were unacknowledged when it answered the ping.
+    inflight: usize,
+    inflight_ping: u64,
+    /// Some of its messages were ignored for lack of room. The peer resends those on the next connection.
     has_overflowed: bool,
     /// What this broker delivered while the peer was being connected.
     early: Vec<(Packet, Instant)>,
+    open_at: Option<Instant>,
     ticks: Interval,
 }
 
@@ -73,15 +84,20 @@ impl<'a> Relay<'a> {
             via,
             home: links.home,
             peer: links.peer,
-            arrivals: 0,
+            inflight: 0,
+            inflight_ping: 0,
             has_overflowed: false,
             early: links.early,
+            open_at: None,
             ticks,
         }
     }
 
     /// Relays until a connection fails.
     pub(crate) async fn run(&mut self) -> Result<()> {
+        self.memory
+            .subscriptions
+            .watch(self.bridge.topics.filters(Way::In));
         for (packet, at) in take(&mut self.early) {
             self.handle(Way::Out, packet, at)?;
         }
@@ -113,6 +129,11 @@ impl<'a> Relay<'a> {
         );
         bridge.emit(event, None).await;
         self.process().await
+    }
+
+    /// Sets a deadline for [`Self::open`].
+    pub(crate) fn open_soon(&mut self) {
+        self.open_at = Some(Instant::now() + MAX_OPEN_DELAY);
     }
 
     fn announce(&mut self, state: &'static str) {
@@ -158,6 +179,14 @@ impl<'a> Relay<'a> {
         };
         self.until(|relay| relay.receiver(way).1.inbox.pongs >= ping)
             .await
+    }
+
+    /// Pings the peer, and returns how much of its window was in use when it answered.
+    pub(crate) async fn measure_inflight(&mut self) -> Result<usize> {
+        (self.inflight, self.inflight_ping) = (self.inward.outstanding(), self.peer.ping());
+        self.until(|relay| relay.peer.inbox.pongs >= relay.inflight_ping)
+            .await?;
+        Ok(self.inflight)
     }
 
     fn receiver(&self, way: Way) -> (&Flow, &Link) {
@@ -216,6 +245,9 @@ impl<'a> Relay<'a> {
         let bridge = self.bridge;
         if bridge.is_elsewhere().await {
             return Err(BridgeError::Moved);
+        }
+        if self.open_at.take_if(|at| *at <= Instant::now()).is_some() {
+            Box::pin(self.open()).await?;
         }
         if self.has_overflowed && self.inward.outstanding() == 0 {
             return Err(BridgeError::Overflow);
@@ -302,7 +334,8 @@ impl<'a> Relay<'a> {
     /// Handles a packet from the sender of `way`.
     fn handle(&mut self, way: Way, packet: Packet, at: Instant) -> Result<()> {
         match packet {
-            Packet::Publish(message) => self.forward(way, Item::new(message, at)),
+            Packet::Publish(message) if way == Way::In => self.receive(Item::new(message, at)),
+            Packet::Publish(message) => self.forward(way, Item::new(message, at), Source::Session),
             Packet::Ack(ack) if ack.step == Step::Rel => {
                 let (flow, from, to) = self.flow(way);
                 flow.release(ack.id, from, to);
@@ -325,15 +358,32 @@ impl<'a> Relay<'a> {
         Ok(())
     }
 
-    fn forward(&mut self, way: Way, mut item: Item) {
-        let (bridge, message) = (self.bridge, &mut item.message);
-        if way == Way::In && message.qos != QoS::AtMostOnce {
-            self.arrivals += 1;
+    /// Handles a message from the session at the peer.
+    fn receive(&mut self, item: Item) {
+        self.memory.subscriptions.note_message(&item.message);
+        if item.message.qos != QoS::AtMostOnce {
+            self.inflight += usize::from(self.peer.inbox.pongs < self.inflight_ping);
+            self.memory.ledger.note_inflight(self.peer.inbox.pongs);
             self.has_overflowed |= self.inward.is_full() && self.may_overflow();
             if self.has_overflowed {
                 return;
             }
         }
+        self.forward(Way::In, item, Source::Session);
+    }
+
+    /// Whether live messages from the peer keep their retain flag. Plain MQTT 3.1.1 clears it [MQTT-3.3.1-9].
+    fn has_retain_as_published(&self) -> bool {
+        self.bridge.config.version == Version::V5
+            || self
+                .memory
+                .negotiation
+                .accepted
+                .is_none_or(|dialect| dialect.bridge_flag)
+    }
+
+    pub(crate) fn forward(&mut self, way: Way, mut item: Item, connection: Source) {
+        let (bridge, message) = (self.bridge, &mut item.message);
         let source = message.topic.clone();
         let source = std::str::from_utf8(&source).unwrap_or_default();
         let Some((target, retain)) = bridge.topics.carry(way, source) else {
@@ -360,16 +410,19 @@ impl<'a> Relay<'a> {
         } else {
             Passed::Never
         };
-        let mut observed = match way == Way::In && message.retain {
-            true => self
-                .memory
+        let observed = if connection == Source::Snapshot {
+            self.memory.ledger.observe_stored(local, &message.payload)
+        } else if way == Way::In && message.retain {
+            let arrival = Arrival {
+                is_marked,
+                needs_proof: message.qos != QoS::AtMostOnce && self.has_retain_as_published(),
+            };
+            self.memory
                 .ledger
-                .observe(source, local, &message.payload, is_marked),
-            false => Observed::Live,
+                .observe(source, local, &message.payload, arrival)
+        } else {
+            Observed::Live
         };
-        if way == Way::In && message.qos != QoS::AtMostOnce && !is_marked {
-            observed = self.memory.ledger.review_unmarked(observed);
-        }
         let is_skipped = match observed {
             Observed::Current => false,
             Observed::Redundant => true,

@@ -4,6 +4,7 @@
 //! Checkpoints then record what has passed, and send the local value wherever the peer ended up with another.
 
 mod ledger;
+mod reader;
 pub(crate) mod rows;
 mod snapshot;
 
@@ -17,14 +18,16 @@ use rumqttc::v5::mqttbytes::QoS;
 use tokio::time::sleep;
 
 pub(crate) use self::ledger::Ledger;
-use self::ledger::{Action, Local, MAX_TOPICS};
+use self::ledger::{ABSENT, Action, Local, MAX_TOPICS};
+pub(crate) use self::reader::SnapshotFailures;
 use self::rows::Row;
-pub(crate) use self::snapshot::Observed;
+pub(crate) use self::snapshot::{Arrival, Observed};
 use self::snapshot::{Expected, Phase, Snapshot};
 use crate::config::Version;
 use crate::error::Result;
 use crate::flow::Item;
 use crate::relay::Relay;
+use crate::subscribe::{Round, SMALL_WINDOW};
 use crate::topics::{Way, matches};
 use crate::wire::{Packet, Publish, digest, read};
 
@@ -73,14 +76,47 @@ impl Relay<'_> {
         Ok(found)
     }
 
-    pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
+    /// Subscribes, and applies the peer's values. Returns the filters that were compared.
+    async fn fetch_values(&mut self) -> Result<Vec<String>> {
+        let is_new_session = self.memory.ledger.is_peer_reset;
+        if !is_new_session && !self.snapshot_filters().is_empty() {
+            // From here on a live message supersedes the snapshot, so none may predate a QoS 0 change in the outage.
+            self.drain(Duration::MAX).await?;
+        }
         if let Some(store) = self.store {
             self.find_local_changes(store).await?;
         }
-        self.memory.ledger.is_peer_reset = false;
-        let mirrored = self.subscribe(false).await?;
+        let ledger = &mut self.memory.ledger;
+        (ledger.is_peer_reset, ledger.assumes_stored) = (false, !self.bridge.config.snapshot_connection);
+        if let Some(snapshot) = &mut ledger.snapshot {
+            snapshot.is_new_session = is_new_session;
+        }
+        // Without local values or an earlier subscription, no message that is due can be mistaken for an unchanged value.
+        let reads_first = !is_new_session && ledger.snapshot.is_some();
+        let read = if reads_first {
+            self.read_snapshot().await?
+        } else {
+            Vec::new()
+        };
+        let mirrored = self
+            .subscribe(Round::Compare {
+                read: &read,
+                is_new_session,
+            })
+            .await?;
         self.open().await?;
-        let snapshot = self.finish_snapshot().await?;
+        self.await_snapshot().await?;
+        let count = self.memory.ledger.snapshot.as_ref().map_or(0, Snapshot::seen);
+        if !reads_first && count >= SMALL_WINDOW {
+            // The peer drops the values that exceed the session's queue.
+            self.read_snapshot().await?;
+        }
+        Ok(mirrored)
+    }
+
+    pub(crate) async fn subscribe_and_compare(&mut self) -> Result<()> {
+        let mirrored = self.fetch_values().await?;
+        let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
         // Without a session, only a surviving value shows that the peer has not simply lost them all.
         let has_kept_state = self.bridge.config.keeps_session() || snapshot.has_match;
         let mut deleted = Vec::new();
@@ -110,7 +146,16 @@ impl Relay<'_> {
                 ledger.repair(&topic);
             }
         }
-        self.delete_local(&deleted).await
+        self.delete_local(&deleted).await?;
+        if let count @ 1.. = take(&mut self.memory.ledger.unproven) {
+            tracing::info!(
+                "bridge {}: forwarded {count} unchanged retained messages that may have been live ones; \
+                 if this recurs, check that client ID {:?} can read them on the peer",
+                self.bridge.config.name,
+                self.bridge.snapshot_id()
+            );
+        }
+        Ok(())
     }
 
     async fn find_local_changes(&mut self, store: &BridgeStore) -> Result<()> {
@@ -146,10 +191,17 @@ impl Relay<'_> {
     }
 
     /// Waits for the retained messages of the subscriptions just made.
-    async fn finish_snapshot(&mut self) -> Result<Snapshot> {
-        if self.memory.ledger.snapshot.is_some() {
-            self.drain(Duration::MAX).await?;
+    async fn await_snapshot(&mut self) -> Result<()> {
+        if !self
+            .memory
+            .ledger
+            .snapshot
+            .as_ref()
+            .is_some_and(Snapshot::is_requested)
+        {
+            return Ok(());
         }
+        self.drain(Duration::MAX).await?;
         if let Some(snapshot) = &mut self.memory.ledger.snapshot
             && snapshot.topics.values().any(Expected::is_missing)
         {
@@ -157,11 +209,13 @@ impl Relay<'_> {
             self.during(sleep(SETTLE)).await?;
             self.drain(Duration::MAX).await?;
         }
-        Ok(self.memory.ledger.snapshot.take().unwrap_or_default())
+        self.memory.ledger.end_requests();
+        Ok(())
     }
 
     /// Asks the peer for each of these topics. Returns those that it has no value for, and that did not change meanwhile.
-    async fn find_absent(&mut self, topics: &[String]) -> Result<Vec<String>> {
+    /// It is known to have some value for those in `stored`.
+    async fn find_absent(&mut self, topics: &[String], stored: &[String]) -> Result<Vec<String>> {
         let Some(store) = self.store.filter(|_| !topics.is_empty()) else {
             return Ok(Vec::new());
         };
@@ -172,12 +226,14 @@ impl Relay<'_> {
             let (local, ()) = values.remove(topic).unwrap_or_default();
             let is_shared = self.is_shared(topic);
             if is_shared || local.is_from_peer {
-                self.memory.ledger.expect(topic, local, is_shared);
+                self.memory.ledger.expect(topic, local, is_shared).is_stored |=
+                    stored.contains(topic) && local.digest != ABSENT;
                 probes.extend(mapping.retained_source(topic));
             }
         }
         let granted = self.probe(&probes).await?;
-        let snapshot = self.finish_snapshot().await?;
+        self.await_snapshot().await?;
+        let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
         let asked = granted
             .iter()
             .filter_map(|source| Some(mapping.carry(Way::In, source)?.0));
@@ -190,7 +246,7 @@ impl Relay<'_> {
     async fn delete_local(&mut self, candidates: &[String]) -> Result<()> {
         let mut count = 0;
         for batch in candidates.chunks(BATCH) {
-            for topic in self.find_absent(batch).await? {
+            for topic in self.find_absent(batch, &[]).await? {
                 self.push(Way::In, &topic, topic.clone(), None);
                 count += 1;
             }
@@ -268,13 +324,15 @@ impl Relay<'_> {
         self.set_versions(versions);
         let mut contested = topics.to_vec();
         let ledger = &mut self.memory.ledger;
-        contested.retain(|topic| !ledger.changes.contains_key(topic) && ledger.contested.remove(topic));
+        contested.retain(|topic| !ledger.changes.contains_key(topic) && ledger.contested.contains_key(topic));
+        let mut stored = contested.clone();
+        stored.retain(|topic| ledger.contested.remove(topic) == Some(false));
         contested.retain(|topic| self.is_shared(topic));
-        for topic in self.find_absent(&contested).await? {
+        for topic in self.find_absent(&contested, &stored).await? {
             self.memory.ledger.repair(&topic);
         }
         // Once the peer has shown a topic, its absence after an outage is a deletion.
-        self.find_absent(&unseen).await.map(drop)
+        self.find_absent(&unseen, &unseen).await.map(drop)
     }
 
     /// Waits until the peer has acknowledged all that the local session holds now.

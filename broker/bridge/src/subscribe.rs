@@ -11,8 +11,8 @@ use crate::error::{BridgeError, Result};
 use crate::flow::suspects::RETEST;
 use crate::relay::Relay;
 use crate::retained::rows;
-use crate::topics::{Way, is_filter};
-use crate::wire::code_name;
+use crate::topics::{Way, is_filter, matches};
+use crate::wire::{Publish, code_name};
 
 /// The subscription identifier that marks requested retained messages.
 pub(crate) const SNAPSHOT_ID: usize = 1;
@@ -27,6 +27,20 @@ const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest window that common brokers default to.
 pub(crate) const SMALL_WINDOW: usize = 10;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
+/// The longest wait for room in the peer's window between two probes.
+const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
+
+/// The two rounds of subscribing on a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Round<'a> {
+    /// Before the backlog: the filters that the session may lack.
+    Early,
+    /// After it: requests retained values, unless the snapshot connection has `read` them.
+    Compare {
+        read: &'a [String],
+        is_new_session: bool,
+    },
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
@@ -39,9 +53,37 @@ pub(crate) struct Subscriptions {
     /// The request in flight, and how many responses it still lacks.
     request: Option<(String, u8)>,
     codes: Vec<u8>,
+    /// A CONNECT went unanswered. It may have created an empty session, which the next CONNACK reports as present.
+    pub(crate) may_be_lost: bool,
+    /// While connecting: the wanted filters with their QoS, and those that a message or SUBACK has confirmed.
+    watched: Vec<(String, u8)>,
+    working: BTreeSet<String>,
 }
 
 impl Subscriptions {
+    pub(crate) fn watch(&mut self, filters: Vec<(String, u8)>) {
+        self.watched = filters;
+        self.working.clear();
+    }
+
+    /// A message proves a subscription if no other filter matches it. After a restart, it must also show the QoS.
+    pub(crate) fn note_message(&mut self, message: &Publish) {
+        if self.working.len() == self.watched.len() {
+            return;
+        }
+        let topic = String::from_utf8_lossy(&message.topic);
+        let mut matching = self.watched.iter().filter(|(filter, _)| matches(&topic, filter));
+        if let (Some((filter, qos)), None) = (matching.next(), matching.next())
+            && !self.working.contains(filter)
+            && self
+                .active
+                .get(filter)
+                .is_some_and(|known| known.unwrap_or(message.qos as u8) == *qos)
+        {
+            self.working.insert(filter.clone());
+        }
+    }
+
     /// Adopts the stored list, unless the session is new or this process knows it better.
     pub(crate) fn restore(&mut self, stored: BTreeSet<String>, is_resumed: bool) {
         if is_resumed && self.active.is_empty() {
@@ -118,19 +160,25 @@ impl Relay<'_> {
     fn request_snapshot(&mut self, filters: &[(String, u8)], permanent: &[(String, u8)]) -> u8 {
         let (pen, has_ids) = (&mut self.peer.outbox.pen, self.outward.limits.subscription_ids);
         self.memory.ledger.peer_marks &= has_ids;
-        self.memory
-            .ledger
-            .subscribing(filters.iter().map(|(filter, _)| filter.as_str()));
         pen.subscribe(
             filters,
             &RetainForwardRule::OnEverySubscribe,
             has_ids.then_some(SNAPSHOT_ID),
         );
-        if !has_ids || permanent.is_empty() {
-            return 1;
+        let is_renewed = has_ids && !permanent.is_empty();
+        if is_renewed {
+            pen.subscribe(permanent, &RetainForwardRule::Never, None);
         }
-        pen.subscribe(permanent, &RetainForwardRule::Never, None);
-        2
+        let ledger = &mut self.memory.ledger;
+        ledger.subscribing(
+            filters.iter().map(|(filter, _)| filter.as_str()),
+            self.inward.outstanding() == 0,
+            self.peer.ping(),
+        );
+        if !self.outward.is_paused {
+            ledger.apply_outbound();
+        }
+        1 + u8::from(is_renewed)
     }
 
     async fn unsubscribe_unwanted(&mut self) -> Result<()> {
@@ -148,38 +196,43 @@ impl Relay<'_> {
         Ok(())
     }
 
-    /// Subscribes to the inbound filters. Returns those whose retained messages the peer now sends.
-    ///
-    /// With `only_new`, it subscribes to those that the session may lack, and leaves the comparison of retained values for later.
-    pub(crate) async fn subscribe(&mut self, only_new: bool) -> Result<Vec<String>> {
+    /// Subscribes to the inbound filters. Returns those whose retained values are being compared.
+    pub(crate) async fn subscribe(&mut self, round: Round<'_>) -> Result<Vec<String>> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
-        let wanted = bridge.topics.filters(Way::In);
-        let has_all = wanted
-            .iter()
-            .all(|(filter, _)| self.memory.subscriptions.granted.contains(filter));
-        let start = Instant::now();
-        for (filter, qos) in wanted {
+        let (start, is_v5, mut has_requested) = (Instant::now(), bridge.config.version == Version::V5, false);
+        for (filter, qos) in bridge.topics.filters(Way::In) {
             let is_mirrored = self.store.is_some() && bridge.topics.mirrors(&filter);
-            if has_all && is_mirrored && !mirrored.is_empty() && !self.memory.ledger.peer_marks {
-                // Live messages that wait behind the previous snapshot would arrive after SUBACK.
-                self.drain(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
-                    .await?;
-            }
-            let known = &mut self.memory.subscriptions;
-            // MQTT 3.1.1 cannot subscribe without getting the retained messages, which would pass for live ones.
-            if only_new
-                && is_mirrored
-                && bridge.config.version != Version::V5
-                && known.granted.contains(&filter)
-            {
-                continue;
-            }
-            let is_compared = is_mirrored && !only_new;
+            let known = &self.memory.subscriptions;
+            // A resumed session may lack a filter, so it is renewed. MQTT 3.1.1 cannot do that without getting the retained messages.
+            let is_renewed = match round {
+                Round::Early if is_mirrored && !is_v5 && known.granted.contains(&filter) => continue,
+                Round::Early => is_v5,
+                Round::Compare { read, .. } if read.contains(&filter) && known.working.contains(&filter) => {
+                    mirrored.push(filter);
+                    continue;
+                }
+                Round::Compare { is_new_session, .. } if is_mirrored => {
+                    if std::mem::replace(&mut has_requested, true)
+                        && !is_new_session
+                        && !self.memory.ledger.peer_marks
+                    {
+                        // Live messages that wait behind the previous snapshot would arrive after SUBACK.
+                        self.drain(MAX_BACKLOG_WAIT.saturating_sub(start.elapsed()))
+                            .await?;
+                    }
+                    true
+                }
+                Round::Compare { .. } => known.may_be_lost && !known.working.contains(&filter),
+            };
+            let (known, is_compared) = (
+                &mut self.memory.subscriptions,
+                is_mirrored && round != Round::Early,
+            );
             let refusal = if !is_filter(&filter) {
                 Some("prefix and filter do not form a valid filter".to_owned())
             } else if known.is_struck_out(&filter) {
                 Some("it closes the connection or does not respond".to_owned())
-            } else if is_compared || known.active.get(&filter) != Some(&Some(qos)) {
+            } else if is_renewed || known.active.get(&filter) != Some(&Some(qos)) {
                 known.active.insert(filter.clone(), None);
                 let request = [(filter.clone(), qos)];
                 let packets = if is_compared {
@@ -194,7 +247,12 @@ impl Relay<'_> {
                     1
                 };
                 let codes = self.responses(&filter, packets).await?;
-                codes.into_iter().find(|code| *code >= 0x80).map(code_name)
+                let refusal = codes.into_iter().find(|code| *code >= 0x80).map(code_name);
+                self.memory
+                    .subscriptions
+                    .working
+                    .extend(refusal.is_none().then(|| filter.clone()));
+                refusal
             } else {
                 None
             };
@@ -205,6 +263,10 @@ impl Relay<'_> {
             }
             bridge.note_filter(PEER, &filter, refusal);
         }
+        if round != Round::Early {
+            self.memory.subscriptions.may_be_lost = false;
+            self.memory.subscriptions.watch(Vec::new());
+        }
         // Last, so that replacing a filter with an overlapping one leaves no gap.
         self.unsubscribe_unwanted().await?;
         self.save_filters().await;
@@ -214,9 +276,12 @@ impl Relay<'_> {
     /// Asks for the retained messages of single topics, by subscribing to them for an instant. Returns those that were granted.
     pub(crate) async fn probe(&mut self, topics: &[(String, u8)]) -> Result<Vec<String>> {
         let (wanted, mut granted) = (self.bridge.topics.filters(Way::In), Vec::new());
-        for chunk in topics.chunks(FILTERS_PER_PACKET) {
+        for (index, chunk) in topics.chunks(FILTERS_PER_PACKET).enumerate() {
             if self.memory.subscriptions.is_struck_out(PROBE) {
                 break;
+            }
+            if index > 0 && !self.memory.ledger.peer_marks {
+                self.drain(MAX_PROBE_WAIT).await?;
             }
             let (mut filters, mut kept, mut temporary) = (Vec::new(), Vec::new(), Vec::new());
             for probe @ (topic, _) in chunk {
@@ -254,7 +319,7 @@ impl Relay<'_> {
             !self.memory.ledger.is_peer_reset && !self.bridge.topics.filters(Way::In).is_empty();
         if may_have_backlog {
             // Steady traffic looks like a backlog, and the peer keeps nothing for a filter that it does not have yet.
-            self.subscribe(true).await?;
+            self.subscribe(Round::Early).await?;
         }
         // A suspect is only tried on a connection that is known to work.
         if may_have_backlog || !self.outward.suspects.is_empty() {
@@ -268,9 +333,7 @@ impl Relay<'_> {
     pub(crate) async fn drain(&mut self, limit: Duration) -> Result<()> {
         let (start, mut peak) = (Instant::now(), 0);
         while start.elapsed() < limit {
-            let (outstanding, arrivals) = (self.inward.outstanding(), self.arrivals);
-            self.round_trip(Way::Out).await?;
-            let in_use = outstanding + self.arrivals - arrivals;
+            let in_use = self.measure_inflight().await?;
             // Mosquitto exceeds its window after a reconnect, so a high peak proves little at first.
             if in_use * 2 <= peak.min(SMALL_WINDOW) || (in_use < peak && start.elapsed() > MAX_BACKLOG_WAIT) {
                 break;

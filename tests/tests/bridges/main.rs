@@ -16,4 +16,5 @@ mod proxy;
 mod reload;
 mod resubscribe;
 mod retained;
+mod snapshot;
 mod tls;

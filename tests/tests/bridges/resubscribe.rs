@@ -1,17 +1,23 @@
 //! Subscribing again after a restart or an outage neither repeats nor hides messages.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, mpsc};
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Publish};
 
-use crate::peer::{Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_connected};
+use crate::peer::{
+    Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_connected, until_status,
+};
 use crate::proxy::Proxy;
 
 const CONNECT: u8 = 1;
+const CONNACK: u8 = 2;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 const PINGREQ: u8 = 12;
+/// Stands for the SUBSCRIBE of the snapshot connection, which has QoS 0.
+const READ: u8 = 0;
 const V3: &str = "version: 3.1.1,";
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 
@@ -60,9 +66,17 @@ async fn filters_changed_during_a_stop_apply_before_the_backlog() -> Result<()> 
 }
 
 /// Repeats and then changes a value at the peer, just before the last of these packets of the second connection gets there.
-/// A `burst` of other messages goes first.
-async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool, burst: usize) -> Result<()> {
-    let mosquitto = Mosquitto::start()?;
+/// A `burst` of other messages goes first, into the peer's `window`.
+async fn repeats_before(
+    keys: &str,
+    packets: &[u8],
+    is_deleted: bool,
+    burst: usize,
+    window: usize,
+) -> Result<()> {
+    let mosquitto = Mosquitto::start_with(&format!(
+        "allow_anonymous true\nset_tcp_nodelay true\nmax_inflight_messages {window}"
+    ))?;
     let there = mosquitto.address();
     let awaited = Mutex::new([&[CONNECT, CONNECT], packets].concat().into_iter().peekable());
     let publish = move || {
@@ -72,7 +86,12 @@ async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool, burst: usi
         let others = (0..burst).map(|_| Publish::new("in/burst", "m").qos(2));
         runtime.block_on(send(there, others.chain(["same", "other"].map(value))))
     };
-    let proxy = Proxy::with_hook(there, move |kind, _| {
+    let proxy = Proxy::with_hook(there, move |kind, body| {
+        let kind = if kind == SUBSCRIBE && body.ends_with(&[0]) {
+            READ
+        } else {
+            kind
+        };
         let is_due = awaited
             .lock()
             .is_ok_and(|mut awaited| awaited.next_if_eq(&kind).is_some() && awaited.peek().is_none());
@@ -87,8 +106,8 @@ async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool, burst: usi
     send(there, is_deleted.then(|| value("").qos(0))).await?;
     proxy.restore();
     assert_eq!(reader.take_until("other").await?, ["same"]);
-    // After a burst, the stored value may be delivered too.
-    if burst == 0 {
+    // A SUBSCRIBE that meets a full window may bring the stored value too.
+    if burst + 2 < window || packets.contains(&READ) {
         send(there, [Publish::new("in/a", "end").qos(2)]).await?;
         assert_eq!(reader.take().await?.said(), "end");
     }
@@ -97,20 +116,60 @@ async fn repeats_before(keys: &str, packets: &[u8], is_deleted: bool, burst: usi
 
 #[tokio::test]
 async fn a_repeated_value_ahead_of_the_snapshot_is_delivered() -> Result<()> {
+    for keys in ["snapshot_connection: false,", V3] {
+        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false, 0, 20).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn values_around_the_snapshot_connection_arrive_once() -> Result<()> {
     for keys in ["", V3] {
-        repeats_before(keys, &[PINGREQ, SUBSCRIBE], false, 0).await?;
+        repeats_before(keys, &[READ], false, 100, 1).await?;
+        repeats_before(keys, &[READ, PINGREQ], false, 0, 20).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_repeated_value_that_the_snapshot_lacks_is_delivered() -> Result<()> {
-    repeats_before("", &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0).await
+    for keys in ["", V3] {
+        repeats_before(keys, &[PINGREQ, SUBSCRIBE, PINGREQ], true, 0, 20).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_repeated_value_with_the_snapshots_identifier_is_delivered() -> Result<()> {
+    repeats_before("", &[PINGREQ, SUBSCRIBE, SUBSCRIBE], true, 0, 20).await
 }
 
 #[tokio::test]
 async fn a_repeated_value_queued_behind_the_suback_is_delivered() -> Result<()> {
-    repeats_before(V3, &[PINGREQ, SUBSCRIBE], false, 100).await
+    for (burst, window) in [(1, 1), (100, 1), (5, 5), (100, 20)] {
+        repeats_before(V3, &[PINGREQ, SUBSCRIBE], false, burst, window).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_session_whose_first_connack_was_lost_gets_its_filters() -> Result<()> {
+    for keys in ["", V3] {
+        let mut mosquitto = Mosquitto::start_with("allow_anonymous true\npersistence false")?;
+        let connacks = AtomicUsize::new(0);
+        let proxy = Proxy::with_hook(mosquitto.address(), move |kind, _| {
+            kind != CONNACK || connacks.fetch_add(1, Relaxed) != 1
+        })?;
+        let topics = "{filter: a}, {filter: b, retain: false}, {filter: $share/g/c, direction: in}";
+        let broker = start_connected(&bridge(proxy.address, keys, topics)).await?;
+        mosquitto.stop()?;
+        mosquitto.start_again()?;
+        until_status(&broker, "/connections", 2).await?;
+        for topic in ["a", "b", "c"] {
+            passes(mosquitto.address(), topic, broker.address()?).await?;
+        }
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -75,11 +75,15 @@ pub(crate) struct Ledger {
     pub(crate) is_peer_reset: bool,
     /// The peer has been seen to put the subscription identifier on retained messages.
     pub(crate) peer_marks: bool,
+    /// The snapshot connection is turned off, so a value is taken to exist without proof.
+    pub(super) assumes_stored: bool,
+    /// Unchanged values that were forwarded because they may have been live messages.
+    pub(super) unproven: usize,
     pub(super) changes: HashMap<String, Change>,
     /// Rows to store before their topics' first values leave, or a crash could hide that the peer has them.
     pub(super) new_topics: Vec<String>,
-    /// Values passed both ways at about the same time, so the brokers may have swapped them.
-    pub(super) contested: HashSet<String>,
+    /// Values passed both ways at about the same time, so the brokers may have swapped them. True if one was an outbound deletion.
+    pub(super) contested: HashMap<String, bool>,
     /// Values that are not repaired for now, since each attempt may cost the connection.
     pub(super) refusals: HashMap<String, (u64, Instant)>,
     pub(super) snapshot: Option<Snapshot>,
@@ -121,12 +125,12 @@ impl Ledger {
     /// A retained message is being forwarded.
     pub(crate) fn passed(&mut self, way: Way, topic: &str, message: &Publish) {
         let digest = digest(&message.payload);
-        if self
-            .changes
-            .get(topic)
-            .is_some_and(|change| change.way != way && change.progress == Progress::Sent)
+        if let Some(change) = self.changes.get(topic)
+            && change.way != way
+            && change.progress == Progress::Sent
         {
-            self.contested.insert(topic.to_owned());
+            let outbound = if way == Way::Out { digest } else { change.digest };
+            self.contested.insert(topic.to_owned(), outbound == ABSENT);
         }
         let is_resent = message.dup && message.qos == QoS::ExactlyOnce;
         // An older QoS 1 value that was resent ahead of it is applied again.
@@ -267,7 +271,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::retained::Observed;
+    use crate::retained::{Arrival, Observed};
 
     fn local(payload: &str) -> Local {
         Local {
@@ -286,9 +290,12 @@ mod tests {
             ledger.passed(Way::Out, "out", &message);
         }
         ledger.expect("in", local("old"), false);
-        ledger.subscribing(["#"]);
+        ledger.subscribing(["#"], true, 1);
         ledger.subscribed();
-        assert_eq!(ledger.observe("in", "in", b"new", false), Observed::Current);
+        assert_eq!(
+            ledger.observe("in", "in", b"new", Arrival::default()),
+            Observed::Current
+        );
         ledger.begin_round();
         assert_eq!(ledger.settle("out", local("new")), Some(Action::Push));
     }
@@ -302,9 +309,12 @@ mod tests {
         ledger.begin_round();
         assert_eq!(ledger.settle("a", local("")), Some(Action::Save));
         ledger.expect("a", local(""), true);
-        ledger.subscribing(["a"]);
+        ledger.subscribing(["a"], true, 1);
         ledger.subscribed();
-        assert_eq!(ledger.observe("a", "a", b"ours", false), Observed::Redundant);
+        assert_eq!(
+            ledger.observe("a", "a", b"ours", Arrival::default()),
+            Observed::Redundant
+        );
         ledger.begin_round();
         assert_eq!(ledger.settle("a", local("")), Some(Action::Push));
     }

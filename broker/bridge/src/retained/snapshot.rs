@@ -1,10 +1,12 @@
 //! Telling the retained messages that a SUBSCRIBE brings from live ones. Both have the retain flag, but a filter brings one for each
 //! topic, after SUBACK and before any later live one. With MQTT 5, a subscription identifier marks it. No I/O.
+//!
+//! A live message can repeat the stored value. So a QoS 1 or 2 message is dropped as the stored copy only if the peer is known to have a
+//! value to send, and no live message can be queued ahead of it.
 
 use std::collections::HashMap;
 
 use super::ledger::{ABSENT, Change, Ledger, Local, MAX_TOPICS, Progress};
-use crate::subscribe::SMALL_WINDOW;
 use crate::topics::{Way, matches};
 use crate::wire::digest;
 
@@ -30,19 +32,35 @@ pub(super) enum Phase {
     Lingering,
 }
 
+/// What the packet tells about a retained message on the session.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Arrival {
+    /// It has the snapshot's subscription identifier.
+    pub(crate) is_marked: bool,
+    /// It may be a live QoS 1 or 2 message.
+    pub(crate) needs_proof: bool,
+}
+
+#[derive(Debug)]
+struct Request {
+    filter: String,
+    /// The peer's window had room at the SUBSCRIBE, so its queue was empty.
+    had_room: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     pub(super) topics: HashMap<String, Expected>,
-    filters: Vec<String>,
+    requests: Vec<Request>,
     /// How many of them were in earlier packets than the last.
     earlier: usize,
     pub(super) phase: Phase,
     /// The peer still has a value that both brokers had.
     pub(super) has_match: bool,
-    /// Live QoS 1 and 2 messages between the last SUBSCRIBE and its SUBACK.
-    early: usize,
-    /// They may have filled the peer's window, which queues further ones behind the SUBACK.
-    is_congested: bool,
+    /// The ping that directly follows the last SUBSCRIBE.
+    ping: u64,
+    /// No earlier subscription existed, so a topic's first message counts as its stored value.
+    pub(super) is_new_session: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +75,8 @@ pub(super) struct Expected {
     wins_conflict: bool,
     copies: usize,
     is_seen: bool,
+    /// The peer is known to have some value.
+    pub(super) is_stored: bool,
 }
 
 impl Expected {
@@ -64,34 +84,47 @@ impl Expected {
     pub(super) fn is_missing(&self) -> bool {
         !self.is_seen && self.local.digest != ABSENT && self.superseded.is_none()
     }
+
+    /// Whether the local value stays. `is_copy`: the peer's is its stored value, and not a live message.
+    fn prevails(&self, digest: u64, is_copy: bool) -> bool {
+        digest == self.local.digest || self.superseded == Some(digest) || (self.wins_conflict && is_copy)
+    }
 }
 
 impl Snapshot {
+    pub(super) fn is_requested(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    /// The number of topics that the peer has sent.
+    pub(super) fn seen(&self) -> usize {
+        self.topics.values().filter(|expected| expected.is_seen).count()
+    }
+
     fn entry(&mut self, topic: &str) -> Option<&mut Expected> {
-        if self.phase != Phase::Lingering && self.topics.len() < MAX_TOPICS {
+        if self.topics.len() < MAX_TOPICS {
             return Some(self.topics.entry(topic.to_owned()).or_default());
         }
         self.topics.get_mut(topic)
     }
 
     pub(super) fn passed(&mut self, way: Way, topic: &str, digest: u64) {
-        if self.phase == Phase::Lingering {
-            self.topics.remove(topic);
-        } else if (way == Way::In || self.topics.contains_key(topic))
-            && let Some(expected) = self.entry(topic)
-        {
-            (expected.superseded, expected.wins_conflict) =
-                ((way == Way::Out).then_some(digest), way == Way::Out);
-            if way == Way::In {
-                (expected.local.digest, expected.is_seen) = (digest, true);
-            }
+        let phase = self.phase;
+        let Some(expected) = self.entry(topic) else { return };
+        (expected.superseded, expected.wins_conflict) =
+            ((way == Way::Out).then_some(digest), way == Way::Out);
+        if way == Way::In {
+            (expected.local.digest, expected.is_seen, expected.is_stored) = (digest, true, digest != ABSENT);
+        }
+        if phase == Phase::Lingering {
+            expected.copies = usize::MAX;
         }
     }
 }
 
 impl Ledger {
     /// Adds a topic to the snapshot that is about to be requested.
-    pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) {
+    pub(super) fn expect(&mut self, topic: &str, mut local: Local, is_shared: bool) -> &mut Expected {
         let has_changed = is_shared && self.has_changed(topic, local);
         let change = self.changes.get(topic);
         if let Some(change) =
@@ -117,30 +150,57 @@ impl Ledger {
         self.snapshot
             .get_or_insert_default()
             .topics
-            .insert(topic.to_owned(), expected);
+            .entry(topic.to_owned())
+            .insert_entry(expected)
+            .into_mut()
     }
 
-    pub(crate) fn subscribing<'a>(&mut self, filters: impl IntoIterator<Item = &'a str>) {
+    /// A SUBSCRIBE and then this ping were written. `is_idle`: all of the peer's messages so far were acknowledged before.
+    pub(crate) fn subscribing<'a>(
+        &mut self,
+        filters: impl IntoIterator<Item = &'a str>,
+        is_idle: bool,
+        ping: u64,
+    ) {
         let snapshot = self.snapshot.get_or_insert_default();
-        snapshot.earlier = snapshot.filters.len();
-        snapshot.filters.extend(filters.into_iter().map(str::to_owned));
-        (snapshot.phase, snapshot.early) = (Phase::Subscribing, 0);
+        snapshot.earlier = snapshot.requests.len();
+        snapshot
+            .requests
+            .extend(filters.into_iter().map(|filter| Request {
+                filter: filter.to_owned(),
+                had_room: is_idle,
+            }));
+        (snapshot.phase, snapshot.ping) = (Phase::Subscribing, ping);
     }
 
-    /// Reviews an unmarked QoS 1 or 2 message. After a burst, an apparent copy may be a live message, and must not be dropped.
-    pub(crate) fn review_unmarked(&mut self, observed: Observed) -> Observed {
-        let Some(snapshot) = self
-            .snapshot
-            .as_mut()
-            .filter(|snapshot| !snapshot.filters.is_empty())
-        else {
-            return observed;
-        };
-        snapshot.early += usize::from(observed == Observed::Live && snapshot.phase == Phase::Subscribing);
-        snapshot.is_congested |= snapshot.early >= SMALL_WINDOW;
-        match observed {
-            Observed::Redundant if snapshot.is_congested => Observed::Conflicting,
-            _ => observed,
+    /// Outbound values and deletions were written ahead of the SUBSCRIBE, so they decide whether the peer has a value.
+    pub(crate) fn apply_outbound(&mut self) {
+        for (topic, expected) in self.snapshot.iter_mut().flat_map(|snapshot| &mut snapshot.topics) {
+            if let Some(change) = self.changes.get(topic)
+                && change.way == Way::Out
+                && change.progress == Progress::Sent
+            {
+                expected.is_stored = change.digest != ABSENT;
+            }
+        }
+    }
+
+    /// A QoS 1 or 2 message has arrived. One before SUBACK may have filled the peer's window, whose size is unknown. One between SUBACK
+    /// and PINGRESP shows that it had room, because no acknowledgement was written between the two requests.
+    pub(crate) fn note_inflight(&mut self, pongs: u64) {
+        if let Some(snapshot) = &mut self.snapshot
+            && (snapshot.phase == Phase::Subscribing || pongs < snapshot.ping)
+        {
+            for request in snapshot.requests.iter_mut().skip(snapshot.earlier) {
+                request.had_room = snapshot.phase != Phase::Subscribing;
+            }
+        }
+    }
+
+    /// All further messages on the session are live.
+    pub(super) fn end_requests(&mut self) {
+        if let Some(snapshot) = &mut self.snapshot {
+            snapshot.requests.clear();
         }
     }
 
@@ -150,44 +210,109 @@ impl Ledger {
         }
     }
 
+    /// A topic's entry, unless a value has arrived already: the session then brings every later one.
+    fn unseen(&mut self, topic: &str) -> Option<&mut Expected> {
+        self.snapshot
+            .as_mut()?
+            .entry(topic)
+            .filter(|expected| !expected.is_seen)
+    }
+
+    /// Notes a value from the snapshot connection. Returns whether it differs, and must be kept for [`Self::observe_stored`].
+    pub(super) fn note_stored(&mut self, topic: &str, payload: &[u8]) -> bool {
+        let Some(expected) = self.unseen(topic) else {
+            return false;
+        };
+        let digest = digest(payload);
+        let differs = digest != expected.local.digest;
+        if !differs {
+            self.record_seen(topic, digest, true);
+        }
+        differs
+    }
+
+    /// Classifies a value from the snapshot connection, once the session has caught up with it.
+    pub(crate) fn observe_stored(&mut self, topic: &str, payload: &[u8]) -> Observed {
+        let Some(expected) = self.unseen(topic) else {
+            return Observed::Redundant;
+        };
+        let digest = digest(payload);
+        let is_redundant = expected.prevails(digest, true);
+        self.record_seen(topic, digest, is_redundant);
+        if is_redundant {
+            Observed::Redundant
+        } else {
+            Observed::Current
+        }
+    }
+
+    /// Classifies a retained message from the session.
     pub(crate) fn observe(
         &mut self,
         remote_topic: &str,
         topic: &str,
         payload: &[u8],
-        is_marked: bool,
+        arrival: Arrival,
     ) -> Observed {
+        let Arrival {
+            is_marked,
+            needs_proof,
+        } = arrival;
         self.peer_marks |= is_marked;
         let lacks_mark = self.peer_marks && !is_marked;
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
             return Observed::Live;
         };
-        let is_match = |filter: &&String| matches(remote_topic, filter);
-        let due = snapshot.filters.iter().filter(is_match).count();
-        let phase = snapshot.phase;
-        let acknowledged = match phase {
-            Phase::Subscribing => snapshot
-                .filters
-                .iter()
-                .take(snapshot.earlier)
-                .filter(is_match)
-                .count(),
-            _ => due,
-        };
+        let (phase, is_new_session) = (snapshot.phase, snapshot.is_new_session);
+        if phase == Phase::Lingering && !snapshot.topics.contains_key(topic) {
+            return Observed::Live;
+        }
+        let (mut due, mut acknowledged, mut had_room) = (0, 0, true);
+        for (index, request) in snapshot.requests.iter().enumerate() {
+            if matches(remote_topic, &request.filter) {
+                due += 1;
+                acknowledged += usize::from(phase != Phase::Subscribing || index < snapshot.earlier);
+                had_room &= request.had_room;
+            }
+        }
         let Some(expected) = snapshot.entry(topic).filter(|expected| expected.copies < due) else {
             return Observed::Live;
         };
         let is_copy = is_marked || (!lacks_mark && expected.copies < acknowledged);
         let is_certain = is_marked || (is_copy && phase != Phase::Lingering);
+        let may_drop = !needs_proof
+            || (is_new_session && !expected.is_seen)
+            || ((expected.is_stored || self.assumes_stored) && (is_marked || had_room));
         let digest = digest(payload);
-        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
-        let is_redundant =
-            is_equal || expected.superseded == Some(digest) || (expected.wins_conflict && is_certain);
+        let (is_equal, is_redundant) = (
+            digest == expected.local.digest,
+            expected.prevails(digest, is_certain),
+        );
         let is_known =
             is_certain && (is_equal || [expected.superseded, expected.at_peer].contains(&Some(digest)));
         let is_repeated = is_equal && expected.superseded.is_none();
         expected.copies += usize::from(is_copy);
-        expected.is_seen = true;
+        self.unproven += usize::from(is_known && !may_drop);
+        self.record_seen(topic, digest, is_redundant);
+        match (is_redundant, is_known && may_drop) {
+            (true, true) => Observed::Redundant,
+            (true, false) if is_repeated => Observed::Live,
+            (true, false) => Observed::Conflicting,
+            (false, _) if lacks_mark => Observed::Live,
+            (false, _) => Observed::Current,
+        }
+    }
+
+    /// Records that the peer has this value. If it `is_redundant`, the local one stays.
+    fn record_seen(&mut self, topic: &str, digest: u64, is_redundant: bool) {
+        let Some(snapshot) = &mut self.snapshot else {
+            return;
+        };
+        let Some(expected) = snapshot.topics.get_mut(topic) else {
+            return;
+        };
+        let (is_equal, is_shared) = (digest == expected.local.digest, expected.is_shared);
+        (expected.is_seen, expected.is_stored) = (true, true);
         snapshot.has_match |= is_equal;
         let is_recorded =
             !self.changes.contains_key(topic) && self.rows.get(topic).is_some_and(|row| row.is_visible);
@@ -197,109 +322,13 @@ impl Ledger {
         if is_redundant && !is_equal && is_shared && !self.refusals.contains_key(topic) {
             // The local value wins, so it must be sent. If it was, the peer's may be the later one.
             if self.is_in_transit(topic) {
-                self.contested.insert(topic.to_owned());
+                self.contested.entry(topic.to_owned()).or_default();
             } else {
                 self.repair(topic);
             }
-        }
-        match (is_redundant, is_known) {
-            (true, true) => Observed::Redundant,
-            (true, false) if is_repeated => Observed::Live,
-            (true, false) => Observed::Conflicting,
-            (false, _) if lacks_mark => Observed::Live,
-            (false, _) => Observed::Current,
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::retained::rows::Row;
-
-    #[test]
-    fn a_message_that_may_be_live_is_not_redundant() {
-        for (is_subscribed, payload, expected) in [
-            (true, "new", Observed::Conflicting),
-            (false, "old", Observed::Conflicting),
-            (true, "old", Observed::Redundant),
-        ] {
-            let mut ledger = Ledger::default();
-            ledger.record("a", Way::In, digest(b"old"), Progress::Confirmed, true);
-            ledger.expect(
-                "a",
-                Local {
-                    digest: digest(b"ours"),
-                    ..Local::default()
-                },
-                true,
-            );
-            ledger.subscribing(["#"]);
-            if is_subscribed {
-                ledger.subscribed();
-            }
-            assert_eq!(
-                ledger.observe("a", "a", payload.as_bytes(), false),
-                expected,
-                "{payload}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_value_from_the_backlog_is_not_delivered_again() {
-        let mut ledger = Ledger::default();
-        ledger.record("a", Way::In, digest(b"theirs"), Progress::Sent, true);
-        ledger.record("a", Way::Out, digest(b"ours"), Progress::Sent, true);
-        ledger.expect(
-            "a",
-            Local {
-                digest: digest(b"ours"),
-                ..Local::default()
-            },
-            true,
-        );
-        ledger.subscribing(["#"]);
-        ledger.subscribed();
-        assert_eq!(ledger.observe("a", "a", b"theirs", false), Observed::Redundant);
-    }
-
-    #[test]
-    fn the_side_that_changed_wins() {
-        for (local, seq, remote, expected) in [
-            ("old", 1, "old", Observed::Redundant),
-            ("old", 1, "theirs", Observed::Current),
-            ("ours", 2, "old", Observed::Redundant),
-            ("ours", 2, "theirs", Observed::Conflicting),
-            ("", 0, "old", Observed::Redundant),
-            ("", 0, "theirs", Observed::Current),
-        ] {
-            let mut ledger = Ledger::default();
-            ledger.rows.insert(
-                "a".into(),
-                Row {
-                    digest: digest(b"old"),
-                    seq: 1,
-                    ..Row::default()
-                },
-            );
-            ledger.expect(
-                "a",
-                Local {
-                    digest: digest(local.as_bytes()),
-                    seq,
-                    is_from_peer: false,
-                },
-                true,
-            );
-            ledger.subscribing(["#"]);
-            ledger.subscribed();
-            assert_eq!(
-                ledger.observe("a", "a", remote.as_bytes(), false),
-                expected,
-                "{local} {remote}"
-            );
-            assert_eq!(ledger.observe("a", "a", remote.as_bytes(), false), Observed::Live);
-        }
-    }
-}
+mod tests;

@@ -181,6 +181,12 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
         at!(BridgeConfig, bridge_flag),
         "With MQTT 3.1.1, identify as a bridge unless the remote broker refuses that. It prevents echoes.",
     ),
+    Key::value(
+        "snapshot_connection",
+        Kind::Switch,
+        at!(BridgeConfig, snapshot_connection),
+        "Read the remote retained messages on a short-lived second connection, with `.snapshot` appended to the client ID.",
+    ),
     Key::tree(
         "will",
         &Section {
