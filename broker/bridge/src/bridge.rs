@@ -69,6 +69,7 @@ impl Memory {
         };
         memory.subscriptions.active = self.subscriptions.active;
         memory.subscriptions.granted = self.subscriptions.granted;
+        memory.subscriptions.confirmed = self.subscriptions.confirmed;
         memory.subscriptions.may_be_lost = self.subscriptions.may_be_lost;
         memory.ledger.is_peer_reset = self.ledger.is_peer_reset;
         memory

@@ -18,6 +18,7 @@ use crate::error::{BridgeError, Result};
 use crate::link::{Link, Socket};
 use crate::pen::Hello;
 use crate::retained::rows;
+use crate::subscribe::Confirmed;
 use crate::tls;
 use crate::topics::{Way, is_filter};
 use crate::wire::{Packet, Step, Welcome, code_name};
@@ -72,6 +73,7 @@ pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Link
         }
         memory.subscriptions.active.clear();
         memory.subscriptions.granted.clear();
+        memory.subscriptions.confirmed = Confirmed::default();
         (memory.is_session_lost, memory.ledger.is_peer_reset) = (false, true);
     }
     Ok(Links {
@@ -236,12 +238,18 @@ async fn negotiate(
             config.version,
             in_time("connection attempt", open(config)).await?,
         );
-        let mut welcome = match in_time("CONNECT", peer.handshake(hello)).await {
+        // Set in advance, because a reload cancels the handshake.
+        let may_be_lost = std::mem::replace(&mut memory.subscriptions.may_be_lost, true);
+        let answer = in_time("CONNECT", peer.handshake(hello)).await;
+        if matches!(answer, Ok(_) | Err(BridgeError::Refused { .. })) {
+            memory.subscriptions.may_be_lost = may_be_lost;
+        }
+        let mut welcome = match answer {
             Err(error @ BridgeError::Refused { code, .. }) => {
                 dialect = dialect.without(code).ok_or(error)?;
                 continue;
             }
-            welcome => welcome.inspect_err(|_| memory.subscriptions.may_be_lost = true)?,
+            welcome => welcome?,
         };
         memory.is_session_lost |= !welcome.session_present;
         let default_window = if config.version == Version::V5 {

@@ -85,6 +85,11 @@ impl Link {
         Ok(())
     }
 
+    /// Whether it has sent no ping for `limit`, or for as long as its keep-alive allows.
+    pub(crate) fn is_idle(&self, limit: Duration) -> bool {
+        self.last_ping.elapsed() >= limit.min(self.keep_alive / 2)
+    }
+
     /// Sends CONNECT and waits for CONNACK.
     pub(crate) async fn handshake(&mut self, hello: Hello) -> Result<Welcome, BridgeError> {
         let (side, asked_s) = (self.inbox.side, hello.keep_alive_s);
@@ -119,7 +124,7 @@ impl Inbox {
             .map_err(|error| ended(self.side, &error))?
             == 0
         {
-            return Err(ended(self.side, &"closed"));
+            return Err(ended(self.side, &"no reason given"));
         }
         self.last_heard = Instant::now();
         Ok(())

@@ -157,18 +157,20 @@ impl Pen {
     }
 
     /// Subscribes at QoS 0 without Retain As Published, so that only stored messages have the retain flag.
-    pub(crate) fn subscribe_stored(&mut self, filter: &str) {
+    pub(crate) fn subscribe_stored(&mut self, filters: &[String]) {
         match self.version {
             Version::V5 => {
-                let mut packet = v5::Subscribe::new(v5::Filter::new(filter, QoS::AtMostOnce), None);
+                let filters = filters
+                    .iter()
+                    .map(|filter| v5::Filter::new(filter, QoS::AtMostOnce));
+                let mut packet = v5::Subscribe::new_many(filters, None);
                 packet.pkid = SUBSCRIBE_ID;
                 self.write_v5(&v5::Packet::Subscribe(packet));
             }
-            Version::V3_1_1 => self.subscribe(
-                &[(filter.to_owned(), 0)],
-                &v5::RetainForwardRule::OnEverySubscribe,
-                None,
-            ),
+            Version::V3_1_1 => {
+                let filters: Vec<_> = filters.iter().map(|filter| (filter.clone(), 0)).collect();
+                self.subscribe(&filters, &v5::RetainForwardRule::OnEverySubscribe, None);
+            }
         }
     }
 

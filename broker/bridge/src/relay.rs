@@ -21,7 +21,7 @@ use crate::events::Event;
 use crate::flow::{Flow, Item, MAX_UNSENT_BYTES};
 use crate::link::Link;
 use crate::pen::Pen;
-use crate::retained::{Arrival, Observed};
+use crate::retained::{Arrival, Observed, Reader};
 use crate::subscribe::SNAPSHOT_ID;
 use crate::topics::Way;
 use crate::via::{Passed, Via};
@@ -47,6 +47,8 @@ pub(crate) struct Relay<'a> {
     pub(crate) via: &'a Via,
     pub(crate) home: Link,
     pub(crate) peer: Link,
+    /// The snapshot connection, between two probes.
+    pub(crate) reader: Option<Reader>,
     pub(crate) outward: Flow,
     pub(crate) inward: Flow,
     /// The peer's QoS 1 and 2 messages that were unacknowledged when it answered the ping.
@@ -84,6 +86,7 @@ impl<'a> Relay<'a> {
             via,
             home: links.home,
             peer: links.peer,
+            reader: None,
             inflight: 0,
             inflight_ping: 0,
             has_overflowed: false,
@@ -248,6 +251,9 @@ impl<'a> Relay<'a> {
         }
         if self.open_at.take_if(|at| *at <= Instant::now()).is_some() {
             Box::pin(self.open()).await?;
+        }
+        if let Some(reader) = self.reader.take_if(|reader| reader.is_idle()) {
+            Box::pin(reader.close()).await;
         }
         if self.has_overflowed && self.inward.outstanding() == 0 {
             return Err(BridgeError::Overflow);
@@ -474,6 +480,9 @@ impl<'a> Relay<'a> {
             self.peer.outbox.pen.disconnect();
         }
         self.home.outbox.pen.disconnect();
+        if let Some(reader) = self.reader.take() {
+            reader.close().await;
+        }
         // Acknowledgements that still get through save duplicates.
         let sending = async { tokio::join!(self.peer.outbox.send_all(), self.home.outbox.send_all()) };
         let _ = timeout(DISCONNECT_TIMEOUT, sending).await;

@@ -5,12 +5,13 @@
 
 mod ledger;
 mod reader;
+mod remote;
 pub(crate) mod rows;
 mod snapshot;
 
 use std::collections::HashMap;
-use std::mem::take;
-use std::time::Duration;
+use std::mem::{replace, take};
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use front_mqtt::BridgeStore;
@@ -19,7 +20,8 @@ use tokio::time::sleep;
 
 pub(crate) use self::ledger::Ledger;
 use self::ledger::{ABSENT, Action, Local, MAX_TOPICS};
-pub(crate) use self::reader::SnapshotFailures;
+pub(crate) use self::reader::Reader;
+pub(crate) use self::remote::SnapshotFailures;
 use self::rows::Row;
 pub(crate) use self::snapshot::{Arrival, Observed};
 use self::snapshot::{Expected, Phase, Snapshot};
@@ -27,7 +29,7 @@ use crate::config::Version;
 use crate::error::Result;
 use crate::flow::Item;
 use crate::relay::Relay;
-use crate::subscribe::{Round, SMALL_WINDOW};
+use crate::subscribe::SMALL_WINDOW;
 use crate::topics::{Way, matches};
 use crate::wire::{Packet, Publish, digest, read};
 
@@ -58,17 +60,20 @@ impl Relay<'_> {
         filters: &[String],
         keep: fn(Publish) -> T,
     ) -> Result<HashMap<String, (Local, T)>> {
-        let (via, mut found) = (self.via, HashMap::new());
+        let (via, mapping, mut found) = (self.via, &self.bridge.topics, HashMap::new());
         let mut visit = |seq, packet: &[u8]| {
             if found.len() < MAX_TOPICS
-                && let Ok(Some(Packet::Publish(message))) = read(Version::V5, &mut BytesMut::from(packet))
+                && let Ok(Some(Packet::Publish(mut message))) = read(Version::V5, &mut BytesMut::from(packet))
             {
                 let topic = String::from_utf8_lossy(&message.topic).into_owned();
                 let local = Local {
                     digest: digest(&message.payload),
                     seq,
                     is_from_peer: via.is_from_peer(&topic, &message),
+                    is_exactly_once: message.qos == QoS::ExactlyOnce && mapping.outbound_qos(&topic) == 2,
                 };
+                // No session waits for its acknowledgement.
+                (message.qos, message.pkid) = (QoS::AtMostOnce, 0);
                 found.insert(topic, (local, keep(message)));
             }
         };
@@ -83,11 +88,16 @@ impl Relay<'_> {
             // From here on a live message supersedes the snapshot, so none may predate a QoS 0 change in the outage.
             self.drain(Duration::MAX).await?;
         }
+        self.memory.ledger.stale_copies = HashMap::new();
         if let Some(store) = self.store {
             self.find_local_changes(store).await?;
         }
         let ledger = &mut self.memory.ledger;
         (ledger.is_peer_reset, ledger.assumes_stored) = (false, !self.bridge.config.snapshot_connection);
+        if self.memory.subscriptions.confirmed.is_recently_extended() {
+            // An added filter may have more values than the session's queue has room for.
+            ledger.snapshot.get_or_insert_default();
+        }
         if let Some(snapshot) = &mut ledger.snapshot {
             snapshot.is_new_session = is_new_session;
         }
@@ -96,14 +106,9 @@ impl Relay<'_> {
         let read = if reads_first {
             self.read_snapshot().await?
         } else {
-            Vec::new()
+            HashMap::new()
         };
-        let mirrored = self
-            .subscribe(Round::Compare {
-                read: &read,
-                is_new_session,
-            })
-            .await?;
+        let mirrored = self.subscribe_and_confirm(&read, is_new_session).await?;
         self.open().await?;
         self.await_snapshot().await?;
         let count = self.memory.ledger.snapshot.as_ref().map_or(0, Snapshot::seen);
@@ -147,14 +152,7 @@ impl Relay<'_> {
             }
         }
         self.delete_local(&deleted).await?;
-        if let count @ 1.. = take(&mut self.memory.ledger.unproven) {
-            tracing::info!(
-                "bridge {}: forwarded {count} unchanged retained messages that may have been live ones; \
-                 if this recurs, check that client ID {:?} can read them on the peer",
-                self.bridge.config.name,
-                self.bridge.snapshot_id()
-            );
-        }
+        self.log_repeats();
         Ok(())
     }
 
@@ -231,6 +229,7 @@ impl Relay<'_> {
                 probes.extend(mapping.retained_source(topic));
             }
         }
+        self.read_topics(&mut probes).await?;
         let granted = self.probe(&probes).await?;
         self.await_snapshot().await?;
         let snapshot = self.memory.ledger.snapshot.take().unwrap_or_default();
@@ -300,7 +299,10 @@ impl Relay<'_> {
         let (mut saved, mut removed, mut unseen) = (Vec::new(), Vec::new(), Vec::new());
         for topic in topics {
             let (local, message) = values.remove(topic).unwrap_or_default();
-            match (self.memory.ledger.settle(topic, local), self.target(topic)) {
+            match (
+                self.memory.ledger.settle(topic, local, Instant::now()),
+                self.target(topic),
+            ) {
                 (Some(Action::Push), Some(target)) => self.push(Way::Out, topic, target, message),
                 (Some(Action::Remove(version)), _) => removed.push(version),
                 (Some(Action::Save), _) => saved.push(topic.clone()),
@@ -311,7 +313,7 @@ impl Relay<'_> {
             if self.is_shared(topic)
                 && let Some(row) = self.memory.ledger.rows.get_mut(topic)
                 && !row.is_visible
-                && !std::mem::replace(&mut row.is_probed, true)
+                && !replace(&mut row.is_probed, true)
             {
                 unseen.push(topic.clone());
             }
@@ -332,7 +334,9 @@ impl Relay<'_> {
             self.memory.ledger.repair(&topic);
         }
         // Once the peer has shown a topic, its absence after an outage is a deletion.
-        self.find_absent(&unseen, &unseen).await.map(drop)
+        self.find_absent(&unseen, &unseen).await?;
+        self.log_repeats();
+        Ok(())
     }
 
     /// Waits until the peer has acknowledged all that the local session holds now.
@@ -349,6 +353,11 @@ impl Relay<'_> {
                 sleep(pause).await;
                 pause = SETTLE.min(pause * 2);
             }
+            // A value that is redelivered after a crash would replace a newer one at the peer.
+            bridge
+                .front
+                .save_acknowledgements(&bridge.config.account, &bridge.home_id)
+                .await;
         })
         .await
     }

@@ -1,10 +1,13 @@
 //! The bridge's subscriptions at the peer. Each filter has a packet of its own, so that a refusal affects no other.
 
+mod confirmed;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::v5::RetainForwardRule;
 
+pub(crate) use self::confirmed::Confirmed;
 use crate::config::Version;
 use crate::connect::{PATIENCE, PEER};
 use crate::error::{BridgeError, Result};
@@ -19,43 +22,46 @@ pub(crate) const SNAPSHOT_ID: usize = 1;
 /// Connections that may end during a request before the peer is taken to refuse it that way.
 const MAX_STRIKES: u8 = 3;
 /// The limit of AWS IoT Core.
-const FILTERS_PER_PACKET: usize = 8;
+pub(crate) const FILTERS_PER_PACKET: usize = 8;
 /// Stands for all probes in [`Subscriptions::strikes`]. No filter is empty.
 const PROBE: &str = "";
 /// The longest that the peer's backlog delays the request for retained values.
 const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 /// The smallest window that common brokers default to.
 pub(crate) const SMALL_WINDOW: usize = 10;
+/// The smallest queue that they default to. A filter with fewer values is renewed even if it is confirmed.
+const SMALL_QUEUE: usize = 100;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 /// The longest wait for room in the peer's window between two probes.
 const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
 
 /// The two rounds of subscribing on a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Round<'a> {
+enum Round<'a> {
     /// Before the backlog: the filters that the session may lack.
     Early,
-    /// After it: requests retained values, unless the snapshot connection has `read` them.
+    /// After it: requests retained values, unless the snapshot connection has `read` them, with a count for each filter.
     Compare {
-        read: &'a [String],
+        read: &'a HashMap<String, usize>,
         is_new_session: bool,
     },
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    /// What the peer's session may have, with the QoS if it was confirmed.
+    /// What the peer's session may have, with the QoS if it was acknowledged.
     pub(crate) active: BTreeMap<String, Option<u8>>,
     /// The filters that it is known to have, and the list in the store.
     pub(crate) granted: BTreeSet<String>,
-    stored: BTreeSet<String>,
+    stored: rows::Filters,
+    pub(crate) confirmed: Confirmed,
     pub(crate) strikes: HashMap<String, (u8, Instant)>,
     /// The request in flight, and how many responses it still lacks.
     request: Option<(String, u8)>,
     codes: Vec<u8>,
     /// A CONNECT went unanswered. It may have created an empty session, which the next CONNACK reports as present.
     pub(crate) may_be_lost: bool,
-    /// While connecting: the wanted filters with their QoS, and those that a message or SUBACK has confirmed.
+    /// While connecting: the wanted filters with their QoS, and those that a message or SUBACK has proven.
     watched: Vec<(String, u8)>,
     working: BTreeSet<String>,
 }
@@ -66,7 +72,7 @@ impl Subscriptions {
         self.working.clear();
     }
 
-    /// A message proves a subscription if no other filter matches it. After a restart, it must also show the QoS.
+    /// A message proves a subscription if no other filter matches it. If its QoS is unknown, the message must show that too.
     pub(crate) fn note_message(&mut self, message: &Publish) {
         if self.working.len() == self.watched.len() {
             return;
@@ -75,22 +81,34 @@ impl Subscriptions {
         let mut matching = self.watched.iter().filter(|(filter, _)| matches(&topic, filter));
         if let (Some((filter, qos)), None) = (matching.next(), matching.next())
             && !self.working.contains(filter)
-            && self
-                .active
-                .get(filter)
-                .is_some_and(|known| known.unwrap_or(message.qos as u8) == *qos)
+            && self.active.get(filter).is_some_and(|known| {
+                known
+                    .or_else(|| self.confirmed.filters.get(filter).copied())
+                    .unwrap_or(message.qos as u8)
+                    == *qos
+            })
         {
             self.working.insert(filter.clone());
         }
     }
 
     /// Adopts the stored list, unless the session is new or this process knows it better.
-    pub(crate) fn restore(&mut self, stored: BTreeSet<String>, is_resumed: bool) {
+    pub(crate) fn restore(&mut self, stored: rows::Filters, is_resumed: bool) {
         if is_resumed && self.active.is_empty() {
-            self.active = stored.iter().map(|filter| (filter.clone(), None)).collect();
-            self.granted.clone_from(&stored);
+            self.active = stored.keys().map(|filter| (filter.clone(), None)).collect();
+            self.granted = stored.keys().cloned().collect();
+            self.confirmed.filters = stored
+                .iter()
+                .filter_map(|(filter, qos)| Some((filter.clone(), (*qos)?)))
+                .collect();
         }
         self.stored = stored;
+    }
+
+    /// Whether a filter with this many retained values is left as it is.
+    fn skips_renewal(&self, filter: &str, values: usize) -> bool {
+        self.working.contains(filter)
+            || (values >= SMALL_QUEUE && self.confirmed.filters.contains_key(filter))
     }
 
     pub(crate) fn answered(&mut self) {
@@ -146,12 +164,14 @@ impl Relay<'_> {
 
     async fn save_filters(&mut self) {
         let known = &mut self.memory.subscriptions;
+        let with_qos = |filter: &String| (filter.clone(), known.confirmed.filters.get(filter).copied());
+        let filters: rows::Filters = known.granted.iter().map(with_qos).collect();
         if let Some(store) = self.store
             && self.bridge.config.keeps_session()
-            && known.granted != known.stored
-            && rows::save_filters(self.bridge, store, &known.granted).await
+            && filters != known.stored
+            && rows::save_filters(self.bridge, store, &filters).await
         {
-            known.stored.clone_from(&known.granted);
+            known.stored = filters;
         }
     }
 
@@ -196,8 +216,36 @@ impl Relay<'_> {
         Ok(())
     }
 
+    /// Runs [`Round::Compare`], and confirms the filters that it returns.
+    pub(crate) async fn subscribe_and_confirm(
+        &mut self,
+        read: &HashMap<String, usize>,
+        is_new_session: bool,
+    ) -> Result<Vec<String>> {
+        let (wanted, known) = (
+            self.bridge.topics.filters(Way::In),
+            &mut self.memory.subscriptions,
+        );
+        known.confirmed.review(
+            &wanted,
+            |filter| known.working.contains(filter),
+            known.may_be_lost,
+        );
+        // First, or after a crash a renewed filter would vouch for those that an empty session still lacks.
+        self.save_filters().await;
+        let mirrored = self.subscribe(Round::Compare { read, is_new_session }).await?;
+        let known = &mut self.memory.subscriptions;
+        known
+            .confirmed
+            .confirm(wanted.into_iter().filter(|(filter, _)| mirrored.contains(filter)));
+        known.may_be_lost = false;
+        known.watch(Vec::new());
+        self.save_filters().await;
+        Ok(mirrored)
+    }
+
     /// Subscribes to the inbound filters. Returns those whose retained values are being compared.
-    pub(crate) async fn subscribe(&mut self, round: Round<'_>) -> Result<Vec<String>> {
+    async fn subscribe(&mut self, round: Round<'_>) -> Result<Vec<String>> {
         let (bridge, mut mirrored) = (self.bridge, Vec::new());
         let (start, is_v5, mut has_requested) = (Instant::now(), bridge.config.version == Version::V5, false);
         for (filter, qos) in bridge.topics.filters(Way::In) {
@@ -207,7 +255,11 @@ impl Relay<'_> {
             let is_renewed = match round {
                 Round::Early if is_mirrored && !is_v5 && known.granted.contains(&filter) => continue,
                 Round::Early => is_v5,
-                Round::Compare { read, .. } if read.contains(&filter) && known.working.contains(&filter) => {
+                Round::Compare { read, .. }
+                    if read
+                        .get(&filter)
+                        .is_some_and(|values| known.skips_renewal(&filter, *values)) =>
+                {
                     mirrored.push(filter);
                     continue;
                 }
@@ -258,18 +310,18 @@ impl Relay<'_> {
             };
             if refusal.is_none() {
                 self.memory.subscriptions.active.insert(filter.clone(), Some(qos));
-                self.memory.subscriptions.granted.insert(filter.clone());
+                if self.memory.subscriptions.granted.insert(filter.clone())
+                    && is_mirrored
+                    && round == Round::Early
+                {
+                    self.memory.subscriptions.confirmed.note_added();
+                }
                 mirrored.extend(is_compared.then(|| filter.clone()));
             }
             bridge.note_filter(PEER, &filter, refusal);
         }
-        if round != Round::Early {
-            self.memory.subscriptions.may_be_lost = false;
-            self.memory.subscriptions.watch(Vec::new());
-        }
         // Last, so that replacing a filter with an overlapping one leaves no gap.
         self.unsubscribe_unwanted().await?;
-        self.save_filters().await;
         Ok(mirrored)
     }
 
@@ -320,6 +372,7 @@ impl Relay<'_> {
         if may_have_backlog {
             // Steady traffic looks like a backlog, and the peer keeps nothing for a filter that it does not have yet.
             self.subscribe(Round::Early).await?;
+            self.save_filters().await;
         }
         // A suspect is only tried on a connection that is known to work.
         if may_have_backlog || !self.outward.suspects.is_empty() {

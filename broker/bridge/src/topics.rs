@@ -113,6 +113,11 @@ impl Topics {
         rule.is_reconciled().then_some(target)
     }
 
+    /// The highest QoS that a local topic is forwarded with.
+    pub(crate) fn outbound_qos(&self, local: &str) -> u8 {
+        self.find(Way::Out, local).map_or(0, |(_, rule)| rule.topic.qos)
+    }
+
     /// The remote topic that a local one gets its retained value from, and the QoS.
     pub(crate) fn retained_source(&self, local: &str) -> Option<(String, u8)> {
         self.of(Way::In).find_map(|Rule { topic, .. }| {

@@ -1,16 +1,23 @@
 //! The second connection, which reads the peer's retained values.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Login, Publish};
+use mainstem_tests::server::PATIENCE;
 
-use crate::peer::{Mosquitto, Pair, bridge, send, start_connected, subscriber, until_status};
+use crate::peer::{
+    Mosquitto, Pair, bridge, passes, retained, send, start_connected, subscriber, until_status,
+};
 use crate::proxy::Proxy;
 
 const VERSIONS: [&str; 2] = ["version: 5,", "version: 3.1.1,"];
 const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 const CONNECT: u8 = 1;
+const PUBLISH: u8 = 3;
+const SUBSCRIBE: u8 = 8;
 
 #[tokio::test]
 async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
@@ -57,7 +64,9 @@ async fn repeats_after_outage(pair: &Pair) -> Result<usize> {
     pair.proxy.restore();
     let mut got = reader.take_until("").await?;
     let repeats = got.extract_if(.., |payload| payload == "same").count();
-    assert_eq!(got, ["queued", "new"]);
+    // Messages of different QoS have no order.
+    got.sort();
+    assert_eq!(got, ["new", "queued"]);
     Ok(repeats)
 }
 
@@ -118,4 +127,107 @@ async fn values_converge_if_the_second_connection_is_refused_or_off() -> Result<
         );
     }
     Ok(())
+}
+
+/// Cuts the link while the bridge reads a new two-way topic back, and changes the value in the outage. Returns what a local subscriber
+/// gets after that change.
+async fn echoes_of_interrupted_probe(keys: &str) -> Result<Vec<String>> {
+    let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
+    let (there, copies) = (mosquitto.address(), AtomicUsize::new(0));
+    let (is_down, mut changes) = tokio::sync::watch::channel(false);
+    let link = is_down.clone();
+    let proxy = Proxy::with_hook(there, move |kind, body| {
+        if kind == PUBLISH && body.ends_with(b"old") && copies.fetch_add(1, Relaxed) == 1 {
+            link.send_replace(true);
+        }
+        !*link.borrow()
+    })?;
+    let broker = start_connected(&bridge(proxy.address, keys, "{filter: \"both/#\", qos: 2}")).await?;
+    let (here, value) = (broker.address()?, |payload| {
+        Publish::new("both/a", payload).retained()
+    });
+    let mut remote = subscriber(there, "both/a").await?;
+    send(here, [value("old").qos(2)]).await?;
+    tokio::time::timeout(PATIENCE, changes.changed()).await??;
+    proxy.cut().await;
+    let mut local = subscriber(here, "both/a").await?;
+    send(
+        here,
+        [value("new"), Publish::new("barrier", "m").qos(1).retained()],
+    )
+    .await?;
+    local.take_until("new").await?;
+    is_down.send_replace(false);
+    proxy.restore();
+    assert_eq!(remote.take_until("new").await?, ["old"]);
+    send(there, [Publish::new("both/a", "end").qos(2)]).await?;
+    let echoes = local.take_until("end").await?;
+    assert_eq!(retained(here, "both/a").await?["both/a"], "new");
+    Ok(echoes)
+}
+
+#[tokio::test]
+async fn an_interrupted_probe_echoes_nothing() -> Result<()> {
+    for keys in VERSIONS {
+        assert_eq!(echoes_of_interrupted_probe(keys).await?, [""; 0]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_copy_left_in_the_session_does_not_undo_a_local_change() -> Result<()> {
+    let echoes = echoes_of_interrupted_probe("version: 3.1.1, snapshot_connection: false,").await?;
+    assert_eq!(echoes, ["old"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_large_silent_filter_is_renewed_only_if_the_session_may_lack_it() -> Result<()> {
+    const COUNT: usize = 120;
+    let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
+    let (there, is_renewed) = (mosquitto.address(), Arc::new(AtomicBool::new(false)));
+    let seen = Arc::clone(&is_renewed);
+    let proxy = Proxy::with_hook(there, move |kind, body| {
+        seen.fetch_or(kind == SUBSCRIBE && matches!(body, [.., b'#', 1 | 2]), Relaxed);
+        true
+    })?;
+    let config = |qos| {
+        let topics = format!(
+            "{{filter: busy, direction: in, qos: 2}}, {{filter: \"in/#\", direction: in, qos: {qos}}}"
+        );
+        bridge(proxy.address, "version: 3.1.1, client_id: site,", &topics)
+    };
+    let value = |number: usize, payload| Publish::new(&format!("in/{number}"), payload).retained();
+    let mut broker = start_connected(&config(1)).await?;
+    send(there, (0..COUNT).map(|number| value(number, "m").qos(1))).await?;
+    for (round, (qos, is_emptied, expected)) in [
+        (1, false, false),
+        (2, false, true),
+        (2, true, true),
+        (2, false, false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        passes(there, "in/probe", broker.address()?).await?;
+        // A redelivery of that message would prove the large filter.
+        for _ in 0..3 {
+            passes(there, "busy", broker.address()?).await?;
+        }
+        proxy.cut().await;
+        std::fs::write(broker.server.folder().join("mainstem.yaml"), config(qos))?;
+        broker.crash()?;
+        if is_emptied {
+            // What a CONNECT with a lost CONNACK leaves on a peer that had lost the session.
+            Login::v5("site").connect(there).await?;
+            Login::v5("site").keeping().connect(there).await?;
+        }
+        send(there, [Publish::new("busy", "m").qos(1), value(round, "")]).await?;
+        let mut reader = subscriber(broker.address()?, &format!("in/{round}")).await?;
+        is_renewed.store(false, Relaxed);
+        proxy.restore();
+        reader.take_until("").await?;
+        assert_eq!(is_renewed.load(Relaxed), expected, "round {round}");
+    }
+    passes(there, "in/probe", broker.address()?).await
 }

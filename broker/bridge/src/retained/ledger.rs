@@ -1,7 +1,7 @@
 //! What the bridge knows about the peer's retained values, by local topic. No I/O.
 
 use std::collections::{HashMap, HashSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rumqttc::v5::mqttbytes::QoS;
 
@@ -17,6 +17,10 @@ pub(super) const MAX_TOPICS: usize = 1_000_000;
 pub(super) const ABSENT: u64 = 0;
 /// The digest of no payload: the receiver has one of several values.
 const AMBIGUOUS: u64 = u64::MAX;
+/// A value is stored before its message is routed. A repair waits this long for that message, which it would duplicate.
+const ROUTING_DELAY: Duration = Duration::from_secs(1);
+/// The same at QoS 2, where it covers a failover between the two steps.
+const QOS_2_ROUTING_DELAY: Duration = Duration::from_secs(15);
 
 /// A local retained value; the default if there is none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +28,8 @@ pub(super) struct Local {
     pub(super) digest: u64,
     pub(super) seq: u64,
     pub(super) is_from_peer: bool,
+    /// Its message leaves at QoS 2.
+    pub(super) is_exactly_once: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +53,8 @@ pub(super) struct Change {
     pub(super) may_be_ignored: bool,
     /// What [`Change::at_peer`] was before this change.
     earlier: Option<u64>,
+    /// The sequence of the local value whose repair is deferred, and since when.
+    deferred: Option<(u64, Instant)>,
     round: u64,
 }
 
@@ -87,6 +95,8 @@ pub(crate) struct Ledger {
     /// Values that are not repaired for now, since each attempt may cost the connection.
     pub(super) refusals: HashMap<String, (u64, Instant)>,
     pub(super) snapshot: Option<Snapshot>,
+    /// Two-way values whose stored copies an interrupted SUBSCRIBE may have left in the peer's queue.
+    pub(super) stale_copies: HashMap<String, u64>,
     round: u64,
 }
 
@@ -110,11 +120,13 @@ impl Ledger {
             was_queued,
             may_be_ignored: false,
             earlier: None,
+            deferred: None,
             round: self.round,
         };
         if let Some(known) = self.changes.get_mut(topic) {
             *known = Change {
                 earlier: known.at_peer(),
+                deferred: known.deferred.filter(|_| progress == Progress::Unknown),
                 ..change
             };
         } else if self.changes.len() < MAX_TOPICS {
@@ -202,7 +214,9 @@ impl Ledger {
                 Progress::Unknown
             };
         }
-        self.snapshot = None;
+        if let Some(snapshot) = self.snapshot.take().filter(Snapshot::is_requested) {
+            self.stale_copies = snapshot.into_shared_values();
+        }
     }
 
     /// Whether a local client has changed the value since the peer last had it.
@@ -234,8 +248,25 @@ impl Ledger {
             .is_some_and(|change| change.round < self.round)
     }
 
+    /// Keeps a change for the next round while the local value's own message may still come. Returns whether it did.
+    fn defer(&mut self, topic: &str, mut change: Change, local: Local, now: Instant) -> bool {
+        let has_changed = self.rows.get(topic).is_some_and(|row| row.seq != local.seq);
+        let delay = match change.progress {
+            _ if local.is_from_peer => return false,
+            _ if local.is_exactly_once && has_changed => QOS_2_ROUTING_DELAY,
+            Progress::Unknown => return false,
+            _ => ROUTING_DELAY,
+        };
+        change.deferred.take_if(|(seq, _)| *seq != local.seq);
+        let is_deferred = now < change.deferred.get_or_insert((local.seq, now)).1 + delay;
+        if is_deferred {
+            self.changes.insert(topic.to_owned(), change);
+        }
+        is_deferred
+    }
+
     /// Compares a quiet topic's last change, which has arrived by now, with the local value.
-    pub(super) fn settle(&mut self, topic: &str, local: Local) -> Option<Action> {
+    pub(super) fn settle(&mut self, topic: &str, local: Local, now: Instant) -> Option<Action> {
         let change = self.is_quiet(topic).then(|| self.changes.remove(topic))??;
         if self
             .refusals
@@ -249,7 +280,7 @@ impl Ledger {
         let is_equal = change.digest == local.digest;
         let (digest, seq) = match change.way {
             Way::Out if change.progress == Progress::Unknown || (change.was_queued && !is_equal) => {
-                return Some(Action::Push);
+                return (!self.defer(topic, change, local, now)).then_some(Action::Push);
             }
             // A live message can be ahead of the store. Without a sequence, the next connection compares again.
             Way::Out if !is_equal => (change.digest, 0),
@@ -280,6 +311,41 @@ mod tests {
         }
     }
 
+    fn settle(ledger: &mut Ledger, topic: &str, local: Local) -> Option<Action> {
+        let now = Instant::now();
+        ledger
+            .settle(topic, local, now)
+            .or_else(|| ledger.settle(topic, local, now + ROUTING_DELAY))
+    }
+
+    #[test]
+    fn a_repair_waits_for_the_message_of_a_stored_value() {
+        for (is_routed, expected) in [(true, Action::Save), (false, Action::Push)] {
+            let (mut ledger, start) = (Ledger::default(), Instant::now());
+            let message = |payload| Publish::new("a", QoS::ExactlyOnce, payload, None);
+            let stored = Local {
+                seq: 2,
+                is_exactly_once: true,
+                ..local("new")
+            };
+            ledger.passed(Way::Out, "a", &message("old"));
+            for now in [start, start + ROUTING_DELAY] {
+                ledger.begin_round();
+                assert_eq!(ledger.settle("a", stored, now), None);
+                // A reconnect neither ends nor restarts the wait.
+                ledger.repair("a");
+            }
+            if is_routed {
+                ledger.passed(Way::Out, "a", &message("new"));
+            }
+            ledger.begin_round();
+            assert_eq!(
+                ledger.settle("a", stored, start + QOS_2_ROUTING_DELAY),
+                Some(expected)
+            );
+        }
+    }
+
     #[test]
     fn a_resent_qos_2_value_is_not_assumed_to_be_applied() {
         let mut ledger = Ledger::default();
@@ -297,7 +363,7 @@ mod tests {
             Observed::Current
         );
         ledger.begin_round();
-        assert_eq!(ledger.settle("out", local("new")), Some(Action::Push));
+        assert_eq!(settle(&mut ledger, "out", local("new")), Some(Action::Push));
     }
 
     #[test]
@@ -307,7 +373,7 @@ mod tests {
             ledger.passed(way, "a", &Publish::new("a", QoS::AtMostOnce, payload, None));
         }
         ledger.begin_round();
-        assert_eq!(ledger.settle("a", local("")), Some(Action::Save));
+        assert_eq!(settle(&mut ledger, "a", local("")), Some(Action::Save));
         ledger.expect("a", local(""), true);
         ledger.subscribing(["a"], true, 1);
         ledger.subscribed();
@@ -316,7 +382,7 @@ mod tests {
             Observed::Redundant
         );
         ledger.begin_round();
-        assert_eq!(ledger.settle("a", local("")), Some(Action::Push));
+        assert_eq!(settle(&mut ledger, "a", local("")), Some(Action::Push));
     }
 
     #[test]
@@ -324,7 +390,7 @@ mod tests {
         let local = Local {
             digest: digest(b"new"),
             seq: 2,
-            is_from_peer: false,
+            ..Local::default()
         };
         for (way, qos, payload, is_cut, expected) in [
             (Way::Out, QoS::AtLeastOnce, "old", false, Action::Push),
@@ -335,13 +401,13 @@ mod tests {
         ] {
             let mut ledger = Ledger::default();
             ledger.passed(way, "a", &Publish::new("a", qos, payload, None));
-            assert_eq!(ledger.settle("a", local), None);
+            assert_eq!(settle(&mut ledger, "a", local), None);
             if is_cut {
                 ledger.interrupt(std::iter::empty());
             }
             ledger.begin_round();
             assert_eq!(
-                ledger.settle("a", local),
+                settle(&mut ledger, "a", local),
                 Some(expected),
                 "{way:?} {qos:?} {payload}"
             );

@@ -1,6 +1,6 @@
 //! A bridge's stored state: a row for each retained topic that it forwards to its peer, and one for the filters of its session there.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::{Buf as _, BufMut as _};
 use front_mqtt::{BridgeStore, StoreError};
@@ -14,6 +14,9 @@ const VERSION: u8 = 1;
 const FILTERS_TAG: u8 = 2;
 const FILTERS_KEY: &str = "";
 const CONCURRENT_REMOVALS: usize = 256;
+
+/// The filters of the peer's session, with the QoS of [confirmed](crate::subscribe::Confirmed) ones.
+pub(crate) type Filters = BTreeMap<String, Option<u8>>;
 
 /// The last value that both brokers had. All zero if the first is still on its way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,21 +69,34 @@ fn filters_header(bridge: &Bridge) -> Vec<u8> {
     header
 }
 
-fn decode_filters(bridge: &Bridge, bytes: &[u8]) -> Option<BTreeSet<String>> {
+fn decode_filters(bridge: &Bridge, bytes: &[u8]) -> Option<Filters> {
     let list = std::str::from_utf8(bytes.strip_prefix(&*filters_header(bridge))?).ok()?;
-    bridge
-        .config
-        .keeps_session()
-        .then(|| list.split_terminator('\0').map(str::to_owned).collect())
+    bridge.config.keeps_session().then(|| decode_list(list))
+}
+
+/// Format 5 has no field for the QoS, but ignores repetitions. So a confirmed filter is repeated QoS + 1 times.
+fn encode_list(filters: &Filters) -> String {
+    filters
+        .iter()
+        .map(|(filter, qos)| format!("{filter}\0").repeat(qos.map_or(1, |qos| usize::from(qos) + 2)))
+        .collect()
+}
+
+fn decode_list(list: &str) -> Filters {
+    let mut filters = Filters::new();
+    for filter in list.split_terminator('\0') {
+        filters
+            .entry(filter.to_owned())
+            .and_modify(|qos| *qos = Some(qos.map_or(0, |qos| qos.saturating_add(1))))
+            .or_default();
+    }
+    filters
 }
 
 /// Returns whether the list is stored.
-pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: &BTreeSet<String>) -> bool {
+pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: &Filters) -> bool {
     let mut value = filters_header(bridge);
-    for filter in filters {
-        value.extend_from_slice(filter.as_bytes());
-        value.push(0);
-    }
+    value.extend_from_slice(encode_list(filters).as_bytes());
     put(bridge, store, FILTERS_KEY, &value)
         .await
         .is_some_and(|version| version > 0)
@@ -90,8 +106,8 @@ pub(crate) async fn save_filters(bridge: &Bridge, store: &BridgeStore, filters: 
 pub(crate) async fn load(
     bridge: &Bridge,
     store: &BridgeStore,
-) -> Result<(HashMap<String, Row>, BTreeSet<String>), StoreError> {
-    let (mut rows, mut filters, mut obsolete) = (HashMap::new(), BTreeSet::new(), Vec::new());
+) -> Result<(HashMap<String, Row>, Filters), StoreError> {
+    let (mut rows, mut filters, mut obsolete) = (HashMap::new(), Filters::new(), Vec::new());
     let mut visit = |version, bytes: &[u8]| match Row::decode(bytes) {
         Some((row, topic, to)) if destination(bridge, topic) == Some(to) => {
             rows.insert(topic.to_owned(), Row { version, ..row });
@@ -145,7 +161,25 @@ pub(crate) async fn remove(store: &BridgeStore, versions: Vec<u64>) {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_list_without_repetitions_confirms_nothing() {
+        assert_eq!(
+            decode_list("a\0b/#\0"),
+            [("a".into(), None), ("b/#".into(), None)].into()
+        );
+    }
+
     proptest::proptest! {
+        #[test]
+        fn a_list_keeps_its_qos_and_its_set_of_filters(
+            filters in proptest::collection::btree_map("[a-c/#]{1,4}", proptest::option::of(0..3_u8), 0..8),
+        ) {
+            let list = encode_list(&filters);
+            let set: std::collections::BTreeSet<_> = list.split_terminator('\0').collect();
+            assert!(set.into_iter().eq(filters.keys()));
+            assert_eq!(decode_list(&list), filters);
+        }
+
         #[test]
         fn a_row_survives_encoding(digest: u64, seq: u64, is_visible: bool, topic: String, to: u64, cut in 0..26_usize) {
             let row = Row { digest, seq, is_visible, ..Row::default() };

@@ -101,6 +101,14 @@ impl Snapshot {
         self.topics.values().filter(|expected| expected.is_seen).count()
     }
 
+    /// The last values that the peer is known to have had on two-way topics.
+    pub(super) fn into_shared_values(self) -> HashMap<String, u64> {
+        let shared = self.topics.into_iter().filter(|(_, expected)| expected.is_shared);
+        shared
+            .map(|(topic, expected)| (topic, expected.superseded.unwrap_or(expected.local.digest)))
+            .collect()
+    }
+
     fn entry(&mut self, topic: &str) -> Option<&mut Expected> {
         if self.topics.len() < MAX_TOPICS {
             return Some(self.topics.entry(topic.to_owned()).or_default());
@@ -260,6 +268,14 @@ impl Ledger {
         } = arrival;
         self.peer_marks |= is_marked;
         let lacks_mark = self.peer_marks && !is_marked;
+        if let Some(stale) = self.stale_copies.get(topic) {
+            if *stale == digest(payload) && !payload.is_empty() && needs_proof && !lacks_mark {
+                self.unproven += 1;
+                // It must not undo a local change. If it is the newer value, the comparison that follows applies it.
+                return Observed::Conflicting;
+            }
+            self.stale_copies.remove(topic);
+        }
         let Some(snapshot) = self.snapshot.as_mut().filter(|_| !payload.is_empty()) else {
             return Observed::Live;
         };

@@ -78,7 +78,7 @@ fn the_side_that_changed_wins() {
             Local {
                 digest: digest(local.as_bytes()),
                 seq,
-                is_from_peer: false,
+                ..Local::default()
             },
             true,
         );

@@ -175,6 +175,27 @@ impl Front {
         Record::decode(&stored.ok()??.payload)
     }
 
+    /// Starts writing a connected session's unsaved acknowledgements, so that a crash does not redeliver their messages.
+    #[crate::boxed]
+    pub async fn save_acknowledgements(&self, account: &str, client_id: &str) {
+        let key = (self.node.accounts.get_or_create(account).id, client_id.into());
+        let save = move |_: &_| {
+            let local = Local::current()?;
+            let conn = *local.own.clients.borrow().get(&key)?;
+            let pair = local.pair(conn)?;
+            if pair
+                .connection
+                .with_client(|client| std::mem::take(&mut client.outbox.acks))?
+                > 0
+            {
+                persistence::save(&pair.connection, &pair.conn, None);
+                local.own.batch.borrow_mut().send();
+            }
+            Some(())
+        };
+        self.node.ask_all(save).await;
+    }
+
     /// Whether a session has acknowledged all its messages up to the sequence `last`.
     pub async fn has_delivered(&self, account: &str, client_id: &str, last: u64) -> bool {
         self.record(account, client_id).await.is_some_and(|record| {

@@ -69,10 +69,6 @@ impl BridgeStore {
     /// Visits the matching retained messages as MQTT 5 PUBLISH packets. A leading wildcard matches `$` topics too.
     pub async fn retained(&self, filters: &[String], visit: &mut Visitor<'_>) -> Result<(), Error> {
         let principal = principal(Arc::clone(&self.shelf.account));
-        let way = Way {
-            retain: true,
-            ..Way::default()
-        };
         let subjects = filters
             .iter()
             .filter_map(|filter| Subjects::of(filter, subject::MAX_TOKENS));
@@ -85,13 +81,18 @@ impl BridgeStore {
                 .await?;
             for message in messages {
                 packet.clear();
+                let way = Way {
+                    retain: true,
+                    qos: message.qos,
+                    ..Way::default()
+                };
                 if message
                     .encode(
                         &principal,
                         &mut packet,
                         (Version::V5, Alias::None),
                         &way,
-                        (0, false),
+                        (1, false),
                     )
                     .is_ok()
                 {

@@ -1,0 +1,275 @@
+//! The snapshot connection: a short-lived second client that reads the peer's retained values at QoS 0. It does not identify as a
+//! bridge, so only stored values have the retain flag, and they take no room in the queue of the bridge's session.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::{BATCH, Reader};
+use crate::connect::{PEER, connect_snapshot};
+use crate::error::{BridgeError, Result};
+use crate::flow::Item;
+use crate::flow::suspects::RETEST;
+use crate::relay::{Relay, Source};
+use crate::subscribe::FILTERS_PER_PACKET;
+use crate::topics::{Way, matches};
+use crate::wire::Publish;
+
+/// Changed values held in memory. Further ones are read in another pass.
+const MAX_CHANGED_BYTES: usize = 64 << 20;
+/// Consecutive takeovers that suspend the snapshot connection. A single one may have been a link failure.
+const MAX_TAKEOVERS: u8 = 2;
+/// How long a clustered peer gets to close the bridge's connection after a takeover.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
+/// How long probes do without the snapshot connection after it has failed.
+const PROBE_BACKOFF: Duration = Duration::from_secs(300);
+
+/// What a read asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Filters,
+    /// Single topics. The connection stays open, since new topics tend to come in a row.
+    Topics,
+}
+
+/// Failures of the snapshot connection, kept across reconnects.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotFailures {
+    takeovers: u8,
+    last_takeover: Option<Instant>,
+    /// The cause and the time, if the last read failed.
+    last: Option<(String, Instant)>,
+    /// Some filter brought no value.
+    may_be_hidden: bool,
+}
+
+/// The result of one pass over the peer's values.
+#[derive(Default)]
+struct Pass {
+    /// The filters that brought values, and how many. Access rules may hide the values of the others from this client ID.
+    visible: HashMap<String, usize>,
+    changed: Vec<Item>,
+    bytes: usize,
+}
+
+impl Relay<'_> {
+    /// The filters to read. At QoS 0 a snapshot on the session endangers no acknowledged message.
+    pub(super) fn snapshot_filters(&self) -> Vec<String> {
+        let (bridge, granted) = (self.bridge, &self.memory.subscriptions.granted);
+        if !bridge.config.snapshot_connection || self.store.is_none() {
+            return Vec::new();
+        }
+        let filters = bridge.topics.filters(Way::In).into_iter();
+        filters
+            .filter(|(filter, qos)| *qos > 0 && granted.contains(filter) && bridge.topics.mirrors(filter))
+            .map(|(filter, _)| filter)
+            .collect()
+    }
+
+    /// Reads the inbound filters; see [`Self::read_remote`].
+    pub(super) async fn read_snapshot(&mut self) -> Result<HashMap<String, usize>> {
+        let filters = self.snapshot_filters();
+        if filters.is_empty() {
+            return Ok(HashMap::new());
+        }
+        self.open_soon();
+        let read = self.read_remote(&filters, Scope::Filters).await?;
+        self.memory.snapshot_failures.may_be_hidden = read.len() < filters.len();
+        Ok(read)
+    }
+
+    /// Reads the topics of QoS 1 and 2 probes, and removes those that the peer has shown. A probe on the session queues a copy of the
+    /// value, which looks like a live message if it is still there on the next connection.
+    pub(super) async fn read_topics(&mut self, probes: &mut Vec<(String, u8)>) -> Result<()> {
+        let failures = &self.memory.snapshot_failures;
+        let is_usable = self.bridge.config.snapshot_connection
+            && failures.takeovers < MAX_TAKEOVERS
+            && failures
+                .last
+                .as_ref()
+                .is_none_or(|(_, at)| at.elapsed() >= PROBE_BACKOFF);
+        let topics: Vec<_> = probes
+            .iter()
+            .filter(|(_, qos)| *qos > 0)
+            .map(|(topic, _)| topic.clone())
+            .collect();
+        if is_usable && !topics.is_empty() {
+            let read = Box::pin(self.read_remote(&topics, Scope::Topics)).await?;
+            probes.retain(|(topic, _)| !read.contains_key(topic));
+            if !probes.is_empty() {
+                self.drain(Duration::MAX).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the peer's changed values. Returns [`Pass::visible`], which is empty if the snapshot connection failed.
+    async fn read_remote(&mut self, filters: &[String], scope: Scope) -> Result<HashMap<String, usize>> {
+        loop {
+            let is_reused = self.reader.is_some();
+            let pass = match self.read_pass(filters, scope).await {
+                Err(BridgeError::Snapshot(_)) if is_reused => continue,
+                Err(BridgeError::Snapshot(cause)) => {
+                    // If the whole link has failed, that is the error to report.
+                    self.round_trip(Way::Out).await?;
+                    self.log_snapshot_failure(cause);
+                    return Ok(HashMap::new());
+                }
+                pass => pass?,
+            };
+            self.memory.snapshot_failures.last = None;
+            if !pass.changed.is_empty() {
+                // A change that is still queued in the session must arrive only that way.
+                self.drain(Duration::MAX).await?;
+            }
+            for (index, item) in pass.changed.into_iter().enumerate() {
+                self.forward(Way::In, item, Source::Snapshot);
+                if (index + 1) % BATCH == 0 {
+                    self.flush(Way::In).await?;
+                }
+            }
+            if pass.bytes < MAX_CHANGED_BYTES {
+                return Ok(pass.visible);
+            }
+        }
+    }
+
+    fn log_snapshot_failure(&mut self, cause: String) {
+        let failures = &mut self.memory.snapshot_failures;
+        if failures.last.as_ref().is_none_or(|(last, _)| *last != cause) {
+            let remedy = if failures.takeovers >= MAX_TAKEOVERS {
+                "Set".to_owned()
+            } else {
+                format!(
+                    "Allow client ID {:?} on the peer, or set",
+                    self.bridge.snapshot_id()
+                )
+            };
+            tracing::warn!(
+                "bridge {}: the snapshot connection failed: {cause}; unchanged retained messages may be forwarded again. \
+                 {remedy} snapshot_connection: false",
+                self.bridge.config.name
+            );
+        }
+        failures.last = Some((cause, Instant::now()));
+    }
+
+    pub(super) fn log_repeats(&mut self) {
+        let count @ 1.. = std::mem::take(&mut self.memory.ledger.unproven) else {
+            return;
+        };
+        let failures = &self.memory.snapshot_failures;
+        let hint = if failures.last.is_some() {
+            "; the snapshot connection is unavailable".to_owned()
+        } else if failures.may_be_hidden {
+            format!(
+                "; if this recurs, check that client ID {:?} can read them on the peer",
+                self.bridge.snapshot_id()
+            )
+        } else {
+            String::new()
+        };
+        tracing::info!(
+            "bridge {}: forwarded {count} unchanged retained messages that may have been live ones{hint}",
+            self.bridge.config.name
+        );
+    }
+
+    async fn read_pass(&mut self, filters: &[String], scope: Scope) -> Result<Pass> {
+        let mut reader = if let Some(reader) = self.reader.take() {
+            reader
+        } else {
+            self.check_takeover().await?;
+            Reader::new(self.on_snapshot(connect_snapshot(self.bridge, true)).await?.0)
+        };
+        let mut pass = Pass::default();
+        let per_packet = if scope == Scope::Topics {
+            FILTERS_PER_PACKET
+        } else {
+            1
+        };
+        for chunk in filters.chunks(per_packet) {
+            reader.subscribe(chunk, scope == Scope::Filters && filters.ends_with(chunk));
+            while let Some(mut message) = self.on_snapshot(reader.next()).await? {
+                let Ok(source) = String::from_utf8(message.topic.to_vec()) else {
+                    continue;
+                };
+                // Otherwise it is a late answer to an earlier probe.
+                let mut is_requested = false;
+                for filter in filters.iter().filter(|filter| matches(&source, filter)) {
+                    *pass.visible.entry(filter.clone()).or_default() += 1;
+                    is_requested = true;
+                }
+                if is_requested
+                    && let Some((topic, true)) = self.bridge.topics.carry(Way::In, &source)
+                    && self.memory.ledger.note_stored(&topic, &message.payload)
+                    && pass.bytes < MAX_CHANGED_BYTES
+                {
+                    detach(&mut message);
+                    pass.bytes += message.size() + size_of::<Item>();
+                    pass.changed.push(Item::repair(message, source));
+                }
+            }
+            if scope == Scope::Topics {
+                self.on_snapshot(reader.unsubscribe(chunk)).await?;
+            }
+        }
+        match scope {
+            Scope::Filters => reader.close().await,
+            Scope::Topics => self.reader = Some(reader),
+        }
+        Ok(pass)
+    }
+
+    /// Some peers derive the client ID from the user name, so a clean start would discard the bridge's session and its queue.
+    /// This connects without one, and checks that the bridge's connection survives.
+    async fn check_takeover(&mut self) -> Result<()> {
+        let failures = &self.memory.snapshot_failures;
+        if failures.takeovers >= MAX_TAKEOVERS
+            && failures.last_takeover.is_some_and(|at| at.elapsed() < RETEST)
+        {
+            return Err(BridgeError::Snapshot(BridgeError::Takeover.to_string()));
+        }
+        let checked = async {
+            let (link, welcome) = self.on_snapshot(connect_snapshot(self.bridge, false)).await?;
+            if welcome.session_present {
+                self.during(sleep(TAKEOVER_DELAY)).await?;
+            }
+            self.round_trip(Way::Out).await?;
+            Reader::new(link).close().await;
+            Ok(())
+        }
+        .await;
+        let failures = &mut self.memory.snapshot_failures;
+        match checked {
+            Err(BridgeError::Ended { side: PEER, .. }) => {
+                failures.takeovers = failures.takeovers.saturating_add(1);
+                failures.last_takeover = Some(Instant::now());
+                Err(BridgeError::Takeover)
+            }
+            checked => checked.inspect(|()| failures.takeovers = 0),
+        }
+    }
+
+    /// Relays during a step of the snapshot connection, whose errors become [`BridgeError::Snapshot`].
+    async fn on_snapshot<T>(&mut self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        self.during(step)
+            .await?
+            .map_err(|error| BridgeError::Snapshot(error.to_string()))
+    }
+}
+
+/// Copies a message out of the read buffer, which it would otherwise keep allocated.
+fn detach(message: &mut Publish) {
+    let correlation = message
+        .properties
+        .as_mut()
+        .and_then(|all| all.correlation_data.as_mut());
+    for bytes in [&mut message.topic, &mut message.payload]
+        .into_iter()
+        .chain(correlation)
+    {
+        *bytes = bytes.to_vec().into();
+    }
+}
