@@ -417,6 +417,9 @@ impl<'a> Relay<'a> {
             Passed::Never
         };
         let observed = if connection == Source::Snapshot {
+            if passed == Passed::Unchanged {
+                self.memory.ledger.note_own(local);
+            }
             self.memory.ledger.observe_stored(local, &message.payload)
         } else if way == Way::In && message.retain {
             let arrival = Arrival {

@@ -145,9 +145,12 @@ impl Relay<'_> {
             } else {
                 expected.local.is_from_peer
             };
+            let is_write_only = self.bridge.config.keeps_session()
+                && !was_shown
+                && ledger.rows.get(&topic).is_some_and(|row| row.is_hidden);
             if was_requested && was_at_peer {
                 deleted.push(topic);
-            } else if is_shared {
+            } else if is_shared && !is_write_only {
                 ledger.repair(&topic);
             }
         }
@@ -334,7 +337,13 @@ impl Relay<'_> {
             self.memory.ledger.repair(&topic);
         }
         // Once the peer has shown a topic, its absence after an outage is a deletion.
-        self.find_absent(&unseen, &unseen).await?;
+        for topic in self.find_absent(&unseen, &unseen).await? {
+            self.memory
+                .ledger
+                .rows
+                .entry(topic)
+                .and_modify(|row| row.is_hidden = true);
+        }
         self.log_repeats();
         Ok(())
     }

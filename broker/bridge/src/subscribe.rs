@@ -31,6 +31,7 @@ const MAX_BACKLOG_WAIT: Duration = Duration::from_secs(60);
 pub(crate) const SMALL_WINDOW: usize = 10;
 /// The smallest queue that they default to. A filter with fewer values is renewed even if it is confirmed.
 const SMALL_QUEUE: usize = 100;
+const MOSQUITTO_QUEUE: usize = 1_000;
 const DRAIN_PAUSE: Duration = Duration::from_millis(10);
 /// The longest wait for room in the peer's window between two probes.
 const MAX_PROBE_WAIT: Duration = Duration::from_secs(2);
@@ -231,6 +232,15 @@ impl Relay<'_> {
             |filter| known.working.contains(filter),
             known.may_be_lost,
         );
+        for (filter, &values) in read {
+            if values >= MOSQUITTO_QUEUE && !known.skips_renewal(filter, values) {
+                tracing::warn!(
+                    "bridge {}: renewing {filter:?} queues up to {values} retained messages on the peer, which drops live ones \
+                     if its queue is smaller (Mosquitto: max_queued_messages); MQTT 5 avoids this",
+                    self.bridge.config.name
+                );
+            }
+        }
         // First, or after a crash a renewed filter would vouch for those that an empty session still lacks.
         self.save_filters().await;
         let mirrored = self.subscribe(Round::Compare { read, is_new_session }).await?;

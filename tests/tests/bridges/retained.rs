@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::Publish;
-use mainstem_tests::server::PATIENCE;
+use mainstem_tests::server::{PATIENCE, Signal};
 use mainstem_tests::watch::ASK_INTERVAL;
 
 use crate::peer::{Pair, passes, retained, send, subscriber, until_status};
@@ -189,8 +189,31 @@ async fn values_that_the_peer_hides_or_truncates_are_not_deleted() -> Result<()>
     model.checkpoint().await?;
     model.pair.proxy.cut().await;
     model.set(1, "in/7", "", 0).await?;
+    let mut watcher = subscriber(model.pair.mosquitto.address(), "both/hidden").await?;
+    watcher.take().await?;
     model.pair.proxy.restore();
-    model.checkpoint().await
+    model.checkpoint().await?;
+    assert_eq!(
+        watcher.round_trip().await?,
+        [],
+        "a write-only value was sent again"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_peer_that_crashed_does_not_bring_back_an_older_local_value() -> Result<()> {
+    let mut model = Model::new(Pair::start("", TOPICS).await?);
+    model.set(0, "both/a", "saved", 1).await?;
+    model.checkpoint().await?;
+    model.pair.mosquitto.stop()?;
+    model.pair.mosquitto.start_again()?;
+    model.set(0, "both/a", "unsaved", 1).await?;
+    model.checkpoint().await?;
+    model.pair.mosquitto.server.signal(Signal::KILL)?;
+    model.pair.mosquitto.server.await_exit()?;
+    model.pair.mosquitto.start_again()?;
+    model.converge().await
 }
 
 #[tokio::test]

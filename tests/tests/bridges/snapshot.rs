@@ -18,6 +18,7 @@ const TOPICS: &str = "{filter: \"in/#\", direction: in, qos: 2}";
 const CONNECT: u8 = 1;
 const PUBLISH: u8 = 3;
 const SUBSCRIBE: u8 = 8;
+const PINGREQ: u8 = 12;
 
 #[tokio::test]
 async fn more_values_than_the_peer_queues_arrive_once() -> Result<()> {
@@ -84,6 +85,29 @@ async fn a_takeover_keeps_the_session_and_is_no_failed_attempt() -> Result<()> {
             "{log}"
         );
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn link_failures_during_the_check_are_no_takeovers() -> Result<()> {
+    let mosquitto = Mosquitto::start_with("allow_anonymous true\nset_tcp_nodelay true")?;
+    let (checks, is_down) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let proxy = Proxy::with_hook(mosquitto.address(), move |kind, body| {
+        if kind == CONNECT {
+            is_down.store(
+                body.ends_with(b".snapshot") && checks.fetch_add(1, Relaxed) < 2,
+                Relaxed,
+            );
+        }
+        kind != PINGREQ || !is_down.load(Relaxed)
+    })?;
+    let broker = start_connected(&bridge(proxy.address, "", TOPICS)).await?;
+    let pair = Pair {
+        broker,
+        proxy,
+        mosquitto,
+    };
+    assert_eq!(repeats_after_outage(&pair).await?, 0);
     Ok(())
 }
 

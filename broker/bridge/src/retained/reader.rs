@@ -56,6 +56,19 @@ impl Reader {
         self.link.is_idle(MAX_IDLE)
     }
 
+    /// Fails unless the connection works. Messages stay unacknowledged, since after a takeover they are the bridge's.
+    pub(super) async fn ping_and_close(mut self) -> Result<()> {
+        self.link.ping();
+        in_time("PINGREQ", async {
+            self.link.outbox.send_all().await?;
+            while !matches!(self.link.inbox.next().await?, Packet::Pong) {}
+            Ok(())
+        })
+        .await?;
+        self.close().await;
+        Ok(())
+    }
+
     /// The connection has no will, so a failed DISCONNECT does no harm.
     pub(crate) async fn close(mut self) {
         self.link.outbox.pen.disconnect();

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use futures_util::future::maybe_done;
 use tokio::time::sleep;
 
 use super::{BATCH, Reader};
@@ -18,8 +19,10 @@ use crate::wire::Publish;
 
 /// Changed values held in memory. Further ones are read in another pass.
 const MAX_CHANGED_BYTES: usize = 64 << 20;
-/// Consecutive takeovers that suspend the snapshot connection. A single one may have been a link failure.
-const MAX_TAKEOVERS: u8 = 2;
+/// The score that suspends the snapshot connection: two takeovers in a row, or six checks during which both connections ended.
+/// The latter is usually a link failure.
+const MAX_TAKEOVER_SCORE: u8 = 6;
+const TAKEOVER_SCORE: u8 = 3;
 /// How long a clustered peer gets to close the bridge's connection after a takeover.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(1);
 /// How long probes do without the snapshot connection after it has failed.
@@ -36,7 +39,7 @@ enum Scope {
 /// Failures of the snapshot connection, kept across reconnects.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotFailures {
-    takeovers: u8,
+    takeover_score: u8,
     last_takeover: Option<Instant>,
     /// The cause and the time, if the last read failed.
     last: Option<(String, Instant)>,
@@ -84,7 +87,7 @@ impl Relay<'_> {
     pub(super) async fn read_topics(&mut self, probes: &mut Vec<(String, u8)>) -> Result<()> {
         let failures = &self.memory.snapshot_failures;
         let is_usable = self.bridge.config.snapshot_connection
-            && failures.takeovers < MAX_TAKEOVERS
+            && failures.takeover_score < MAX_TAKEOVER_SCORE
             && failures
                 .last
                 .as_ref()
@@ -138,7 +141,7 @@ impl Relay<'_> {
     fn log_snapshot_failure(&mut self, cause: String) {
         let failures = &mut self.memory.snapshot_failures;
         if failures.last.as_ref().is_none_or(|(last, _)| *last != cause) {
-            let remedy = if failures.takeovers >= MAX_TAKEOVERS {
+            let remedy = if failures.takeover_score >= MAX_TAKEOVER_SCORE {
                 "Set".to_owned()
             } else {
                 format!(
@@ -226,30 +229,50 @@ impl Relay<'_> {
     /// This connects without one, and checks that the bridge's connection survives.
     async fn check_takeover(&mut self) -> Result<()> {
         let failures = &self.memory.snapshot_failures;
-        if failures.takeovers >= MAX_TAKEOVERS
+        if failures.takeover_score >= MAX_TAKEOVER_SCORE
             && failures.last_takeover.is_some_and(|at| at.elapsed() < RETEST)
         {
             return Err(BridgeError::Snapshot(BridgeError::Takeover.to_string()));
         }
+        let mut connecting = Box::pin(maybe_done(connect_snapshot(self.bridge, false)));
         let checked = async {
-            let (link, welcome) = self.on_snapshot(connect_snapshot(self.bridge, false)).await?;
-            if welcome.session_present {
+            self.during(&mut connecting).await?;
+            if matches!(connecting.as_mut().output_mut(), Some(Ok((_, welcome))) if welcome.session_present) {
                 self.during(sleep(TAKEOVER_DELAY)).await?;
             }
-            self.round_trip(Way::Out).await?;
-            Reader::new(link).close().await;
-            Ok(())
+            self.round_trip(Way::Out).await
         }
         .await;
-        let failures = &mut self.memory.snapshot_failures;
-        match checked {
-            Err(BridgeError::Ended { side: PEER, .. }) => {
-                failures.takeovers = failures.takeovers.saturating_add(1);
-                failures.last_takeover = Some(Instant::now());
-                Err(BridgeError::Takeover)
-            }
-            checked => checked.inspect(|()| failures.takeovers = 0),
-        }
+        let ended = match checked {
+            Err(error @ BridgeError::Ended { side: PEER, .. }) => Some(error),
+            checked => checked.map(|()| None)?,
+        };
+        (&mut connecting).await;
+        let second = connecting
+            .as_mut()
+            .take_output()
+            .unwrap_or(Err(BridgeError::Late("CONNECT")));
+        let (second, failures) = (
+            second.map(|(link, _)| Reader::new(link)),
+            &mut self.memory.snapshot_failures,
+        );
+        let Some(ended) = ended else {
+            failures.takeover_score = 0;
+            second
+                .map_err(|error| BridgeError::Snapshot(error.to_string()))?
+                .close()
+                .await;
+            return Ok(());
+        };
+        let has_survived = async { second?.ping_and_close().await }.await.is_ok();
+        let (score, error) = if has_survived {
+            (TAKEOVER_SCORE, BridgeError::Takeover)
+        } else {
+            (1, ended)
+        };
+        failures.takeover_score = failures.takeover_score.saturating_add(score);
+        failures.last_takeover = Some(Instant::now());
+        Err(error)
     }
 
     /// Relays during a step of the snapshot connection, whose errors become [`BridgeError::Snapshot`].

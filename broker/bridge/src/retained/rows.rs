@@ -26,8 +26,9 @@ pub(crate) struct Row {
     pub(super) seq: u64,
     /// The peer has shown this topic. Otherwise its absence may only mean that access rules hide it.
     pub(super) is_visible: bool,
-    /// Not stored: whether the peer was asked to show it, and the row's own sequence.
+    /// Not stored: whether the peer was asked to show it, whether it then did not, and the row's own sequence.
     pub(super) is_probed: bool,
+    pub(super) is_hidden: bool,
     pub(super) version: u64,
 }
 

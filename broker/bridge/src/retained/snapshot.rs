@@ -239,6 +239,14 @@ impl Ledger {
         differs
     }
 
+    /// The peer's value came from this bridge. If a local client has written another, the peer has lost that one in a crash.
+    pub(crate) fn note_own(&mut self, topic: &str) {
+        if let Some(expected) = self.unseen(topic) {
+            expected.wins_conflict |=
+                expected.is_shared && !expected.local.is_from_peer && expected.local.digest != ABSENT;
+        }
+    }
+
     /// Classifies a value from the snapshot connection, once the session has caught up with it.
     pub(crate) fn observe_stored(&mut self, topic: &str, payload: &[u8]) -> Observed {
         let Some(expected) = self.unseen(topic) else {
