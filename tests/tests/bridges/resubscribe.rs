@@ -5,6 +5,7 @@ use std::sync::{Mutex, mpsc};
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Publish};
+use mainstem_tests::server::PATIENCE;
 
 use crate::peer::{
     Mosquitto, Pair, bridge, passes, send, start_connected, subscriber, until_connected, until_status,
@@ -13,6 +14,7 @@ use crate::proxy::Proxy;
 
 const CONNECT: u8 = 1;
 const CONNACK: u8 = 2;
+const PUBCOMP: u8 = 7;
 const SUBSCRIBE: u8 = 8;
 const UNSUBSCRIBE: u8 = 10;
 const PINGREQ: u8 = 12;
@@ -86,7 +88,9 @@ async fn repeats_before(
         let others = (0..burst).map(|_| Publish::new("in/burst", "m").qos(2));
         runtime.block_on(send(there, others.chain(["same", "other"].map(value))))
     };
+    let (counter, mut completed) = tokio::sync::watch::channel(0);
     let proxy = Proxy::with_hook(there, move |kind, body| {
+        counter.send_modify(|count| *count += usize::from(kind == PUBCOMP));
         let kind = if kind == SUBSCRIBE && body.ends_with(&[0]) {
             READ
         } else {
@@ -99,7 +103,9 @@ async fn repeats_before(
     })?;
     send(there, [value("same")]).await?;
     let broker = start_connected(&bridge(proxy.address, keys, TOPICS)).await?;
-    passes(there, "in/probe", broker.address()?).await?;
+    // A redelivery would prove the filter, and the SUBSCRIBE that the hook waits for would not come.
+    send(there, [Publish::new("in/probe", "m").qos(2)]).await?;
+    tokio::time::timeout(PATIENCE, completed.wait_for(|count| *count == 2)).await??;
     let mut reader = subscriber(broker.address()?, "in/a").await?;
     reader.take().await?;
     proxy.cut().await;
