@@ -42,6 +42,8 @@ pub struct BridgeConfig {
     pub bridge_flag: bool,
     /// Read the peer's retained values on a second connection.
     pub snapshot_connection: bool,
+    /// Do not rely on the peer to have kept the retained values that it acknowledged.
+    pub resend_retained: bool,
     /// Attempts in a row that may fail; `None`: any number.
     pub max_attempts: Option<u32>,
     pub topics: Vec<TopicConfig>,
@@ -123,6 +125,7 @@ impl Default for BridgeConfig {
             remote_retain: true,
             bridge_flag: true,
             snapshot_connection: true,
+            resend_retained: false,
             max_attempts: None,
             topics: Vec::new(),
         }

@@ -172,6 +172,10 @@ impl Relay<'_> {
         for (topic, (local, ())) in values {
             let (is_outbound, is_shared) = (self.target(&topic).is_some(), self.is_shared(&topic));
             let ledger = &mut self.memory.ledger;
+            let is_own = is_outbound && local.digest != ABSENT && !local.is_from_peer;
+            if bridge.config.resend_retained && is_own && !ledger.is_in_transit(&topic) {
+                ledger.repair(&topic);
+            }
             let has_changed = ledger.has_changed(&topic, local);
             if ledger.is_peer_reset && !has_changed && bridge.config.keeps_session() {
                 // As on the first connection, and durably: what the peer lacks was not deleted.

@@ -56,6 +56,13 @@ impl Mosquitto {
         self.server.await_exit().map(drop)
     }
 
+    /// Kills and restarts it, so that it has only what it last saved.
+    pub fn crash(&mut self) -> Result<()> {
+        self.server.signal(Signal::KILL)?;
+        self.server.await_exit()?;
+        self.start_again()
+    }
+
     pub fn start_again(&mut self) -> Result<()> {
         self.server.start_again()?;
         self.server.await_ready()

@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::mqtt::Publish;
-use mainstem_tests::server::{PATIENCE, Signal};
+use mainstem_tests::server::PATIENCE;
 use mainstem_tests::watch::ASK_INTERVAL;
 
 use crate::peer::{Pair, passes, retained, send, subscriber, until_status};
@@ -210,10 +210,36 @@ async fn a_peer_that_crashed_does_not_bring_back_an_older_local_value() -> Resul
     model.pair.mosquitto.start_again()?;
     model.set(0, "both/a", "unsaved", 1).await?;
     model.checkpoint().await?;
-    model.pair.mosquitto.server.signal(Signal::KILL)?;
-    model.pair.mosquitto.server.await_exit()?;
-    model.pair.mosquitto.start_again()?;
+    model.pair.mosquitto.crash()?;
     model.converge().await
+}
+
+#[tokio::test]
+async fn resend_retained_restores_what_a_peer_lost_in_a_crash() -> Result<()> {
+    for (version, restarts) in [("5", true), ("3.1.1", false)] {
+        let keys = format!("version: {version}, resend_retained: true,");
+        let mut model = Model::new(Pair::start(&keys, TOPICS).await?);
+        model.set_everywhere("a", "saved", 1).await?;
+        model.set(0, "both/command", "saved", 1).await?;
+        model.converge().await?;
+        model.pair.mosquitto.stop()?;
+        model.pair.mosquitto.start_again()?;
+        for topic in ["out/a", "out/new", "both/here/a", "both/here/new"] {
+            model.set(0, topic, "unsaved", 1).await?;
+        }
+        model.checkpoint().await?;
+        model.pair.proxy.cut().await;
+        model.pair.mosquitto.crash()?;
+        if restarts {
+            model.pair.broker.crash()?;
+        }
+        // Queued changes still apply, as do all changes of remote clients' values.
+        model.set(1, "both/command", "", 1).await?;
+        model.set(1, "both/there/a", "changed", 0).await?;
+        model.pair.proxy.restore();
+        model.converge().await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -182,6 +182,12 @@ pub static BRIDGE: &[Key<BridgeConfig>] = &[
         "With MQTT 3.1.1, identify as a bridge unless the remote broker refuses that. It prevents echoes.",
     ),
     Key::value(
+        "resend_retained",
+        Kind::Switch,
+        at!(BridgeConfig, resend_retained),
+        "Treat local clients' retained messages as changed on every connection, for a remote broker that can lose them in a crash.",
+    ),
+    Key::value(
         "snapshot_connection",
         Kind::Switch,
         at!(BridgeConfig, snapshot_connection),
