@@ -44,6 +44,8 @@ pub(crate) struct Links {
     pub(crate) peer_welcome: Welcome,
     /// What this broker sent before both were ready.
     pub(crate) early: Early,
+    /// The peer's QoS 2 packet IDs that earlier connections left in the local session.
+    pub(crate) leftover_ids: Vec<u16>,
 }
 
 pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Links> {
@@ -82,6 +84,7 @@ pub(crate) async fn connect(bridge: &Bridge, memory: &mut Memory) -> Result<Link
         home_welcome,
         peer_welcome,
         early,
+        leftover_ids: kept.received,
     })
 }
 

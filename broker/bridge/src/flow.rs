@@ -42,7 +42,9 @@ pub(crate) struct Flow {
     pub(crate) rejected: Vec<(Item, String)>,
     /// If only the receiver has kept its session: the IDs used since. It may remember any other for an earlier message.
     reused: Option<HashSet<u16>>,
-    /// IDs that were released for that reason, without the sender.
+    /// IDs that the receiver remembers from earlier connections. A sender that resumed an older session reuses them, without DUP.
+    pub(crate) leftover_ids: HashSet<u16>,
+    /// IDs that were released for either reason, without the sender.
     cleared: HashSet<u16>,
     pub(crate) is_paused: bool,
     /// The receiver is full, and gets one message at a time until it accepts one.
@@ -74,6 +76,7 @@ impl Flow {
             open: HashMap::new(),
             rejected: Vec::new(),
             reused: begins_anew.then(HashSet::new),
+            leftover_ids: HashSet::new(),
             cleared: HashSet::new(),
             is_paused: false,
             is_stalled: false,
@@ -241,7 +244,10 @@ impl Flow {
         };
         packet.retain &= self.limits.retain && verdict != Verdict::SendAloneUnretained;
         let id = packet.pkid;
-        if packet.qos == QoS::ExactlyOnce && self.reused.as_mut().is_some_and(|reused| reused.insert(id)) {
+        if packet.qos == QoS::ExactlyOnce
+            && (self.reused.as_mut().is_some_and(|reused| reused.insert(id))
+                || (self.leftover_ids.remove(&id) && !packet.dup))
+        {
             self.cleared.insert(id);
             to.ack(Step::Rel.of(id));
         }

@@ -75,11 +75,13 @@ impl<'a> Relay<'a> {
         let (outward, inward) = take(&mut memory.suspects);
         let mut outward = Flow::new(PEER, peer.limits, begins_anew, status.outward.clone(), outward);
         outward.is_paused = true;
+        let mut inward = Flow::new(HOME, home.limits, false, status.inward.clone(), inward);
+        inward.leftover_ids.extend(links.leftover_ids);
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             outward,
-            inward: Flow::new(HOME, home.limits, false, status.inward.clone(), inward),
+            inward,
             bridge,
             memory,
             store,

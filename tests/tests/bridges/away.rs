@@ -2,9 +2,10 @@
 
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
-use mainstem_tests::server::Signal;
+use mainstem_tests::server::{PATIENCE, Signal};
 
-use crate::peer::{Mosquitto, bridge, start_connected, until_connected};
+use crate::peer::{Mosquitto, bridge, send, start_connected, subscriber, until_connected};
+use crate::proxy::Proxy;
 
 const COUNT: usize = 300;
 
@@ -90,4 +91,43 @@ async fn the_first_messages_wait_for_a_peer_that_was_never_there() -> Result<()>
     until_connected(&broker).await?;
     let mut there = login.connect(mosquitto.address()).await?;
     assert_whole(&there.take_until("end").await?, 5)
+}
+
+#[tokio::test]
+async fn a_reused_packet_id_is_told_from_a_retransmission() -> Result<()> {
+    const PUBREC: u8 = 5;
+    for (keys, crashes) in [
+        ("", true),
+        ("", false),
+        ("version: 3.1.1,", true),
+        ("version: 3.1.1,", false),
+    ] {
+        let mut mosquitto = Mosquitto::start()?;
+        let (there, (dropped, mut has_dropped)) = (mosquitto.address(), tokio::sync::watch::channel(false));
+        let proxy = Proxy::with_hook(there, move |kind, _| kind != PUBREC || dropped.send_replace(true))?;
+        let broker =
+            start_connected(&bridge(proxy.address, keys, "{filter: a, direction: in, qos: 2}")).await?;
+        let mut reader = subscriber(broker.address()?, "a").await?;
+        let message = |payload| Publish::new("a", payload).qos(2);
+        // Saves the session with its next packet ID.
+        mosquitto.stop()?;
+        mosquitto.start_again()?;
+        send(there, [message("unreleased")]).await?;
+        tokio::time::timeout(PATIENCE, has_dropped.changed()).await??;
+        proxy.cut().await;
+        if crashes {
+            mosquitto.crash()?;
+        } else {
+            mosquitto.stop()?;
+            mosquitto.start_again()?;
+        }
+        send(there, ["new", "end"].map(message)).await?;
+        proxy.restore();
+        assert_eq!(
+            reader.take_until("end").await?,
+            ["unreleased", "new"],
+            "{keys} {crashes}"
+        );
+    }
+    Ok(())
 }

@@ -203,15 +203,21 @@ async fn values_that_the_peer_hides_or_truncates_are_not_deleted() -> Result<()>
 
 #[tokio::test]
 async fn a_peer_that_crashed_does_not_bring_back_an_older_local_value() -> Result<()> {
-    let mut model = Model::new(Pair::start("", TOPICS).await?);
-    model.set(0, "both/a", "saved", 1).await?;
-    model.checkpoint().await?;
-    model.pair.mosquitto.stop()?;
-    model.pair.mosquitto.start_again()?;
-    model.set(0, "both/a", "unsaved", 1).await?;
-    model.checkpoint().await?;
-    model.pair.mosquitto.crash()?;
-    model.converge().await
+    for keys in ["", "version: 3.1.1, resend_retained: true,"] {
+        let mut model = Model::new(Pair::start(keys, TOPICS).await?);
+        model.set(0, "both/a", "saved", 1).await?;
+        model.checkpoint().await?;
+        model.pair.mosquitto.stop()?;
+        model.pair.mosquitto.start_again()?;
+        model.set(0, "both/a", "unsaved", 1).await?;
+        model.checkpoint().await?;
+        let mut reader = subscriber(model.pair.broker.address()?, "both/a").await?;
+        model.pair.mosquitto.crash()?;
+        model.converge().await?;
+        model.set(1, "both/a", "end", 1).await?;
+        assert_eq!(reader.take_until("end").await?, ["unsaved"]);
+    }
+    Ok(())
 }
 
 #[tokio::test]

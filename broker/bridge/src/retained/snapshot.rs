@@ -70,7 +70,7 @@ pub(super) struct Expected {
     is_shared: bool,
     /// If the value has changed locally: what the peer had before.
     superseded: Option<u64>,
-    /// The last value that the peer is known to have had. Local subscribers have had it too.
+    /// The last value that the peer is known to have had. Local subscribers are owed no message with it.
     at_peer: Option<u64>,
     wins_conflict: bool,
     copies: usize,
@@ -254,6 +254,7 @@ impl Ledger {
         };
         let digest = digest(payload);
         let is_redundant = expected.prevails(digest, true);
+        expected.at_peer = Some(digest);
         self.record_seen(topic, digest, is_redundant);
         if is_redundant {
             Observed::Redundant
