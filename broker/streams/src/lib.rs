@@ -60,9 +60,9 @@ pub use service::standalone::MAX_STANDALONE_GROUPS;
 pub use service::survey::{Definition, RosterNode};
 pub use service::tail::Tail;
 pub use service::{
-    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Level5, Member, MembersChanged,
-    NodeError, NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError, StepDownError, Streams,
-    accept_loss,
+    Chain, Cluster, Evened, GroupInfo, GroupUse, LEVEL, Lead, Level2, Level4, Level5, Level6, Member,
+    MembersChanged, NodeError, NodeInfo, NodeOrder, Options, Parts, Place, Placement, StartError,
+    StepDownError, Streams, accept_loss,
 };
 pub use types::{
     AccountInfo, AccountLimits, Ack, AckKind, Action, ClusterInfo, ConsumerInfo, GetBatch, GetMessage,

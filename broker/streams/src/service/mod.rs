@@ -60,7 +60,7 @@ pub use self::own::{Chain, Lead};
 pub use self::start::{Cluster, MembersChanged, Options, Parts, StartError};
 pub(crate) use self::steward::balance::Led;
 pub use self::steward::groups::{GroupInfo, GroupUse, Member, Placement, StepDownError};
-pub use self::steward::level::{LEVEL, Level2, Level4, Level5};
+pub use self::steward::level::{LEVEL, Level2, Level4, Level5, Level6};
 pub use self::steward::nodes::{Evened, NodeError, NodeInfo, NodeOrder};
 use self::turns::Turns;
 use crate::clock::Clock;

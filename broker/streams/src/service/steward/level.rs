@@ -13,7 +13,7 @@ use crate::service::Streams;
 
 /// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
 /// would be an entry that stops the group.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// Between two tries to raise the level for those who do not wait for that.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -28,6 +28,14 @@ pub type Level2 = Level<2>;
 pub type Level4 = Level<4>;
 /// The schema registry, HTTP sessions, stored Kafka groups and conditional stream updates.
 pub type Level5 = Level<5>;
+/// The current format. The architecture page lists its contents.
+pub type Level6 = Level<6>;
+
+impl From<Level6> for Level5 {
+    fn from(_: Level6) -> Self {
+        Self(())
+    }
+}
 
 impl From<Level5> for Level4 {
     fn from(_: Level5) -> Self {
@@ -64,6 +72,11 @@ impl Streams {
         self.level().await
     }
 
+    /// Like [`level_2`](Streams::level_2), for version 6.
+    pub async fn level_6(&self) -> Result<Option<Level6>, Error> {
+        self.level().await
+    }
+
     /// Never waits: if version 2 is not active, activation starts in the background. Call it on a runtime.
     pub fn try_level_2(self: &Arc<Self>) -> Option<Level2> {
         self.try_level()
@@ -76,6 +89,11 @@ impl Streams {
 
     /// Like [`try_level_2`](Streams::try_level_2), for version 5.
     pub fn try_level_5(self: &Arc<Self>) -> Option<Level5> {
+        self.try_level()
+    }
+
+    /// Like [`try_level_2`](Streams::try_level_2), for version 6.
+    pub fn try_level_6(self: &Arc<Self>) -> Option<Level6> {
         self.try_level()
     }
 
