@@ -14,6 +14,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 pub mod topic_filters;
+pub mod variables;
 
 use std::fs::File;
 use std::io::Read as _;
@@ -27,6 +28,7 @@ use mainstem_yaml::{self as yaml, lookalike, suggest};
 use self::leaves::{env_name, leaves};
 use self::report::{Origin, Report};
 use self::schema::Entry;
+use self::variables::Variables;
 use self::yaml::{Body, Name, Node};
 use crate::exit::{Exit, Failure};
 use crate::options::Options;
@@ -124,22 +126,30 @@ impl Sources {
         }
         let settables = settables().into_iter().map(|settable| settable.key);
         let mut report = Report::new(settables.collect());
+        let mut variables = Variables::new(&self.environment);
         if let Some(file) = &self.file {
             let text = read_file(file)?;
             match yaml::parse(&file.to_string_lossy(), &text) {
-                Ok(node) => schema::read_section(table::ROOT, &node, "", &mut options, &mut report),
+                Ok(node) => read(node, &mut variables, &mut options, &mut report),
                 Err(problem) => return Err(Failure::new(Exit::Config, problem.to_string())),
             }
             report.explain(&text);
         }
         keep_enabled_ports(&mut options, &mut report);
-        self.read_environment(&mut options, &mut report);
+        self.read_environment(&mut variables, &mut options, &mut report);
         let default_port = AdminConfig::default().port;
         if self.admin {
             options.admin.port = options.admin.port.or(default_port);
         }
         for Setting { flag, key, text } in &self.flags {
-            set(key, text, Origin::Flag(flag.clone()), &mut options, &mut report);
+            set(
+                key,
+                text,
+                Origin::Flag(flag.clone()),
+                &mut variables,
+                &mut options,
+                &mut report,
+            );
         }
         if self.metrics && options.admin.port.is_none() {
             options.admin.metrics_port = options.admin.metrics_port.or(default_port);
@@ -153,7 +163,7 @@ impl Sources {
                     .warnings
                     .push(format!("{}: {key}: {warning}", report.origin(&key)));
             }
-            users::load(&mut options.auth, &mut report);
+            users::load(&mut options.auth, &mut variables, &mut report);
             if is_open(&options.auth) && report.is_given("auth.users") {
                 let origin = report.exact_origin("auth.users");
                 let warning = format!("{origin}: auth.users is empty: authentication is disabled");
@@ -176,7 +186,7 @@ impl Sources {
         Ok(options)
     }
 
-    fn read_environment(&self, options: &mut Options, report: &mut Report) {
+    fn read_environment(&self, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
         let defaults = default_entries();
         let known: Vec<(String, String)> = leaves(&defaults)
             .into_iter()
@@ -191,8 +201,17 @@ impl Sources {
                         "{name} looks like a Kubernetes service link and is ignored"
                     ));
                 }
-                Some((_, key)) => set(key, text, Origin::Environment(name.clone()), options, report),
-                None if name == DEFAULT_DATA_DIR_VARIABLE || is_service_link(name) => {}
+                Some((_, key)) => set(
+                    key,
+                    text,
+                    Origin::Environment(name.clone()),
+                    variables,
+                    options,
+                    report,
+                ),
+                None if name == DEFAULT_DATA_DIR_VARIABLE
+                    || is_service_link(name)
+                    || variables.is_referenced(name) => {}
                 None => {
                     let near = suggest::nearest(name, known.iter().map(|(variable, _)| variable.as_str()));
                     let hint = near
@@ -275,8 +294,21 @@ fn read_file(path: &Path) -> Result<String, Failure> {
     mainstem_client::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
 }
 
+fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
+    if variables.expand(&mut node, "", report) {
+        schema::read_section(table::ROOT, &node, "", options, report);
+    }
+}
+
 /// Reads one value as if the file held nothing else.
-fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mut Report) {
+fn set(
+    key: &str,
+    text: &str,
+    origin: Origin,
+    variables: &mut Variables<'_>,
+    options: &mut Options,
+    report: &mut Report,
+) {
     let (had_token, had_users) = (options.auth.token.is_some(), options.auth.users_file.is_some());
     let leaf = Node::scalar(origin.clone(), text);
     let node = key.rsplit('.').fold(leaf, |inner, name| {
@@ -289,7 +321,7 @@ fn set(key: &str, text: &str, origin: Origin, options: &mut Options, report: &mu
             body: Body::Map(vec![(name, inner)]),
         }
     });
-    schema::read_section(table::ROOT, &node, "", options, report);
+    read(node, variables, options, report);
     let taken = [
         ("token", had_token && options.auth.token.is_none()),
         ("users file", had_users && options.auth.users_file.is_none()),

@@ -6,22 +6,24 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use mainstem_core::auth::check_stored;
 use mainstem_core::config::{AuthConfig, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
 
 use super::line::{Line, Wrong};
 use crate::config::report::{Origin, Report};
+use crate::config::variables::Variables;
 
 /// Some 350,000 users.
 const MAX_FILE_BYTES: u64 = 64 << 20;
 const KEY: &str = "auth.users_file";
 
 /// Reads the users of the file, and notes what is wrong with it.
-pub fn load(auth: &mut AuthConfig, report: &mut Report) {
+pub fn load(auth: &mut AuthConfig, variables: &mut Variables<'_>, report: &mut Report) {
     let Some(path) = auth.users_file.clone() else {
         return;
     };
     match read(&path) {
-        Ok(text) => auth.listed = users(auth, &path, &text, report),
+        Ok(text) => auth.listed = users(auth, &path, &text, variables, report),
         Err(error) => report.problem_of(KEY, format!("cannot read {}: {error}", path.display())),
     }
 }
@@ -38,7 +40,13 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
     mainstem_client::text::decode_lines(&bytes)
 }
 
-fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec<Arc<UserConfig>> {
+fn users(
+    auth: &AuthConfig,
+    path: &Path,
+    text: &str,
+    variables: &mut Variables<'_>,
+    report: &mut Report,
+) -> Vec<Arc<UserConfig>> {
     let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
     let accounts = auth.accounts.iter().map(|account| account.name.as_str());
     let accounts: HashSet<&str> = accounts.chain([GLOBAL_ACCOUNT, system]).collect();
@@ -51,6 +59,7 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
         };
         let wrong = |text| Wrong { column: 1, text };
         let Line { name, secret, .. } = line;
+        let password = password(secret, variables).map_err(wrong)?;
         let account = line.account.unwrap_or(GLOBAL_ACCOUNT);
         if !accounts.contains(account) {
             return Err(wrong(format!(
@@ -73,7 +82,7 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
         }
         Ok(Some(Arc::new(UserConfig {
             name: name.to_owned(),
-            credential: Credential::Password(secret.to_owned()),
+            credential: Credential::Password(password),
             account: account.to_owned(),
             permissions,
             allowed_connection_types: None,
@@ -97,6 +106,17 @@ fn users(auth: &AuthConfig, path: &Path, text: &str, report: &mut Report) -> Vec
         }
     }
     users
+}
+
+/// A line's secret, or that of the variable it refers to.
+fn password(secret: &str, variables: &mut Variables<'_>) -> Result<String, String> {
+    let Some((name, value)) = variables.resolve(secret)? else {
+        return Ok(secret.to_owned());
+    };
+    let value =
+        crate::secret::read(&value).ok_or_else(|| format!("the environment variable {name} is empty"))?;
+    check_stored(value).map_err(|why| format!("{name}: {why}"))?;
+    Ok(value.to_owned())
 }
 
 #[cfg(test)]
@@ -129,8 +149,28 @@ mod tests {
             ..Default::default()
         };
         let mut report = Report::default();
-        let users = users(&auth, Path::new("users.txt"), text, &mut report);
+        let environment = [("SET", "secret"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into()));
+        let users = users(
+            &auth,
+            Path::new("users.txt"),
+            text,
+            &mut Variables::new(&environment),
+            &mut report,
+        );
         (users, report.lines())
+    }
+
+    #[test]
+    fn a_password_can_refer_to_a_variable() {
+        let (users, problems) = read_all("a ${SET}\nb ${EMPTY}\nc ${NO_SUCH_VARIABLE}");
+        assert!(matches!(&users[..], [user] if user.credential == Credential::Password("secret".into())));
+        assert_eq!(
+            problems,
+            [
+                "users.txt:2:1: the environment variable EMPTY is empty",
+                "users.txt:3:1: the environment variable NO_SUCH_VARIABLE is not set",
+            ]
+        );
     }
 
     #[test]

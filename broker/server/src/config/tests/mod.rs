@@ -8,6 +8,7 @@ mod chart;
 mod round_trip;
 mod sources;
 mod the_table;
+mod variables;
 
 use std::fs;
 

@@ -85,6 +85,9 @@ fn the_reference_is_current() {
         Settings come from a YAML file (`mainstem serve --config FILE` or `MAINSTEM_CONFIG=FILE`), environment variables\n\
         (`MAINSTEM_<SECTION>_<KEY>`) and flags. Flags override variables, and variables override the file.\n\n\
         - `--set KEY=VALUE` sets any key that is not inside a list (marked `[]` below).\n\
+        - A value of exactly the form `${NAME}`, quoted or not, is read from that environment variable, and an unset variable is an error.\n\
+        - In such a variable, commas separate the items of a list. `${NAME}` within a longer value is plain text.\n\
+        - A boolean flag without a value, such as `--management`, means `true`.\n\
         - `--check-config` validates the configuration, and `--print-config` prints the effective configuration.\n\
         - `off` turns a port off. `--admin` opens the monitoring port even if the file or a variable turns it off.\n\
         - The file may be UTF-8, or UTF-16 with a byte order mark, with LF, CRLF or CR line endings.\n\n\
