@@ -1,5 +1,7 @@
 //! The peer is away, or this broker is: what was acknowledged arrives, in order.
 
+use std::collections::HashSet;
+
 use anyhow::Result;
 use mainstem_tests::mqtt::{Broker, Login, Publish, Wire};
 use mainstem_tests::server::{PATIENCE, Signal};
@@ -19,10 +21,12 @@ async fn publish(wire: &mut Wire, numbers: std::ops::Range<usize>) -> Result<()>
     Ok(())
 }
 
-/// Each number is there once. Brokers keep the order of each QoS: they hand a message of QoS 2 on when it is released.
+/// Nothing is missing, QoS 2 arrives once, and first deliveries keep the order of their QoS. QoS 1 may repeat after a disconnect.
 fn assert_whole(got: &[String], count: usize) -> Result<()> {
     let numbers = got.iter().map(|number| number.parse::<usize>());
-    let got = numbers.collect::<Result<Vec<_>, _>>()?;
+    let mut got = numbers.collect::<Result<Vec<_>, _>>()?;
+    let mut seen = HashSet::new();
+    got.retain(|number| number % 2 == 1 || seen.insert(*number));
     let of_qos = |rest| move |number: &usize| number % 2 == rest;
     for rest in [0, 1] {
         let got: Vec<usize> = got.iter().copied().filter(of_qos(rest)).collect();

@@ -21,6 +21,8 @@ async fn a_stored_publish_of_nats_reaches_clients_that_are_away() -> Result<()> 
         ("cmd/device/led", "on", 1)
     );
     device.disconnect().await?;
+    // A crash before the acknowledgement is stored would redeliver its message.
+    broker.until_away("device").await?;
     for state in ["off", "on"] {
         nats.put("cmd.device.led", &[], state).await?;
     }
