@@ -64,13 +64,19 @@ pub(crate) fn split_at_queue(subject: &[u8]) -> Option<(&[u8], &[u8])> {
     Some(subject.split_at(PREFIX.len() + name))
 }
 
+/// The original subject of a message that a durable subscription's queue has collected.
+#[inline]
+pub(crate) fn collected_topic(subject: &[u8]) -> Option<&[u8]> {
+    split_at_queue(subject)?.1.strip_prefix(b".topic.")
+}
+
 /// Whether only the broker publishes to the subject. That includes a queue's copies of topic messages, and delay queues.
 #[inline]
 pub fn is_reserved(subject: &[u8]) -> bool {
     subject.first() == Some(&b'$')
         && (is_internal(subject)
             || subject.starts_with(b"$QUEUE.amq%2Edelay%2E")
-            || split_at_queue(subject).is_some_and(|(_, rest)| rest.starts_with(b".topic.")))
+            || collected_topic(subject).is_some())
 }
 
 /// Subjects between servers, which no client publishes to.

@@ -77,6 +77,8 @@ pub enum Event {
     Unconfirmed(u64),
     /// A delivery arrived while the session was borrowed. The connection must close, which requeues it.
     Undeliverable,
+    /// The queue holds a durable subscription's copy of a denied subject. The connection must close, which requeues it.
+    Denied,
     /// Twice a second while the connection has readers.
     Tick,
 }
@@ -227,6 +229,13 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
         H::notify(connection, &conn, Event::Undeliverable);
         return Picked::Written(0);
     };
+    if session
+        .readers()
+        .is_some_and(|(_, principal)| principal.denies_collected(run.subject))
+    {
+        H::notify(connection, &conn, Event::Denied);
+        return Picked::Written(0);
+    }
     let (local, was_paused) = (&connection.local, session.is_paused());
     let mut written = 0;
     let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(AHEAD_BYTES);

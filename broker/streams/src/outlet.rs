@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use mainstem_core::auth::Reader;
 use mainstem_record::{Batch, Native};
 
 use crate::Lead;
@@ -55,20 +56,29 @@ pub trait Outlet: Send + Sync + 'static {
         true
     }
 
-    /// Why permissions keep a push consumer from delivering now. It is paused meanwhile.
-    fn push_denial(&self, _to: &Target, _consumer: &ConsumerRef, _config: &ConsumerConfig) -> Option<String> {
-        None
+    /// The recipients of a push consumer who would lose a message that they may not read. It pauses before such a message.
+    ///
+    /// # Errors
+    /// Why permissions keep it from delivering anything now. It is paused meanwhile.
+    fn authorize_push(
+        &self,
+        _to: &Target,
+        _consumer: &ConsumerRef,
+        _config: &ConsumerConfig,
+    ) -> Result<Vec<Reader>, String> {
+        Ok(Vec::new())
     }
 
-    /// Whether the pull of this [`asker`](crate::PullRequest::asker) may be served. If not, the frontend has answered it.
+    /// The reader of the pull of this [`asker`](crate::PullRequest::asker): the pull ends before a message that it may not read.
+    /// `None`: the pull is refused, and the frontend has answered it.
     fn authorize_pull(
         &self,
         _to: &Target,
         _consumer: &ConsumerRef,
         _config: &ConsumerConfig,
         _asker: &[u8],
-    ) -> bool {
-        true
+    ) -> Option<Reader> {
+        Some(Reader::default())
     }
 
     /// Changes whenever waiting pulls must be authorized again.
@@ -256,6 +266,8 @@ pub enum Status {
     FlowControl { id: u64 },
     /// 400, with the reason.
     BadRequest(&'static str),
+    /// 403: the requester may not read the next message, which the consumer would not deliver again.
+    Denied,
     /// 423: another client is pinned.
     PinMismatch,
     /// 423: the request's pin has ended; what it still wanted.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use mainstem_core::auth::Reader;
 
 use crate::config::{ConsumerConfig, StreamConfig};
 
@@ -15,6 +16,8 @@ pub struct InfoOptions {
     pub subjects_filter: Option<Box<str>>,
     /// Subjects to skip.
     pub offset: usize,
+    /// The list omits the subjects that it may not read.
+    pub reader: Reader,
 }
 
 /// A stream and what it holds.

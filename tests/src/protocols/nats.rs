@@ -87,6 +87,23 @@ impl Nats {
         self.request_json(&format!("$JS.API.{api}"), &Message::new(body.to_string()))
     }
 
+    /// The chunks of a stream that fits the default window, and the status that ends them, as lossy text.
+    pub fn snapshot(&mut self, stream: &str) -> Result<String> {
+        let request = json!({"deliver_subject": self.inbox()?});
+        self.call(&format!("STREAM.SNAPSHOT.{stream}"), &request)?;
+        let mut archive = Vec::new();
+        loop {
+            let chunk = match self.pending.pop_front() {
+                Some(chunk) => chunk,
+                None => block_on(self.endpoint.timeout, self.wire.message())?,
+            };
+            if chunk.payload.is_empty() {
+                return Ok(text(&archive) + &text(&chunk.headers));
+            }
+            archive.extend(chunk.payload);
+        }
+    }
+
     pub fn join(&mut self, filter: &str, group: &str) -> Result<()> {
         self.flush(format!("SUB {filter} {group} {}\r\n", unique_name()))
     }

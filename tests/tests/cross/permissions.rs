@@ -5,12 +5,14 @@
 //! `CROSS_PATHS=text,text` selects paths by name.
 
 mod cell;
+mod former_subjects;
 mod gateway;
 mod internal;
 mod reads;
 mod registry;
 mod rest;
 mod rules;
+mod stored;
 mod writes;
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -112,6 +114,7 @@ fn rules_hold(nodes: usize) -> Result<()> {
     gateway::add(&mut table);
     registry::add(&mut table);
     rest::add(&mut table);
+    stored::add(&mut table);
     let selected = std::env::var("CROSS_PATHS").unwrap_or_default();
     table
         .0

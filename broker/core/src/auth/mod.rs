@@ -7,6 +7,7 @@ mod guard;
 mod hash_pool;
 mod password;
 mod principal;
+mod reader;
 pub mod scram;
 mod scram_login;
 
@@ -31,6 +32,7 @@ pub(crate) use guard::API_PREFIX;
 pub use guard::{Guard, Guards};
 pub use password::{BadHash, MAX_PASSWORD_BYTES, check_stored, is_hashed};
 pub use principal::{Connected, Principal, TooLarge};
+pub use reader::Reader;
 pub use scram_login::ScramLogin;
 
 /// What a connection shows. Absent fields are empty.

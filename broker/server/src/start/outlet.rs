@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use front_nats::jetstream::{Enabled, JetStream, Republisher};
 use mainstem_core::Node;
+use mainstem_core::auth::Reader;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
 use mainstem_routing::{BoxFuture, Router};
@@ -67,8 +68,13 @@ impl Outlet for Fronts {
         self.jetstream.may_fire(account, owner, headers)
     }
 
-    fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
-        self.jetstream.push_denial(to, consumer, config)
+    fn authorize_push(
+        &self,
+        to: &Target,
+        consumer: &ConsumerRef,
+        config: &ConsumerConfig,
+    ) -> Result<Vec<Reader>, String> {
+        self.jetstream.authorize_push(to, consumer, config)
     }
 
     fn authorize_pull(
@@ -77,7 +83,7 @@ impl Outlet for Fronts {
         consumer: &ConsumerRef,
         config: &ConsumerConfig,
         asker: &[u8],
-    ) -> bool {
+    ) -> Option<Reader> {
         self.jetstream.authorize_pull(to, consumer, config, asker)
     }
 

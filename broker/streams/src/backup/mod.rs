@@ -3,12 +3,14 @@
 //! An archive has a [`Header`], a manifest of its streams, and then each stream as the commands that would move it to another group.
 
 mod framing;
+mod subjects;
 #[cfg(test)]
 mod tests;
 mod verify;
 
 pub(crate) use framing::{Encoder, Kind};
 pub use mainstem_rpc::backup::Header;
+pub(crate) use subjects::may_export;
 pub(crate) use verify::Item;
 pub use verify::Verifier;
 
@@ -22,6 +24,8 @@ pub enum BackupError {
     Damaged(&'static str),
     #[error("the archive has format version {0}: use a newer release")]
     TooNew(u32),
+    #[error("permission denied: the stream holds a denied subject")]
+    Denied,
     #[error("{0}")]
     Failed(String),
     #[error(transparent)]

@@ -46,18 +46,25 @@ impl Engine {
             Some(_) => self.parts.outlet.urgency(&request.reply),
             None => consumer.urgency_of(&request),
         };
-        let hashed = |window| (window, FixedState::default().hash_one(&request.reply));
+        let to = Target {
+            account: consumer.handle.stream().account().clone(),
+            subject: request.reply,
+        };
+        let outlet = &self.parts.outlet;
+        let Some(reader) = outlet.authorize_pull(&to, &consumer.handle, &consumer.config, &request.asker)
+        else {
+            return;
+        };
+        let hashed = |window| (window, FixedState::default().hash_one(&to.subject));
         let mut waiting = Waiting {
             window: request.window.map(hashed),
             urgency,
             selector,
             priority: request.priority,
             is_bare: request.is_bare,
-            to: Target {
-                account: consumer.handle.stream().account().clone(),
-                subject: request.reply,
-            },
+            to,
             asker: request.asker,
+            reader,
             left: request.batch.max(1),
             bytes_left: (request.max_bytes > 0).then_some(request.max_bytes),
             delivered: 0,
@@ -67,13 +74,6 @@ impl Engine {
             heartbeat_ns: request.idle_heartbeat_ns,
             next_heartbeat_ns: None,
         };
-        if !self
-            .parts
-            .outlet
-            .authorize_pull(&waiting.to, &consumer.handle, &consumer.config, &waiting.asker)
-        {
-            return;
-        }
         if consumer.owners.is_some() {
             consumer.note_demand(
                 request.window.map_or(0, |window| window.room),

@@ -1,5 +1,7 @@
 //! The push side of a consumer: whether somebody listens, and flow control.
 
+use mainstem_core::auth::Reader;
+
 use super::awaited::Wait;
 use crate::config::ConsumerConfig;
 use crate::handle::ConsumerRef;
@@ -26,6 +28,10 @@ pub(super) struct Push {
     /// Somebody subscribes to the deliver subject.
     pub(super) active: bool,
     is_denied: bool,
+    /// See [`Outlet::authorize_push`].
+    readers: Vec<Reader>,
+    /// The subject of the next message, if one of `readers` may not read it.
+    denied_subject: Option<Box<[u8]>>,
     /// When to look for somebody again, and after how long then.
     pub(super) look_ns: u64,
     look_after_ns: u64,
@@ -52,6 +58,8 @@ impl Push {
             to,
             active: false,
             is_denied: false,
+            readers: Vec::new(),
+            denied_subject: None,
             look_ns: now_ns,
             look_after_ns: FIRST_LOOK_NS,
             wait: None,
@@ -81,12 +89,39 @@ impl Push {
         consumer: &ConsumerRef,
         config: &ConsumerConfig,
     ) -> bool {
-        let denial = outlet.push_denial(&self.to, consumer, config);
+        let denial = match outlet.authorize_push(&self.to, consumer, config) {
+            Ok(readers) => {
+                self.readers = readers;
+                self.member_denial()
+            }
+            Err(reason) => Some(reason),
+        };
         if let Some(reason) = denial.as_ref().filter(|_| !self.is_denied) {
             tracing::warn!(?consumer, "push consumer paused: {reason}");
         }
         self.is_denied = denial.is_some();
         !self.is_denied
+    }
+
+    /// Why delivery stays paused before the message that [`admit`](Self::admit) has refused.
+    fn member_denial(&mut self) -> Option<String> {
+        let subject = self.denied_subject.take()?;
+        let reader = self.readers.iter().find(|reader| !reader.may_read(&subject))?;
+        let user = reader.restricted_name()?;
+        self.denied_subject = Some(subject);
+        Some(format!(
+            "group member {user:?} is denied its next message, which would be lost"
+        ))
+    }
+
+    /// Whether a message with this subject may be delivered. If not, the consumer pauses.
+    #[inline]
+    pub(super) fn admit(&mut self, subject: &[u8]) -> bool {
+        let is_admitted = self.readers.iter().all(|reader| reader.may_read(subject));
+        if !is_admitted {
+            self.denied_subject = Some(subject.into());
+        }
+        is_admitted
     }
 
     /// It may deliver, as far as the recipient is concerned.

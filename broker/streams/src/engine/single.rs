@@ -161,6 +161,7 @@ mod tests {
             },
             urgency,
             asker: bytes::Bytes::new(),
+            reader: mainstem_core::auth::Reader::default(),
             selector: None,
             priority: None,
             is_bare: false,

@@ -281,7 +281,11 @@ impl<'a> Slice<'a> {
         given: &mut u64,
         share: u64,
     ) -> bool {
-        if !consumer.is_push() && !self.turn(consumer, &delivery, pick, given, share) {
+        let is_taken = match &mut consumer.push {
+            Some(push) => push.admit(delivery.subject),
+            None => self.turn(consumer, &delivery, pick, given, share),
+        };
+        if !is_taken {
             return false;
         }
         consumer.note(pick, self.now_ns, self.wall_ns);
@@ -340,6 +344,11 @@ impl<'a> Slice<'a> {
             let Some(request) = consumer.waiting.requests.front_mut() else {
                 return false;
             };
+            if !request.reader.may_read(delivery.subject) {
+                self.end_request(consumer, Some(&Status::Denied));
+                *given = 0;
+                continue;
+            }
             let bytes = match request.bytes_left {
                 Some(_) => self.wire_bytes(&consumer.handle, delivery),
                 None => 0,

@@ -227,8 +227,9 @@ impl Engine {
         let generation = outlet.access_generation();
         if consumer.waiting.authorized.replace(generation) != Some(generation) {
             let requests = &mut consumer.waiting.requests;
-            requests.retain(|request| {
-                outlet.authorize_pull(&request.to, handle, &consumer.config, &request.asker)
+            requests.retain_mut(|request| {
+                let reader = outlet.authorize_pull(&request.to, handle, &consumer.config, &request.asker);
+                reader.map(|reader| request.reader = reader).is_some()
             });
         }
         if !consumer.waiting.is_due(now_ns) {
@@ -299,7 +300,12 @@ impl Engine {
                 !consumer.waiting.is_empty()
             }
         };
-        if is_used {
+        // The clients of a migrated consumer cannot come before its stream is complete.
+        let is_importing = |view: &mut crate::machine::View| {
+            view.stream(key.0)
+                .is_some_and(|stream| stream.config.is_importing())
+        };
+        if is_used || (consumer.inactive_threshold_ns().is_some() && self.parts.machine.with(is_importing)) {
             consumer.used_ns = self.now_ns;
             return false;
         }

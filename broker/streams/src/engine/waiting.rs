@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use mainstem_core::auth::Reader;
 
 use crate::outlet::{Outlet, Selector, Status, Target};
 use crate::types::{PullPriority, PullRequest, Window};
@@ -12,6 +13,7 @@ use crate::types::{PullPriority, PullRequest, Window};
 pub(super) struct Waiting {
     pub(super) to: Target,
     pub(super) asker: Bytes,
+    pub(super) reader: Reader,
     /// Those that are less urgent get what this one leaves.
     pub(super) urgency: i64,
     pub(super) priority: Option<Box<PullPriority>>,
@@ -245,6 +247,7 @@ mod tests {
                 subject: bytes::Bytes::from_static(b"inbox"),
             },
             asker: Bytes::new(),
+            reader: Reader::default(),
             urgency: 0,
             selector: None,
             priority: None,

@@ -68,8 +68,12 @@ impl Chunk {
             chunk.last_seq = record.last_seq.min(last);
             chunk.stored_ns = record.timestamp_ns;
             match record.kept.clone() {
-                Kept::Message { subject, .. } if outbound.owner.denies_any(&subject, Reach::All) => {
-                    chunk.skipped.push((record.first_seq, Skip::Denied, 1))
+                Kept::Message { subject, .. } | Kept::Batch { subject, .. }
+                    if outbound.owner.denies_any(&subject, Reach::All) =>
+                {
+                    let from = first.max(record.first_seq);
+                    let seqs = (from..=chunk.last_seq).filter(|seq| record.gone.binary_search(seq).is_err());
+                    chunk.skipped.push((from, Skip::Denied, seqs.count() as u64));
                 }
                 Kept::Message {
                     subject,

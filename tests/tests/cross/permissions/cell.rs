@@ -95,6 +95,14 @@ impl<'a> Cell<'a> {
         })
     }
 
+    /// Whether the probe got through, for a cell that tries again after a refusal.
+    pub fn unless_refused(result: Result<bool>) -> Result<bool> {
+        match result {
+            Err(error) if error.is::<Refused>() => Ok(false),
+            result => result,
+        }
+    }
+
     /// Accepts a refusal without trusting it, and waits for the controls.
     pub fn attempted<T>(&self, result: Result<T>) -> Result<()> {
         if let Err(error) = self.refusable(result)

@@ -155,6 +155,10 @@ impl Host for Session {
             Event::Confirmed(frame) => outcomes::answered(connection, conn, frame, false),
             Event::Unconfirmed(_) => fail("transaction outcome is unknown: its messages may be redelivered"),
             Event::Undeliverable => fail("delivery failed: session is busy"),
+            Event::Denied => connection.close(CloseReason::told(
+                ReplyCode::ACCESS_REFUSED,
+                "permission denied: the queue holds a denied topic",
+            )),
             Event::Tick => get::ask_again(connection),
         }
     }

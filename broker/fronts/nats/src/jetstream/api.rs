@@ -7,6 +7,7 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use mainstem_core::Source;
 use mainstem_core::account::Account;
+use mainstem_core::auth::Reader;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -35,6 +36,8 @@ pub(crate) struct Request {
     pub(crate) user: Option<Box<str>>,
     /// The user to record on the consumer that it creates.
     pub(crate) owner: Option<Box<str>>,
+    /// Checks the stored messages and subjects of the response.
+    pub(crate) reader: Reader,
     /// Behind the API's prefix.
     pub(crate) subject: Box<str>,
     /// Empty: nobody waits for the answer.

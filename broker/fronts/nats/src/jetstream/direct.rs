@@ -134,6 +134,8 @@ impl Outgoing<'_> {
 /// Why there is no message.
 enum Refusal {
     Status(u16, &'static str),
+    /// The requester may not read the message.
+    Denied,
     /// No stream that gives messages directly.
     Nobody,
 }
@@ -165,9 +167,15 @@ impl Answer<'_, '_> {
         injection.push(reply, reply, b"", block, payload);
     }
 
+    fn authorize(&self, message: &StoredMessage) -> Result<(), Refusal> {
+        let is_permitted = self.request.reader.may_read(&message.subject);
+        is_permitted.then_some(()).ok_or(Refusal::Denied)
+    }
+
     fn refuse(&mut self, refusal: &Refusal) {
         match refusal {
             Refusal::Status(code, text) => self.push(&Builder::status(*code, text).finish(), b""),
+            Refusal::Denied => self.push(&super::status::denied(), b""),
             Refusal::Nobody => {
                 // Answers to one connection stay in order.
                 self.outgoing.send();
@@ -255,6 +263,7 @@ async fn one(
 ) -> Result<(), Refusal> {
     let account = &answer.request.account.name;
     let message = streams.get_message_here(account, stream, &get.one()).await?;
+    answer.authorize(&message)?;
     let block = match get.no_hdr {
         true => Vec::new(),
         false => headers(stream, &message).finish(),
@@ -301,6 +310,7 @@ async fn several(
     }
     while !messages.is_empty() {
         for message in &messages {
+            answer.authorize(message)?;
             push_of_batch(stream, get, message, answer);
         }
         answer.outgoing.make_room().await;

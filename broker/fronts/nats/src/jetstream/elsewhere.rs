@@ -11,10 +11,10 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{Place, Streams};
 use tokio::time::Instant;
 
-use super::JetStream;
 use super::api::{Counts, Request};
 use super::ops::{self, Answer};
 use super::subject::Op;
+use super::{JetStream, guard, puller};
 
 /// How long somebody is looked for who answers, while others take the lead.
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const VERSION: u8 = mainstem_streams::Service::JetStream as u8;
 const TOO_NEW: u8 = 1;
 const ENABLED: u8 = 2;
-/// An owner follows the subject. Requires format 4.
+/// A user follows the subject: the owner to record, or the reader if it has deny rules. Requires format 4.
 const HAS_OWNER: u8 = 4;
 
 /// Answers a request, wherever it is to be answered. What could not take effect, because the lead was on its way to another
@@ -124,16 +124,15 @@ pub(crate) async fn asked(jetstream: Arc<JetStream>, question: Bytes) -> Option<
 fn encode(request: &Request) -> Bytes {
     let mut out = Vec::with_capacity(request.body.len() + request.subject.len() + 64);
     let flag = |is_set, flag| if is_set { flag } else { 0 };
+    let user = request.owner.as_deref().or(request.reader.restricted_name());
     out.put_u8(VERSION);
     out.put_u8(
-        flag(request.too_new, TOO_NEW)
-            | flag(request.enabled, ENABLED)
-            | flag(request.owner.is_some(), HAS_OWNER),
+        flag(request.too_new, TOO_NEW) | flag(request.enabled, ENABLED) | flag(user.is_some(), HAS_OWNER),
     );
     out.put_bytes(request.account.name.as_bytes());
     out.put_bytes(request.subject.as_bytes());
-    if let Some(owner) = &request.owner {
-        out.put_bytes(owner.as_bytes());
+    if let Some(user) = user {
+        out.put_bytes(user.as_bytes());
     }
     out.extend_from_slice(&request.body);
     out.into()
@@ -158,6 +157,14 @@ fn decode(jetstream: &JetStream, question: &Bytes) -> Result<Request, Malformed>
     let flags = bytes.u8()?;
     let account = std::str::from_utf8(bytes.bytes()?)?;
     let account = jetstream.account(account);
+    let subject = std::str::from_utf8(bytes.bytes()?)?;
+    let mut user = match flags & HAS_OWNER {
+        0 => None,
+        _ => Some(std::str::from_utf8(bytes.bytes()?)?),
+    };
+    let reader = user
+        .take_if(|_| Op::parse(subject).is_some_and(guard::needs_reader))
+        .map(|user| puller::named_reader(jetstream, &account, user));
     Ok(Request {
         // The node that asks knows where its client waits.
         source: Source {
@@ -167,11 +174,9 @@ fn decode(jetstream: &JetStream, question: &Bytes) -> Result<Request, Malformed>
             conn: 0,
         },
         account,
-        subject: std::str::from_utf8(bytes.bytes()?)?.into(),
-        owner: match flags & HAS_OWNER {
-            0 => None,
-            _ => Some(std::str::from_utf8(bytes.bytes()?)?.into()),
-        },
+        subject: subject.into(),
+        owner: user.map(Box::from),
+        reader: reader.unwrap_or_default(),
         user: None,
         reply: Bytes::new(),
         body: question.slice_ref(bytes.rest()),

@@ -56,6 +56,10 @@ impl ApiError {
         Self::from(&Error::BadRequest)
     }
 
+    pub(crate) fn denied() -> Self {
+        Self::new(403, 10003, "permission denied")
+    }
+
     pub(crate) fn not_empty() -> Self {
         Self::new(400, 10038, "expected an empty request payload")
     }

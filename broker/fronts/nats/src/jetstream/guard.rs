@@ -2,6 +2,9 @@
 //!
 //! On a user's stream, permission for the API subject is enough, as in nats-server, unless a subscribe deny rule covers the
 //! messages. A queue needs the permissions that AMQP and STOMP need, and internal state needs full access.
+//!
+//! The guard knows only a stream's configuration, and refuses a request early. A stream can hold other subjects as well, so each
+//! message is checked again by a [`Reader`](mainstem_core::auth::Reader) where it is read.
 
 use std::sync::{Arc, Weak};
 
@@ -19,8 +22,6 @@ use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
 use super::{backup, is_of_domain, json, tap};
 use crate::front::Front;
-
-const INTERNAL_STREAMS: [&str; 5] = ["$MQTT_", "$KAFKA_", "$EXCHANGES", "$POLICIES", "$MAINSTEM_"];
 
 pub(crate) struct ApiGuard(pub(crate) Weak<Front>);
 
@@ -63,7 +64,7 @@ impl Catalog for ApiGuard {
 
 /// Whether a frontend keeps its state or a queue in this stream.
 pub fn is_managed(stream: &str) -> bool {
-    stream.starts_with("$QUEUE_") || INTERNAL_STREAMS.iter().any(|prefix| stream.starts_with(prefix))
+    mainstem_streams::StreamKind::of_reserved_name(stream).is_some()
 }
 
 /// An API subject without its prefix.
@@ -74,6 +75,18 @@ fn request_of(subject: &[u8]) -> Option<&[u8]> {
     }
 }
 
+pub(super) fn op_of(subject: &[u8]) -> Option<Op<'_>> {
+    Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)
+}
+
+/// Whether the response can hold stored messages or their subjects, so that the request needs its reader.
+pub(super) fn needs_reader(op: Op<'_>) -> bool {
+    matches!(
+        op,
+        Op::MessageGet { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } | Op::StreamInfo { .. }
+    )
+}
+
 /// The stream and consumer of a pull request, or of an acknowledgement that includes one.
 pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a str, &'a str)> {
     if subject.starts_with(ack::PREFIX.as_bytes()) {
@@ -82,7 +95,7 @@ pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a 
             .then(|| AckSubject::parse(subject))??;
         return Some((ack.stream, ack.consumer));
     }
-    match Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)? {
+    match op_of(subject)? {
         Op::Next { stream, consumer } => Some((stream, consumer)),
         _ => None,
     }
@@ -100,6 +113,11 @@ pub(super) fn may_pull(
             .is_none_or(|config| may_share(principal, stream, &config, catalog))
 }
 
+/// Whether the consumer never redelivers a message that was withheld from one of its readers, or not indefinitely.
+pub(super) fn loses_withheld(stream: &str, config: &ConsumerConfig) -> bool {
+    !is_managed(stream) && (config.ack_policy != AckPolicy::Explicit || config.max_deliver > 0)
+}
+
 /// A denied message is withheld from this user, so the consumer must redeliver it for the others.
 pub(super) fn may_share(
     principal: &Principal,
@@ -108,9 +126,7 @@ pub(super) fn may_share(
     catalog: &impl Catalog,
 ) -> bool {
     let lookup = || catalog.stream(&principal.account().name, stream);
-    is_managed(stream)
-        || (config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0)
-        || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
+    !loses_withheld(stream, config) || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
 }
 
 /// Whether a pull that is waiting may still be served.
@@ -128,9 +144,8 @@ pub(super) fn may_keep_pulling(
 
 /// Whether this API subject creates or updates a consumer or a stream.
 pub(super) fn records_owner(subject: &[u8]) -> bool {
-    let request = request_of(subject).and_then(|request| std::str::from_utf8(request).ok());
     matches!(
-        request.and_then(Op::parse),
+        op_of(subject),
         Some(Op::ConsumerCreate(_) | Op::Transfer(_) | Op::StreamCreate { .. } | Op::StreamUpdate { .. })
     )
 }
@@ -237,7 +252,7 @@ fn may_access_messages(
     }
 }
 
-fn lists_subjects(payload: &[u8]) -> bool {
+pub(super) fn lists_subjects(payload: &[u8]) -> bool {
     let request = json::read::<json::request::StreamInfo>(payload, false);
     request.is_ok_and(|request| {
         mainstem_streams::InfoOptions::from(request)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
+use mainstem_core::auth::Reader;
 use mainstem_core::{Gate, Injection, Node};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{
@@ -76,8 +77,13 @@ impl Outlet for JetStream {
         owner.is_some_and(|owner| mainstem_streams::timed::permits(&owner, headers))
     }
 
-    fn push_denial(&self, to: &Target, consumer: &ConsumerRef, config: &ConsumerConfig) -> Option<String> {
-        owner::push_denial(self, to, consumer, config)
+    fn authorize_push(
+        &self,
+        to: &Target,
+        consumer: &ConsumerRef,
+        config: &ConsumerConfig,
+    ) -> Result<Vec<Reader>, String> {
+        owner::authorize_push(self, to, consumer, config)
     }
 
     fn authorize_pull(
@@ -86,7 +92,7 @@ impl Outlet for JetStream {
         consumer: &ConsumerRef,
         config: &ConsumerConfig,
         asker: &[u8],
-    ) -> bool {
+    ) -> Option<Reader> {
         puller::authorize(self, to, consumer, config, asker)
     }
 

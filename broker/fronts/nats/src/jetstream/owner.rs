@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstem_core::auth::Reader;
 use mainstem_core::subject::is_inbox;
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{ConsumerRef, Target};
@@ -15,32 +16,37 @@ use super::json::{self, request::ConsumerCreate};
 /// Leaves time to answer before a client's default timeout.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the consumer must pause. A removed owner stops nothing, so that users and keys can be rotated.
-pub(super) fn push_denial(
+/// See [`Outlet::authorize_push`](mainstem_streams::Outlet::authorize_push). A removed owner stops nothing, so that users and keys can be rotated.
+pub(super) fn authorize_push(
     jetstream: &JetStream,
     to: &Target,
     consumer: &ConsumerRef,
     config: &ConsumerConfig,
-) -> Option<String> {
+) -> Result<Vec<Reader>, String> {
     let account = || jetstream.account(&to.account);
     let principal = |user: &str| jetstream.front.access.owner(user, &account(), None);
     if let Some(owner) = config.owner()
         && principal(owner).is_some_and(|owner| !owner.may_reply_to(&to.subject))
     {
-        return Some(format!("its owner {owner:?} is denied the deliver subject"));
+        return Err(format!("its owner {owner:?} is denied the deliver subject"));
     }
-    if config.deliver_group.is_empty() {
-        return None;
+    let stream = consumer.stream().name();
+    if config.deliver_group.is_empty() || !guard::loses_withheld(stream, config) {
+        return Ok(Vec::new());
     }
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let members = account().restricted_members(&to.subject, config.deliver_group.as_bytes());
-    let denied = members.iter().find(|user| {
-        principal(user)
-            .is_some_and(|member| !guard::may_share(&member, consumer.stream().name(), config, &catalog))
-    })?;
-    Some(format!(
-        "group member {denied:?} is denied some of its messages, which would be lost"
-    ))
+    let mut readers = Vec::new();
+    for member in members.iter().filter_map(|user| principal(user)) {
+        if !guard::may_share(&member, stream, config, &catalog) {
+            return Err(format!(
+                "group member {:?} is denied some of its messages, which would be lost",
+                member.name()
+            ));
+        }
+        readers.push(Reader::new(&member));
+    }
+    Ok(readers)
 }
 
 /// Whether the consumer or stream needs an owner, and all nodes support owners.

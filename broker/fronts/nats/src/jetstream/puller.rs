@@ -1,11 +1,11 @@
-//! Names the user in a request that goes to another node, and authorizes pulls where their consumer runs.
+//! Names the user in a request that goes to another node, and authorizes pulls and gets where they are served.
 //!
 //! A client gains nothing by sending these headers: the broker's come first, and local requests use the connection's user.
 
 use std::sync::Arc;
 
 use mainstem_core::account::Account;
-use mainstem_core::auth::Reach;
+use mainstem_core::auth::{Reach, Reader};
 use mainstem_core::{Entry, Run, Source, Span, address, subject};
 use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::{ConsumerRef, Target, timed};
@@ -13,7 +13,7 @@ use mainstem_streams::{ConsumerRef, Target, timed};
 use super::JetStream;
 use super::asker::Asker;
 use super::guard::{self, ApiGuard};
-use super::headers::{self, Builder};
+use super::{headers, status};
 
 /// A user with subscribe deny rules, who is refused by a node that does not know the name. Requires format 4.
 const HEADER: &str = "Mainstem-Puller";
@@ -42,6 +42,35 @@ pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
         address::token_to_name(token, &mut user);
     }
     String::from_utf8_lossy(&user).into()
+}
+
+/// The reader behind a request. Call it on the publisher's worker.
+pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Source, block: &[u8]) -> Reader {
+    if source.node == 0 && source.conn != 0 {
+        let Some(conn) = mainstem_front::local_conn(source.conn) else {
+            return Reader::unknown("(disconnected)", account);
+        };
+        return conn
+            .restricted_principal()
+            .as_ref()
+            .map(Reader::new)
+            .unwrap_or_default();
+    }
+    restricted_user(block).map_or_else(Reader::default, |user| named_reader(jetstream, account, &user))
+}
+
+/// The reader of a user who has deny rules on the node of its connection.
+pub(super) fn named_reader(jetstream: &JetStream, account: &Arc<Account>, user: &str) -> Reader {
+    match jetstream.front.access.owner(user, account, None) {
+        Some(principal) => Reader::new(&principal),
+        None => Reader::unknown(user, account),
+    }
+}
+
+fn restricted_user(block: &[u8]) -> Option<String> {
+    let mut user = Vec::new();
+    address::token_to_name(headers::value(block, HEADER)?, &mut user);
+    Some(String::from_utf8_lossy(&user).into())
 }
 
 /// The start of a header block in which each of `names` has the user as its value.
@@ -74,7 +103,8 @@ pub(super) struct Attributed<'a> {
 }
 
 impl<'a> Attributed<'a> {
-    /// `None` unless a local user pulls, schedules, or configures a consumer or stream. Call it on the publisher's worker.
+    /// `None` unless a local user pulls, schedules, configures a consumer or stream, or reads under deny rules. Call it on the
+    /// publisher's worker.
     pub(super) fn new(source: Source, run: &Run<'a>, level: impl FnOnce() -> u32) -> Option<Self> {
         let parts = |entry: &Entry| run.body(entry).split_at(entry.header_len as usize);
         let is_pull = |entry| guard::pull_target(run.subject, parts(entry).1).is_some();
@@ -84,22 +114,28 @@ impl<'a> Attributed<'a> {
             true => run.entries.iter().any(is_pull) || guard::records_owner(run.subject),
             false => run.entries.iter().any(is_schedule),
         };
-        if source.node != 0 || !needs_user() {
+        let is_read = is_request && guard::op_of(run.subject).is_some_and(guard::needs_reader);
+        if source.node != 0 || !(is_read || needs_user()) {
             return None;
         }
         let conn = mainstem_front::local_conn(source.conn)?;
-        let (user, level) = (conn.user()?, level());
         let has_deny_rules = conn
             .restricted_principal()
             .is_some_and(|principal| principal.denies_any(b">", Reach::All));
-        let names = [
-            (level >= 4 && has_deny_rules && is_request).then_some(HEADER),
-            (level >= 5).then_some(USER_HEADER),
-        ];
+        let names = if is_read {
+            // Older nodes ignore the header in these requests, so it needs no format version.
+            [has_deny_rules.then_some(HEADER), None]
+        } else {
+            let level = level();
+            [
+                (level >= 4 && has_deny_rules && is_request).then_some(HEADER),
+                (level >= 5).then_some(USER_HEADER),
+            ]
+        };
         if names == [None, None] {
             return None;
         }
-        let prefix = naming(&user, names.into_iter().flatten());
+        let prefix = naming(&conn.user()?, names.into_iter().flatten());
         let (mut buffer, mut entries) = (Vec::new(), Vec::new());
         for entry in run.entries {
             let ((block, payload), start) = (parts(entry), buffer.len());
@@ -144,18 +180,11 @@ pub(super) fn refuse(jetstream: &JetStream, account: &Arc<Account>, run: &Run<'_
     if block.is_empty() {
         return false;
     }
-    let (Some(token), Some(target)) = (
-        headers::value(block, HEADER),
-        guard::pull_target(run.subject, payload),
-    ) else {
+    let (Some(user), Some(target)) = (restricted_user(block), guard::pull_target(run.subject, payload))
+    else {
         return false;
     };
-    let mut user = Vec::new();
-    address::token_to_name(token, &mut user);
-    let principal = jetstream
-        .front
-        .access
-        .owner(&String::from_utf8_lossy(&user), account, None);
+    let principal = jetstream.front.access.owner(&user, account, None);
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
     let is_refused = !principal.is_some_and(|principal| guard::may_pull(&principal, target, &catalog));
     if is_refused && !entry.reply.is_empty() {
@@ -171,32 +200,33 @@ pub(super) fn authorize(
     consumer: &ConsumerRef,
     config: &ConsumerConfig,
     asker: &[u8],
-) -> bool {
+) -> Option<Reader> {
     let user = Asker::unpack(asker).map_or("", |asker| asker.user);
     if user.is_empty() || subject::is_internal(&to.subject) {
-        return true;
+        return Some(Reader::default());
     }
     let account = jetstream.account(&to.account);
     let principal = jetstream.front.access.owner(user, &account, None);
     let Some(principal) = principal.filter(|principal| principal.is_restricted()) else {
-        return true;
+        return Some(Reader::default());
     };
     if !principal.may_reply_to(&to.subject) {
-        return false;
+        return None;
     }
     let catalog = ApiGuard(Arc::downgrade(&jetstream.front));
-    let is_permitted = guard::may_keep_pulling(&principal, consumer.stream().name(), config, &catalog);
-    if !is_permitted {
+    let stream = consumer.stream().name();
+    if !guard::may_keep_pulling(&principal, stream, config, &catalog) {
         send_refusal(jetstream, &account, &to.subject);
+        return None;
     }
-    is_permitted
+    // Otherwise the core withholds a denied message, and the consumer redelivers it.
+    Some(if guard::loses_withheld(stream, config) {
+        Reader::new(&principal)
+    } else {
+        Reader::default()
+    })
 }
 
 fn send_refusal(jetstream: &JetStream, account: &Arc<Account>, reply: &[u8]) {
-    jetstream.send(
-        account,
-        reply,
-        &Builder::status(403, "Permissions Violation").finish(),
-        b"",
-    );
+    jetstream.send(account, reply, &status::denied(), b"");
 }

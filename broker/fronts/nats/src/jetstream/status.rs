@@ -37,6 +37,7 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
         }
         Status::FlowControl { .. } => plain(100, "FlowControl Request"),
         Status::BadRequest(reason) => plain(400, &format!("Bad Request - {reason}")),
+        Status::Denied => return denied(),
         Status::PinMismatch => plain(423, "Nats-Pin-Id mismatch"),
         Status::PinLost { messages, bytes } => rest(423, "Nats-Wrong-Pin-Id", *messages, *bytes),
         Status::NoMessages => plain(404, "No Messages"),
@@ -62,6 +63,11 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
         Status::NoConsumer { .. } => return no_responders(b""),
     };
     builder.finish()
+}
+
+/// Refuses a pull or a direct get.
+pub(super) fn denied() -> Vec<u8> {
+    Builder::status(403, "Permissions Violation").finish()
 }
 
 /// Tells those who wait for an answer to a run that nobody is there.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
+use mainstem_core::auth::Reader;
 use mainstem_core::subject::is_subset;
 use mainstem_core::{Forwarded, Run, Source, Tap, TapId};
 use mainstem_streams::{Ack, Place, PullRequest, Streams};
@@ -17,7 +18,7 @@ use super::headers::{self, Builder};
 use super::json::{self, info::Success};
 use super::puller::{self, Attributed};
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED, is_admin_route};
-use super::{API_LEVEL, JetStream, Tapped, pull, status};
+use super::{API_LEVEL, JetStream, Tapped, guard, pull, status};
 use crate::journey;
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
@@ -205,7 +206,11 @@ impl Tap for ApiTap {
             match op {
                 _ if is_unled => self.nobody(&asked),
                 Op::Next { stream, consumer } => self.pull(stream, consumer, &asked),
-                op => self.queue(subject, &op, &asked),
+                op if guard::needs_reader(op) => {
+                    let reader = puller::reader(&self.jetstream, &self.account, source, block);
+                    self.queue(subject, &op, &asked, reader);
+                }
+                op => self.queue(subject, &op, &asked, Reader::default()),
             }
         }
     }
@@ -278,6 +283,14 @@ impl ApiTap {
         }
         let (reply, asker) = asked.asker.pack(asked.reply);
         match pull::parse(asked.body, reply) {
+            Err(_)
+                if super::peek::try_start(
+                    &self.jetstream,
+                    &self.account,
+                    (stream, consumer),
+                    asked.reply,
+                    asked.body,
+                ) => {}
             Err(why) => self.status(asked.reply, 400, &format!("Bad Request - {why}")),
             Ok(request) => {
                 let request = PullRequest { asker, ..request };
@@ -298,7 +311,7 @@ impl ApiTap {
         })
     }
 
-    fn queue(&self, subject: &str, op: &Op<'_>, asked: &Asked<'_>) {
+    fn queue(&self, subject: &str, op: &Op<'_>, asked: &Asked<'_>, reader: Reader) {
         let direct = match op {
             Op::DirectGet { stream } | Op::DirectGetLast { stream, .. } => Some(*stream),
             _ => None,
@@ -319,6 +332,7 @@ impl ApiTap {
             owner: Some(asked.asker.user)
                 .filter(|user| !user.is_empty())
                 .map(Box::from),
+            reader,
             subject: subject.into(),
             reply: Bytes::copy_from_slice(asked.reply),
             body: Bytes::copy_from_slice(asked.body),

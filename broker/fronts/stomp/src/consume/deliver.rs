@@ -195,6 +195,9 @@ impl Host for Session {
                     connection.close(CloseReason::refused(why.to_string()));
                 }
             }
+            Event::Denied => connection.close(CloseReason::refused(
+                "permission denied: the queue holds a denied topic",
+            )),
             Event::Undeliverable => {
                 connection.close(CloseReason::refused("delivery failed: session is busy"))
             }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use mainstem_core::auth::Reader;
 use mainstem_rpc::Message as _;
 use mainstem_rpc::backup::request::Action;
 use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState};
 use tokio::time::{Instant, sleep};
 
 use super::{Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
-use crate::backup::{BackupError, Encoder, Header, Kind};
+use crate::backup::{BackupError, Encoder, Header, Kind, may_export};
 use crate::command::{Command, Step, Summary};
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -250,9 +251,9 @@ impl Backup {
         Ok(())
     }
 
-    /// The next bytes of the archive, possibly none yet; `None` after its end.
+    /// The next bytes of the archive, possibly none yet; `None` after its end. Fails before a message that `reader` is denied.
     #[crate::boxed]
-    pub async fn read(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+    pub async fn read(&mut self, reader: &Reader) -> Result<Option<Vec<u8>>, BackupError> {
         let (Some(placed), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {
             return Ok(self.encoder.take().map(Encoder::finish));
         };
@@ -274,10 +275,12 @@ impl Backup {
                 })
                 .await;
                 let response = read.map_err(|error| BackupError::Failed(unreadable(placed, &error)))?;
-                response
-                    .commands
-                    .iter()
-                    .for_each(|command| encoder.push(Kind::Command, command));
+                for command in &response.commands {
+                    if reader.is_restricted() && !may_export(reader, command) {
+                        return Err(BackupError::Denied);
+                    }
+                    encoder.push(Kind::Command, command);
+                }
                 self.cursor = response.next;
             }
             None => write_empty(encoder, placed),

@@ -62,11 +62,12 @@ impl JetStream {
     }
 }
 
-/// Whether the bodies may hold messages, the subjects of a transfer, or other clients' internal state.
+/// Whether the bodies may hold messages, their subjects, the subjects of a transfer, or other clients' internal state.
 fn is_confidential(request: &Request) -> bool {
     guard::is_managed(request.stream())
-        || matches!(
-            Op::parse(&request.subject),
-            Some(Op::StreamImport { .. } | Op::Transfer(_))
-        )
+        || match Op::parse(&request.subject) {
+            Some(Op::StreamImport { .. } | Op::Transfer(_)) => true,
+            Some(Op::StreamInfo { .. }) => guard::lists_subjects(&request.body),
+            _ => false,
+        }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mainstem_core::auth::{Guard as _, Principal};
+use mainstem_core::auth::{Guard as _, Principal, Reader};
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_core::subject::{is_inbox, is_reserved};
 use mainstem_streams::backup::Permissions;
@@ -27,10 +27,6 @@ pub(super) struct Requester {
     body: Bytes,
 }
 
-fn denied() -> ApiError {
-    ApiError::new(403, 10003, "permission denied")
-}
-
 impl Requester {
     pub(super) fn of(
         front: &Arc<Front>,
@@ -51,7 +47,7 @@ impl Requester {
             .and_then(|jetstream| Some(format!("$JS.{}.API.", jetstream.config.domain.as_ref()?)));
         let mut requester = Self {
             front: Arc::clone(front),
-            principal: principal.ok_or_else(denied)?,
+            principal: principal.ok_or_else(ApiError::denied)?,
             is_cluster: transfer.stream.is_none(),
             subjects: [PREFIX.to_owned()]
                 .into_iter()
@@ -73,14 +69,14 @@ impl Requester {
             .front
             .access
             .owner(self.user().unwrap_or_default(), self.principal.account(), None)
-            .ok_or_else(denied)?;
+            .ok_or_else(ApiError::denied)?;
         let (principal, guard) = (&self.principal, ApiGuard(Arc::downgrade(&self.front)));
         let permits = |subject: &String| {
             principal.may_publish(subject.as_bytes())
                 && guard.permits(principal, subject.as_bytes(), &self.body)
         };
         if principal.is_restricted() && !self.subjects.iter().any(permits) {
-            return Err(denied());
+            return Err(ApiError::denied());
         }
         if self.is_cluster && !self.is_operator() && !self.is_sole_tenant() {
             return Err(ApiError::new(
@@ -90,6 +86,15 @@ impl Requester {
             ));
         }
         Ok(())
+    }
+
+    /// Checks the messages of a backup. A cluster's is an operator's, and covers accounts to which its rules do not apply.
+    pub(super) fn reader(&self) -> Reader {
+        if self.is_cluster {
+            Reader::default()
+        } else {
+            Reader::new(&self.principal)
+        }
     }
 
     pub(super) fn may_deliver_to(&self, subject: &str) -> bool {

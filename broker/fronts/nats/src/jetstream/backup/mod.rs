@@ -175,6 +175,7 @@ fn api_error(error: BackupError, err_code: u16, operation: &str) -> ApiError {
         BackupError::Streams(Error::StreamNameInUse) => {
             ApiError::new(400, 10130, "stream name already in use, cannot restore")
         }
+        BackupError::Denied => ApiError::denied(),
         BackupError::Streams(error) if error != Error::OutcomeUnknown => error.into(),
         error => ApiError::new(500, err_code, format!("{operation} failed: {error}")),
     }

@@ -140,7 +140,11 @@ impl Sender {
             sleep(SUBSCRIBE_INTERVAL).await;
         }
         let mut buffer = BytesMut::new();
-        while let Some(bytes) = backup.read().await.map_err(failed)? {
+        while let Some(bytes) = backup
+            .read(&self.session.requester.reader())
+            .await
+            .map_err(failed)?
+        {
             buffer.extend_from_slice(&bytes);
             // The last chunk must not be empty.
             while buffer.len() > self.chunk_bytes {

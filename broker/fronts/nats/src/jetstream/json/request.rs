@@ -40,6 +40,7 @@ impl From<StreamInfo> for streams::InfoOptions {
             deleted_details: json.deleted_details,
             subjects_filter: named(json.subjects_filter),
             offset: usize::try_from(json.offset).unwrap_or(0),
+            ..Self::default()
         }
     }
 }

@@ -28,6 +28,9 @@ pub(super) async fn get(context: &Context<'_>, stream: &str) -> Result<Message, 
         .streams
         .get_message(context.account, stream, get.one())
         .await?;
+    if !context.request.reader.may_read(&message.subject) {
+        return Err(ApiError::denied());
+    }
     Ok(Message {
         message: Some(StoredMessage::new(message, !get.no_hdr)),
     })

@@ -84,7 +84,10 @@ pub(super) struct Info {
 
 pub(super) async fn info(context: &Context<'_>, stream: &str) -> Result<Info, ApiError> {
     let options: request::StreamInfo = context.read_optional()?;
-    let options = InfoOptions::from(options);
+    let options = InfoOptions {
+        reader: context.request.reader.clone(),
+        ..options.into()
+    };
     let info = context
         .streams
         .stream_info(context.account, stream, &options)

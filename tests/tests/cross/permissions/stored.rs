@@ -1,0 +1,190 @@
+//! Paths to a stored message after the route is removed: the stream's configuration no longer names the protected subject.
+
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context, Result, ensure};
+use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
+use mainstem_tests::server::PATIENCE;
+use serde_json::{Value, json};
+
+use super::Table;
+use super::cell::Cell;
+use super::reads::SUBJECT;
+use super::rules::Policy::UnlessDenied;
+
+/// Leaves the probe as the first message of the stream `cell.own`.
+type Removal = fn(&Cell) -> Result<()>;
+
+pub fn add(table: &mut Table) {
+    let removals: [(&str, Removal); 5] = [
+        ("mainstem.from", remove_capture),
+        ("subject", remove_subject),
+        ("transform", remove_transform),
+        ("source", |cell| {
+            remove_origin(cell, |origin| json!({"sources": [origin]}))
+        }),
+        ("mirror", |cell| {
+            remove_origin(cell, |origin| json!({"mirror": origin}))
+        }),
+    ];
+    for (route, remove) in removals {
+        table.add(
+            format!("JetStream requests after the route is removed: {route}"),
+            SUBJECT,
+            UnlessDenied,
+            move |cell| remove(cell).and_then(|()| requests(cell)),
+        );
+    }
+    for (name, read) in [
+        (
+            "JetStream pull consumer",
+            pull_consumer as fn(&Cell) -> Result<bool>,
+        ),
+        ("Kafka fetch", fetch),
+        ("new source", new_source),
+    ] {
+        table.add(
+            format!("{name} after the route is removed"),
+            SUBJECT,
+            UnlessDenied,
+            move |cell| remove_subject(cell).and_then(|()| read(cell)),
+        );
+    }
+}
+
+/// Replaces fields of a stream's configuration.
+pub fn update(admin: &mut Nats, stream: &str, fields: &Value) -> Result<()> {
+    let mut config = admin.call(&format!("STREAM.INFO.{stream}"), &json!({}))?["config"].take();
+    for (name, value) in fields.as_object().context("no fields")? {
+        config[name] = value.clone();
+    }
+    admin.call(&format!("STREAM.UPDATE.{stream}"), &config).map(drop)
+}
+
+fn keep_only_open(cell: &Cell, admin: &mut Nats) -> Result<()> {
+    let fields = json!({"subjects": [cell.open], "subject_transform": null, "mirror": null, "sources": null});
+    update(admin, cell.own, &fields)
+}
+
+fn remove_capture(cell: &Cell) -> Result<()> {
+    let mut admin = Kafka::connect(&cell.admin)?;
+    admin.create_topic(cell.own, &[("mainstem.from", &cell.subject)])?;
+    Mqtt::connect(&cell.admin)?.publish(&cell.subject, &cell.probe)?;
+    admin.configure(cell.own, "mainstem.from", &cell.open)?;
+    update(
+        &mut Nats::connect(&cell.admin)?,
+        cell.own,
+        &json!({"allow_direct": true}),
+    )
+}
+
+fn remove_subject(cell: &Cell) -> Result<()> {
+    let mut admin = Nats::connect(&cell.admin)?;
+    admin.prepare(cell.own)?;
+    admin.store(&cell.subject, &cell.probe)?;
+    keep_only_open(cell, &mut admin)
+}
+
+fn remove_transform(cell: &Cell) -> Result<()> {
+    let mut admin = Nats::connect(&cell.admin)?;
+    let transform = json!({"src": cell.open, "dest": cell.subject});
+    admin.create_stream(
+        cell.own,
+        json!({"subjects": [cell.open], "subject_transform": transform}),
+    )?;
+    admin.store(&cell.open, &cell.probe)?;
+    keep_only_open(cell, &mut admin)
+}
+
+fn remove_origin(cell: &Cell, config: fn(Value) -> Value) -> Result<()> {
+    let mut admin = Nats::connect(&cell.admin)?;
+    admin.create_stream(cell.protected, json!({"subjects": [cell.subject]}))?;
+    admin.store(&cell.subject, &cell.probe)?;
+    let mut config = config(json!({"name": cell.protected, "filter_subject": cell.subject}));
+    config["subjects"] = json!([]);
+    admin.create_stream(cell.own, config)?;
+    let get = format!("STREAM.MSG.GET.{}", cell.own);
+    retry(PATIENCE, || admin.call(&get, &json!({"seq": 1})))?;
+    keep_only_open(cell, &mut admin)
+}
+
+/// Every request must reveal the probe to a permitted user, and none to a denied one.
+fn requests(cell: &Cell) -> Result<bool> {
+    let mut client = cell.set_up(Nats::connect)?;
+    let mut responses = Vec::new();
+    for (api, body) in [
+        ("STREAM.MSG.GET", json!({"seq": 1})),
+        ("STREAM.MSG.GET", json!({"last_by_subj": cell.wildcard})),
+        ("DIRECT.GET", json!({"seq": 1})),
+        ("DIRECT.GET", json!({"seq": 1, "batch": 2})),
+        ("DIRECT.GET", json!({"multi_last": [cell.wildcard]})),
+    ] {
+        let subject = format!("$JS.API.{api}.{}", cell.own);
+        let response = client.request(&subject, &Message::new(body.to_string()));
+        responses.push((format!("{api} {body}"), response));
+    }
+    let last = format!("$JS.API.DIRECT.GET.{}.{}", cell.own, cell.wildcard);
+    responses.push((last.clone(), client.request(&last, &Message::new(""))));
+    for (request, response) in responses {
+        let is_revealed = Cell::unless_refused(cell.reveals_probe(response))?;
+        ensure!(
+            is_revealed == cell.case.is_permitted(),
+            "{request}: revealed is {is_revealed}"
+        );
+    }
+    // Compression leaves only the first occurrence of a word as it is, and the user's name is also in the subject.
+    let is_archived = cell.refusable(snapshot(&mut client, cell.own))?.contains("probe");
+    ensure!(
+        is_archived == cell.case.is_permitted(),
+        "backup: revealed is {is_archived}"
+    );
+    let info = client.call(
+        &format!("STREAM.INFO.{}", cell.own),
+        &json!({"subjects_filter": ">"}),
+    );
+    Ok(!cell.refusable(info)?["state"]["subjects"][&cell.subject].is_null())
+}
+
+/// A node runs few transfers at once, and refuses further ones.
+fn snapshot(client: &mut Nats, stream: &str) -> Result<String> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    client.snapshot(stream)
+}
+
+fn read(cell: &Cell, mut reader: Box<dyn Client>) -> Result<bool> {
+    Nats::connect(&cell.admin)?.store(&cell.open, &cell.sentinel)?;
+    cell.refusable(cell.receives_probe(&mut *reader))
+}
+
+fn pull_consumer(cell: &Cell) -> Result<bool> {
+    cell.refusable(
+        cell.set_up(Nats::connect)?
+            .create_consumer(cell.own, cell.own, json!({})),
+    )?;
+    read(
+        cell,
+        cell.refusable(cell.user.resume(Protocol::Nats, cell.own, &cell.wildcard))?,
+    )
+}
+
+fn fetch(cell: &Cell) -> Result<bool> {
+    cell.set_up(|_| Ok(()))?;
+    read(
+        cell,
+        cell.refusable(cell.user.resume(Protocol::Kafka, cell.own, ""))?,
+    )
+}
+
+fn new_source(cell: &Cell) -> Result<bool> {
+    let config = json!({"sources": [{"name": cell.own}]});
+    cell.refusable(cell.set_up(Nats::connect)?.create_stream(cell.protected, config))?;
+    let mut admin = Nats::connect(&cell.admin)?;
+    retry(PATIENCE, || {
+        let info = admin.call(&format!("STREAM.INFO.{}", cell.protected), &json!({}))?;
+        let is_copied = info["state"]["messages"] == 1;
+        let is_forbidden = info["sources"][0]["error"].to_string().contains("may not read");
+        ensure!(is_copied || is_forbidden, "{info}");
+        Ok(is_copied)
+    })
+}
