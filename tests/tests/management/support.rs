@@ -1,9 +1,11 @@
 //! A client of the admin API.
 
+use std::process::{Command, Output, Stdio};
+
 use anyhow::{Context, Result, ensure};
-use mainstem_tests::http;
 use mainstem_tests::protocols::{Endpoint, Protocol, retry};
 use mainstem_tests::server::{PATIENCE, Server};
+use mainstem_tests::{binaries, http};
 use serde_json::{Value, json};
 
 /// Paths are relative to `/api/v1/`.
@@ -96,6 +98,16 @@ pub fn endpoint(server: &Server, user: &str) -> Result<Endpoint> {
         replicas: 1,
         timeout: PATIENCE,
     })
+}
+
+/// Runs a client command in the server's directory.
+pub fn cli(server: &Server, arguments: &[&str]) -> Result<Output> {
+    Ok(Command::new(std::fs::canonicalize(binaries::broker()?)?)
+        .args(arguments)
+        .args(["--server", &format!("nats://{}", server.nats_address()?)])
+        .current_dir(server.folder())
+        .stdin(Stdio::null())
+        .output()?)
 }
 
 pub fn encode(text: &str) -> String {

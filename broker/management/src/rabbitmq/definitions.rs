@@ -4,17 +4,19 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use mainstem_core::auth::Role;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::request::{DEFAULT_VHOST, Fields, Request};
 use super::{Reply, bindings, cluster, exchanges, merged, no_content, policies, queues};
 use crate::model::{DestinationType, ListQuery};
-use crate::{Kind, Result};
+use crate::{Error, Kind, Result};
 
 /// In the order of their import.
 const KINDS: [&str; 5] = ["vhosts", "policies", "exchanges", "queues", "bindings"];
 /// These belong in the configuration, or have no counterpart.
 const SKIPPED: [&str; 4] = ["users", "permissions", "topic_permissions", "parameters"];
+/// An import ends after this many items have failed.
+const MAX_FAILURES: usize = 100;
 
 fn is_predeclared(exchange: &str) -> bool {
     exchange.is_empty() || exchange.starts_with("amq.")
@@ -70,7 +72,7 @@ pub(super) async fn export(request: Request) -> Reply {
     Ok(request.one(merged(all.collect(), cluster::versions())))
 }
 
-/// Stops at the first error. Repeating an import is harmless.
+/// As in RabbitMQ, an item that fails does not end the import, and an existing queue or exchange stays as it is.
 pub(super) async fn import(request: Request, body: Bytes) -> Reply {
     request.actor.require(Role::Administrator)?;
     let (all, mut skipped) = (Fields::parse(&body)?, Vec::new());
@@ -81,36 +83,79 @@ pub(super) async fn import(request: Request, body: Bytes) -> Reply {
         .iter()
         .map(|kind| all.objects(kind))
         .collect::<Result<Vec<_>>>()?;
+    let mut differences = Vec::new();
+    let mut failures = Vec::new();
     for (kind, items) in KINDS.into_iter().zip(lists) {
-        for (index, item) in items.iter().enumerate() {
-            import_one(&request, kind, item).await.map_err(|error| {
-                let status = if error.kind == Kind::NotFound {
-                    Kind::Invalid
-                } else {
-                    error.kind
-                };
-                status.with(format!("{kind}[{index}]: {error}"))
-            })?;
+        for (index, item) in items.into_iter().enumerate() {
+            match import_one(&request, kind, item).await {
+                Ok(None) => {}
+                Ok(Some(difference)) => {
+                    tracing::warn!(
+                        difference = difference.message,
+                        "an imported definition differs from the existing one, which is kept"
+                    );
+                    differences.push(format!("{kind}[{index}]"));
+                }
+                Err(error) => {
+                    failures.push(error.kind.with(format!("{kind}[{index}]: {error}")));
+                    // Each further item would wait for its own timeout.
+                    if matches!(error.kind, Kind::Unavailable | Kind::Timeout)
+                        || failures.len() == MAX_FAILURES
+                    {
+                        return Err(summary(&failures, "the import stopped there").into());
+                    }
+                }
+            }
         }
     }
-    if skipped.is_empty() {
+    if !failures.is_empty() {
+        return Err(summary(&failures, "the other items were imported").into());
+    }
+    let mut warnings = Vec::new();
+    if !skipped.is_empty() {
+        let warning = format!(
+            "not imported: {}; `mainstem definitions import` converts users to configuration",
+            skipped.join(", ")
+        );
+        tracing::warn!("definitions {warning}");
+        warnings.push(warning);
+    }
+    if !differences.is_empty() {
+        warnings.push(format!(
+            "kept with their existing settings: {}",
+            differences.join(", ")
+        ));
+    }
+    if warnings.is_empty() {
         return Ok(no_content());
     }
-    let warning = format!(
-        "not imported: {}; `mainstem definitions import` converts users to configuration",
-        skipped.join(", ")
-    );
-    tracing::warn!("definitions {warning}");
-    Ok(request.one(json!({ "warning": warning })))
+    Ok(request.one(json!({ "warning": warnings.join("; ") })))
 }
 
-async fn import_one(request: &Request, kind: &str, item: &Fields) -> Result<()> {
+/// The error of an import. It has the status of the last failure, which may have ended it.
+fn summary(failures: &[Error], conclusion: &str) -> Error {
+    let kind = failures
+        .last()
+        .map(|error| error.kind)
+        .filter(|kind| *kind != Kind::NotFound);
+    let reasons: Vec<_> = failures.iter().map(|error| error.message.as_str()).collect();
+    kind.unwrap_or(Kind::Invalid)
+        .with(format!("{}; {conclusion}", reasons.join("; ")))
+}
+
+/// Returns the conflict if a queue or exchange exists with other settings.
+async fn import_one(request: &Request, kind: &str, mut item: Fields) -> Result<Option<Error>> {
+    // A PUT has the opposite default.
+    if item.0.get("durable").is_none_or(Value::is_null) {
+        item.0.insert("durable".to_owned(), true.into());
+    }
+    let item = &item;
     let (service, only) = (&request.service, request.optional("vhost"));
     let actor = request
         .enter(only.or(item.text("vhost")?).unwrap_or(DEFAULT_VHOST))?
         .actor;
     let name = item.required(if kind == "bindings" { "source" } else { "name" })?;
-    match kind {
+    let created = match kind {
         "vhosts" if only.is_none() => cluster::provide_vhost(request, name).await,
         "policies" => service.set_policy(&actor, policies::parse(name, item)?).await,
         "exchanges" if !is_predeclared(name) => {
@@ -130,5 +175,16 @@ async fn import_one(request: &Request, kind: &str, item: &Fields) -> Result<()> 
                 .await
         }
         _ => Ok(()),
+    };
+    match created {
+        Err(error) if matches!(error.kind, Kind::Conflict | Kind::Invalid) => {
+            let exists = match kind {
+                "queues" => service.queue(&actor, name).await.is_ok(),
+                "exchanges" => service.exchange(&actor, name).await.is_ok(),
+                _ => false,
+            };
+            if exists { Ok(Some(error)) } else { Err(error) }
+        }
+        created => created.map(|()| None),
     }
 }
