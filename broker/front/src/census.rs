@@ -25,8 +25,7 @@ pub trait Listed: Session {
 
     fn subscriptions(&self, conn: &Conn) -> impl Iterator<Item = Subscribed>;
 
-    /// The numbers of its open channels.
-    fn channels(&self) -> Vec<u16> {
+    fn channels(&self) -> Vec<OpenChannel> {
         Vec::new()
     }
 
@@ -56,6 +55,21 @@ pub struct Subscribed {
     pub group: Option<String>,
     pub channel: u16,
     pub acknowledges: bool,
+    /// The limit on a queue consumer's unacknowledged messages; 0 for none.
+    pub prefetch: u32,
+    /// No other consumer may read the queue.
+    pub is_exclusive: bool,
+}
+
+/// An AMQP channel.
+pub struct OpenChannel {
+    pub number: u16,
+    pub confirms: bool,
+    pub is_transactional: bool,
+    /// For new consumers; 0 for no limit.
+    pub prefetch: u32,
+    pub unacknowledged: usize,
+    pub unconfirmed: usize,
 }
 
 /// An authenticated connection. Looking at one allocates nothing.
@@ -72,7 +86,7 @@ pub struct Client<'a> {
     pub traffic: Traffic,
     /// Lists up to so many subscriptions.
     pub subscriptions: &'a dyn Fn(usize) -> Vec<Subscribed>,
-    pub channels: &'a dyn Fn() -> Vec<u16>,
+    pub channels: &'a dyn Fn() -> Vec<OpenChannel>,
 }
 
 /// Open connections, and the traffic of all since the start.

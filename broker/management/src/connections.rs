@@ -9,7 +9,9 @@ use mainstem_front::census::{Client, shorten};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::NodeCall;
-use crate::model::{ClientSubscription, Connection, ConnectionFilter, ListQuery, Page, Protocol, time};
+use crate::model::{
+    ChannelState, ClientSubscription, Connection, ConnectionFilter, ListQuery, Page, Protocol, time,
+};
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
@@ -277,6 +279,21 @@ fn describe(
         group: of.group,
         channel: of.channel,
         acknowledges: of.acknowledges,
+        prefetch: of.prefetch,
+        exclusive: of.is_exclusive,
+    });
+    let channels = if subscriptions {
+        (client.channels)()
+    } else {
+        Vec::new()
+    };
+    let states = channels.iter().map(|channel| ChannelState {
+        number: channel.number,
+        confirms: channel.confirms,
+        transactional: channel.is_transactional,
+        prefetch: channel.prefetch,
+        unacknowledged: channel.unacknowledged,
+        unconfirmed: channel.unconfirmed,
     });
     Connection {
         id: Id(process, client.id).to_string(),
@@ -300,11 +317,8 @@ fn describe(
         bytes_in: traffic.in_bytes,
         bytes_out: traffic.out_bytes,
         subscription_list: list.collect(),
-        channel_list: if subscriptions {
-            (client.channels)()
-        } else {
-            Vec::new()
-        },
+        channel_list: channels.iter().map(|channel| channel.number).collect(),
+        channel_states: states.collect(),
     }
 }
 

@@ -50,7 +50,7 @@ pub use names::{
     topics_of,
 };
 pub use pattern::Pattern;
-pub use policies::{Policy, PolicyError, applied as applied_policy};
+pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_timeout};
 pub use policy::{life_ns, policy_of};
 pub use priorities::{subject_by_priority, urgent_subjects};
 pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};

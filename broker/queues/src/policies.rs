@@ -249,7 +249,7 @@ impl Arguments {
 }
 
 /// How long a client may hold a message of the queue.
-pub(crate) fn consumer_timeout(metadata: &Metadata) -> Duration {
+pub fn consumer_timeout(metadata: &Metadata) -> Duration {
     let settings = metadata
         .iter()
         .filter(|(name, _)| name.strip_prefix(TOLD).unwrap_or(name) == CONSUMER_TIMEOUT);

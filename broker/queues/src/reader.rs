@@ -243,6 +243,11 @@ impl Reader {
         }
     }
 
+    /// The limit on unacknowledged messages; 0 if the client acknowledges none.
+    pub fn prefetch(&self) -> u32 {
+        if self.auto_ack { 0 } else { self.prefetch }
+    }
+
     pub fn set_prefetch(&mut self, prefetch: u32) {
         (self.prefetch, self.max_open) = (prefetch, self.max_open.max(prefetch));
     }

@@ -191,6 +191,7 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         amqp::Client::connect(amqp::address(&server)?).await?,
     );
     client.declare("q").await?;
+    client.confirm().await?;
     client.consume("q", 1).await?;
     api.json("POST", PUBLISH, &message("q"))?.ok()?;
     expect(
@@ -198,8 +199,22 @@ async fn connections_are_listed_and_closed() -> Result<()> {
         "queues/%2F/q",
         &json!({"/messages_unacknowledged": 1, "/consumers": 1, "/message_stats/deliver_get": 1}),
     )?;
-    expect(&api, "consumers/%2F", &json!({"/0/queue/name": "q"}))?;
-    expect(&api, "channels", &json!({"/0/number": 1, "/0/consumer_count": 1}))?;
+    // Typed clients fail without these fields, or with other types.
+    let consumer = json!({
+        "/0/queue/name": "q", "/0/active": true, "/0/exclusive": false, "/0/prefetch_count": 1, "/0/arguments": {},
+        "/0/consumer_timeout": 1_800_000, "/0/channel_details/peer_host": "127.0.0.1",
+    });
+    let details = &expect(&api, "consumers/%2F", &consumer)?[0]["channel_details"];
+    assert!(
+        details["user"].is_string() && details["peer_port"].is_u64(),
+        "{details}"
+    );
+    let channel = json!({
+        "/0/number": 1, "/0/consumer_count": 1, "/0/confirm": true, "/0/prefetch_count": 1,
+        "/0/messages_unacknowledged": 1, "/0/messages_unconfirmed": 0,
+    });
+    expect(&api, "channels", &channel)?;
+    expect(&api, "nodes", &json!({"/0/os_pid": "0"}))?;
     api.json("POST", PUBLISH, &message("unroutable"))?.ok()?;
     expect(
         &api,

@@ -49,6 +49,21 @@ pub struct Connection {
     pub subscription_list: Vec<ClientSubscription>,
     /// The numbers of its AMQP channels, if subscriptions were asked for.
     pub channel_list: Vec<u16>,
+    /// The state of those channels. Nodes of earlier releases report none.
+    #[serde(default)]
+    pub channel_states: Vec<ChannelState>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+pub struct ChannelState {
+    pub number: u16,
+    /// Publisher confirms are on.
+    pub confirms: bool,
+    pub transactional: bool,
+    /// For new consumers; 0 for no limit.
+    pub prefetch: u32,
+    pub unacknowledged: usize,
+    pub unconfirmed: usize,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -62,6 +77,12 @@ pub struct ClientSubscription {
     pub group: Option<String>,
     pub channel: u16,
     pub acknowledges: bool,
+    /// The limit on a queue consumer's unacknowledged messages; 0 for none.
+    #[serde(default)]
+    pub prefetch: u32,
+    /// No other consumer may read the queue.
+    #[serde(default)]
+    pub exclusive: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, IntoParams)]

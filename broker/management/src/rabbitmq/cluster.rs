@@ -96,13 +96,13 @@ fn render_node(node: &Node, alarms: &[Alarm]) -> Value {
         "disk_free": stats.disk_free_bytes,
         "disk_free_alarm": alarms.iter().any(|alarm| alarm.kind == "disk_full" && alarm.node.as_ref() == Some(&node.name)),
         "fd_used": stats.open_files,
-        "fd_total": stats.max_open_files,
+        "fd_total": stats.max_open_files.unwrap_or(0),
         "rates_mode": "basic",
         "enabled_plugins": [],
     });
     // Typed clients require these, which have no counterpart.
-    let absent = ["disk_free_limit", "os_pid", "proc_total", "run_queue"].map(|name| (name, 0));
-    merged(merged(item, fields), absent.into_iter().collect())
+    let absent = json!({ "disk_free_limit": 0, "os_pid": "0", "proc_total": 0, "run_queue": 0 });
+    merged(merged(item, fields), absent)
 }
 
 pub(super) async fn nodes(request: Request) -> Reply {
@@ -130,18 +130,32 @@ pub(super) async fn health(request: Request) -> Reply {
     let overview = request.service.overview(&request.vhost()?.actor).await?;
     let is_relevant =
         |alarm: &Alarm| check == "alarms" || alarm.node.as_ref().is_none_or(|node| *node == overview.node);
-    let mut alarms = overview
+    let alarms: Vec<_> = overview
         .alarms
         .iter()
-        .filter(|alarm| alarm.severity == Severity::Critical && alarm.kind != "node_down");
-    Ok(match alarms.find(|alarm| is_relevant(alarm)) {
-        None => Json(json!({ "status": "ok" })).into_response(),
-        Some(alarm) => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            Json(json!({ "status": "failed", "reason": alarm.message })),
-        )
-            .into_response(),
-    })
+        .filter(|alarm| {
+            alarm.severity == Severity::Critical && alarm.kind != "node_down" && is_relevant(alarm)
+        })
+        .collect();
+    let (status, body) = verdict(&alarms, &overview.node);
+    Ok((status, Json(body)).into_response())
+}
+
+/// An alarm of the whole cluster is attributed to `own_node`, because typed clients require a node.
+fn verdict(alarms: &[&Alarm], own_node: &str) -> (StatusCode, Value) {
+    let Some(first) = alarms.first() else {
+        return (StatusCode::OK, json!({ "status": "ok" }));
+    };
+    let details = alarms.iter().map(|alarm| {
+        let resource = if alarm.kind == "disk_full" {
+            "disk"
+        } else {
+            &alarm.kind
+        };
+        json!({ "node": alarm.node.as_deref().unwrap_or(own_node), "resource": resource })
+    });
+    let body = json!({ "status": "failed", "reason": first.message, "alarms": Value::from_iter(details) });
+    (StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
 pub(super) async fn feature_flags(request: Request) -> Reply {
@@ -178,5 +192,23 @@ pub(super) async fn provide_vhost(request: &Request, name: &str) -> Result<()> {
             "virtual host {name:?} must be configured in auth.accounts, and in the user's virtual_hosts"
         ))),
         Err(_) => request.service.create_vhost(&request.actor, name).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_check_lists_its_alarms() {
+        let alarm = Alarm {
+            severity: Severity::Critical,
+            kind: "disk_full".into(),
+            node: None,
+            message: "full".into(),
+        };
+        let (status, body) = verdict(&[&alarm], "n1");
+        assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(body["alarms"], json!([{ "node": "n1", "resource": "disk" }]));
     }
 }

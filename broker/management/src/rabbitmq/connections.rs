@@ -1,12 +1,14 @@
 //! Connections of the protocols that RabbitMQ has, and their channels and consumers. A connection's name is the service's ID for it.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
+use mainstem_queues::{consumer_timeout, stream_of};
+use mainstem_streams::Streams;
 use serde_json::{Value, json};
 
 use super::request::{Request, Vhost};
 use super::{Reply, no_content};
-use crate::model::{Connection, ConnectionFilter, ListQuery, Protocol};
+use crate::model::{ClientSubscription, Connection, ConnectionFilter, ListQuery, Protocol};
 use crate::{Error, Kind, Result};
 
 async fn all<'a>(
@@ -46,8 +48,13 @@ pub(super) async fn count_channels(request: &Request, vhosts: &[Vhost]) -> Resul
         .sum())
 }
 
+/// Typed clients accept no null here, so an embedded client has an unspecified address.
+fn peer(connection: &Connection) -> SocketAddr {
+    let unspecified = (Ipv4Addr::UNSPECIFIED, 0).into();
+    connection.address.parse().unwrap_or(unspecified)
+}
+
 fn render(vhost: &Vhost, connection: &Connection) -> Value {
-    let peer = connection.address.parse::<SocketAddr>().ok();
     let protocol = match connection.protocol {
         Protocol::Amqp => "AMQP 0-9-1".to_owned(),
         other => format!("{other:?}").to_uppercase(),
@@ -61,8 +68,8 @@ fn render(vhost: &Vhost, connection: &Connection) -> Value {
         "type": "network",
         "protocol": protocol,
         "ssl": connection.tls,
-        "peer_host": peer.map(|peer| peer.ip()),
-        "peer_port": peer.map(|peer| peer.port()),
+        "peer_host": peer(connection).ip(),
+        "peer_port": peer(connection).port(),
         "connected_at": connection.since.parse::<jiff::Timestamp>().unwrap_or_default().as_millisecond(),
         "channels": connection.channels,
         "recv_oct": connection.bytes_in,
@@ -92,16 +99,55 @@ fn channel_name(connection: &Connection, number: u16) -> String {
 }
 
 fn render_channel(vhost: &Vhost, connection: &Connection, number: u16) -> Value {
-    let (of, consumers) = (render(vhost, connection), connection.subscription_list.iter());
+    let consumers = connection.subscription_list.iter();
+    let state = connection
+        .channel_states
+        .iter()
+        .find(|state| state.number == number);
+    let state = state.cloned().unwrap_or_default();
     json!({
         "name": channel_name(connection, number),
         "number": number,
         "vhost": vhost.name,
         "node": connection.node,
-        "user": of["user"],
+        "user": connection.user.as_deref().unwrap_or_default(),
         "state": "running",
         "consumer_count": consumers.filter(|consumer| consumer.channel == number).count(),
-        "connection_details": { "name": connection.id, "peer_host": of["peer_host"], "peer_port": of["peer_port"] },
+        "confirm": state.confirms,
+        "transactional": state.transactional,
+        "prefetch_count": state.prefetch,
+        "messages_unacknowledged": state.unacknowledged,
+        "messages_unconfirmed": state.unconfirmed,
+        "connection_details": { "name": connection.id, "peer_host": peer(connection).ip(), "peer_port": peer(connection).port() },
+    })
+}
+
+fn render_consumer(
+    streams: &Streams,
+    vhost: &Vhost,
+    connection: &Connection,
+    consumer: &ClientSubscription,
+) -> Value {
+    let queue = streams.config(&vhost.actor.account().name, &stream_of(&consumer.target));
+    json!({
+        "consumer_tag": consumer.id,
+        "ack_required": consumer.acknowledges,
+        "active": true,
+        "activity_status": "up",
+        "exclusive": consumer.exclusive,
+        "prefetch_count": consumer.prefetch,
+        "consumer_timeout": queue.map_or(0, |queue| consumer_timeout(&queue.metadata).as_millis() as u64),
+        "arguments": {},
+        "queue": { "name": consumer.target, "vhost": vhost.name },
+        "channel_details": {
+            "name": channel_name(connection, consumer.channel),
+            "number": consumer.channel,
+            "connection_name": connection.id,
+            "node": connection.node,
+            "user": connection.user.as_deref().unwrap_or_default(),
+            "peer_host": peer(connection).ip(),
+            "peer_port": peer(connection).port(),
+        },
     })
 }
 
@@ -129,25 +175,13 @@ pub(super) async fn channels(request: Request) -> Reply {
 pub(super) async fn consumers(request: Request) -> Reply {
     let vhosts = request.vhosts()?;
     let all = all(&request, &vhosts, &[Protocol::Amqp, Protocol::Stomp], true).await?;
+    let streams = &request.service.store()?.streams;
     let consumers = all.iter().flat_map(|(vhost, connection)| {
         connection
             .subscription_list
             .iter()
             .filter(|consumer| consumer.queue)
-            .map(move |consumer| {
-                json!({
-                    "consumer_tag": consumer.id,
-                    "ack_required": consumer.acknowledges,
-                    "queue": { "name": consumer.target, "vhost": vhost.name },
-                    "channel_details": {
-                        "name": channel_name(connection, consumer.channel),
-                        "number": consumer.channel,
-                        "connection_name": connection.id,
-                        "node": connection.node,
-                        "user": connection.user,
-                    },
-                })
-            })
+            .map(move |consumer| render_consumer(streams, vhost, connection, consumer))
     });
     Ok(request.listing()?.respond(consumers)?)
 }

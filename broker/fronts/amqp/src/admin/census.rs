@@ -2,12 +2,14 @@
 
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_front::census::{Listed, Profile, Subscribed};
+use mainstem_front::census::{Listed, OpenChannel, Profile, Subscribed};
 use wire_amqp::ReplyCode;
 
 use crate::connection::dispatch::Session;
 use crate::consume::deliver::Kind;
 use crate::error::CloseReason;
+use crate::session::channel::Mode;
+use crate::session::presence::has_sole_reader;
 
 impl Listed for Session {
     fn principal(&self) -> Option<&Principal> {
@@ -44,14 +46,30 @@ impl Listed for Session {
                 group: None,
                 channel: reader.channel,
                 acknowledges: !reader.no_ack,
+                prefetch: reader.of_queue.prefetch(),
+                is_exclusive: self
+                    .principal()
+                    .is_some_and(|principal| has_sole_reader(principal.account(), &reader.queue)),
             }),
             Kind::Cancelled | Kind::Getter => None,
         })
     }
 
-    fn channels(&self) -> Vec<u16> {
-        let numbers = self.client.iter().flat_map(|client| client.channels.keys());
-        numbers.copied().collect()
+    fn channels(&self) -> Vec<OpenChannel> {
+        let channels = self.client.iter().flat_map(|client| &client.channels);
+        channels
+            .map(|(&number, channel)| OpenChannel {
+                number,
+                confirms: matches!(channel.mode, Mode::Confirm(_)),
+                is_transactional: matches!(channel.mode, Mode::Transaction(_)),
+                prefetch: channel.prefetch,
+                unacknowledged: channel.unacked.len(),
+                unconfirmed: match &channel.mode {
+                    Mode::Confirm(confirms) => confirms.open_count(),
+                    _ => 0,
+                },
+            })
+            .collect()
     }
 
     fn kicked() -> CloseReason {

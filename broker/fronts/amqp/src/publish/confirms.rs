@@ -22,6 +22,11 @@ impl Confirms {
         self.last
     }
 
+    /// Publishes whose outcome is not known yet.
+    pub(crate) fn open_count(&self) -> usize {
+        self.open.len()
+    }
+
     pub(crate) fn done(&mut self, number: u64, is_failed: bool) {
         if self.open.remove(&number) {
             match is_failed {

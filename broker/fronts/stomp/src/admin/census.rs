@@ -39,11 +39,12 @@ impl Listed for Session {
     fn subscriptions(&self, conn: &Conn) -> impl Iterator<Item = Subscribed> {
         let all = self.client.iter().flat_map(|client| &client.subscriptions);
         all.filter_map(|(id, subscription)| {
-            let (target, is_queue, acknowledges) = match subscription {
+            let (target, is_queue, acknowledges, prefetch) = match subscription {
                 Live { ids, takes_acks, .. } => (
                     String::from_utf8_lossy(conn.subscription(ids.first()?)?.filter()).into_owned(),
                     false,
                     *takes_acks,
+                    0,
                 ),
                 Queue(number) | Own(number) => {
                     let reader = self.client.as_ref()?.readers.get(number)?;
@@ -51,6 +52,7 @@ impl Listed for Session {
                         reader.of_queue.wish().name.to_string(),
                         true,
                         reader.mode() != AckMode::Auto,
+                        reader.of_queue.prefetch(),
                     )
                 }
             };
@@ -59,6 +61,7 @@ impl Listed for Session {
                 is_queue,
                 id: id.to_string(),
                 acknowledges,
+                prefetch,
                 ..Subscribed::default()
             })
         })
