@@ -60,6 +60,8 @@ struct Request {
     login: Principal,
     name: String,
     role: Role,
+    /// A client of the operator subjects that the administration APIs would refuse.
+    lacks_role: bool,
     sees_all: bool,
     via: &'static str,
     address: Option<IpAddr>,
@@ -87,6 +89,7 @@ impl Actor {
             access: Arc::clone(access),
             name: login.name().to_owned(),
             role: role.ok_or_else(|| Denied(format!("user {:?} has no admin_role", login.name())))?,
+            lacks_role: false,
             sees_all: is_system || !users.has_users(),
             login: login.clone(),
             via,
@@ -101,11 +104,14 @@ impl Actor {
 
     /// A client of the operator subjects, which only its permissions restrict.
     pub fn of_client(access: &Arc<Access>, principal: Principal, user: Option<&str>) -> Self {
+        let users = access.users();
+        let role = user.and_then(|name| users.role_of(&users.users.get(name)?.config));
         let request = Request {
             access: Arc::clone(access),
             name: user.unwrap_or(principal.name()).to_owned(),
             role: Role::Administrator,
-            sees_all: principal.account.name == access.users().system_account,
+            lacks_role: users.has_users() && role.is_none(),
+            sees_all: principal.account.name == users.system_account,
             login: principal.clone(),
             via: "nats",
             address: None,
@@ -240,6 +246,7 @@ impl Actor {
             address: *address,
             via,
             account: self.account().name.clone(),
+            lacks_role: self.request.lacks_role,
             action: action.to_owned(),
             target: target.to_owned(),
             ..AuditEntry::default()

@@ -9,6 +9,8 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// Entries that can wait to be stored.
 const BACKLOG: usize = 4096;
+/// The part of the backlog that only users with a role can fill.
+const RESERVED: usize = BACKLOG / 2;
 /// Longer fields, which quote a client's input, are truncated.
 const MAX_FIELD_CHARS: usize = 512;
 
@@ -41,8 +43,10 @@ pub struct AuditEntry {
     pub address: Option<IpAddr>,
     /// The API that received the request.
     pub via: &'static str,
-    /// Empty if the client is not authenticated.
+    /// Empty if the client is not admitted: it failed to authenticate, or lacks the role that the API requires.
     pub account: String,
+    /// The user has no role, which the operator subjects do not require. Such entries must not displace the others.
+    pub lacks_role: bool,
     pub action: String,
     pub target: String,
     pub outcome: Outcome,
@@ -53,7 +57,7 @@ pub struct AuditEntry {
 pub struct Audit(ArcSwapOption<mpsc::Sender<(SystemTime, AuditEntry)>>);
 
 impl Audit {
-    /// Replaces the previous subscriber. Entries of unauthenticated clients are only logged, so that they cannot displace others.
+    /// Replaces the previous subscriber. Entries without an account are only logged, so that they cannot displace others.
     pub fn subscribe(&self) -> mpsc::Receiver<(SystemTime, AuditEntry)> {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         self.0.store(Some(Arc::new(sender)));
@@ -80,11 +84,37 @@ impl Audit {
             error = entry.error,
             "audit"
         );
-        if let Some(sender) = &*self.0.load()
-            && !entry.account.is_empty()
-            && let Err(TrySendError::Full(_)) = sender.try_send((SystemTime::now(), entry))
+        let Some(sender) = self.0.load_full().filter(|_| !entry.account.is_empty()) else {
+            return;
+        };
+        let is_reserved = entry.lacks_role && sender.capacity() <= RESERVED;
+        if is_reserved
+            || matches!(
+                sender.try_send((SystemTime::now(), entry)),
+                Err(TrySendError::Full(_))
+            )
         {
             tracing::warn!("the audit backlog is full: an entry is in this log only");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn users_without_a_role_cannot_fill_the_backlog() {
+        let audit = Audit::default();
+        let mut entries = audit.subscribe();
+        for lacks_role in std::iter::repeat_n(true, BACKLOG).chain([false]) {
+            audit.record(AuditEntry {
+                account: "A".into(),
+                lacks_role,
+                ..AuditEntry::default()
+            });
+        }
+        let last = std::iter::from_fn(|| entries.try_recv().ok()).last();
+        assert_eq!(last.map(|(_, entry)| entry.lacks_role), Some(false));
     }
 }

@@ -18,6 +18,8 @@ use crate::model::{self, U64};
 use crate::{Kind, Result, Service};
 
 const MAX_FILE_BYTES: u64 = 8 << 20;
+/// For users with a role, and for those without. Each set of files rotates on its own.
+const FILE_NAMES: [&str; 2] = ["audit", "clients"];
 
 #[derive(Deserialize, Serialize, ToSchema)]
 pub(crate) struct AuditRecord {
@@ -69,11 +71,20 @@ pub(crate) struct Search {
 
 type Request = (Search, oneshot::Sender<io::Result<Vec<AuditRecord>>>);
 
-/// Reaches the task that owns the file.
+/// Reaches the task that owns the files.
 #[derive(Default)]
 pub(crate) struct AuditLog(ArcSwapOption<mpsc::Sender<Request>>);
 
 impl Search {
+    /// Up to `limit` entries of each set of files. The caller sorts them.
+    fn newest(&self, files: &[AuditFile]) -> io::Result<Vec<AuditRecord>> {
+        let mut found = Vec::new();
+        for file in files {
+            found.extend(file.newest(self.limit, |record| self.matches(record))?);
+        }
+        Ok(found)
+    }
+
     fn matches(&self, record: &AuditRecord) -> bool {
         record.id.0 < self.before
             && self
@@ -102,17 +113,36 @@ impl NodeCall for Search {
     }
 }
 
+/// Runs and audits a publish. The reason why a message is invalid can quote it, so only the client gets that reason.
+pub(crate) async fn audit_publish<T>(
+    actor: &Actor,
+    action: &str,
+    target: &str,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let mut reason = None;
+    let redacted = async {
+        work.await.map_err(|error| match error.kind {
+            Kind::Invalid | Kind::Conflict => reason.insert(error).kind.with("the message was rejected"),
+            _ => error,
+        })
+    };
+    let result = actor.change(Role::Operator, action, target, redacted).await;
+    reason.map_or(result, Err)
+}
+
 impl Service {
     /// Stores this node's audit entries in `directory`, which is created for the first one.
     pub fn open_audit_log(&self, directory: PathBuf) {
         let (sender, requests) = mpsc::channel(1);
         self.audit.0.store(Some(Arc::new(sender)));
-        let file = AuditFile {
-            directory,
+        let files = FILE_NAMES.map(|name| AuditFile {
+            directory: directory.clone(),
+            name,
             max_bytes: MAX_FILE_BYTES,
-        };
+        });
         self.runtime.spawn(serve(
-            file,
+            files,
             self.node_name.clone(),
             self.access.audit.subscribe(),
             requests,
@@ -149,7 +179,7 @@ impl Service {
 
 #[expect(clippy::disallowed_methods, reason = "one blocking task at a time")]
 async fn serve(
-    file: AuditFile,
+    files: [AuditFile; 2],
     node: String,
     mut entries: mpsc::Receiver<(SystemTime, AuditEntry)>,
     mut requests: mpsc::Receiver<Request>,
@@ -163,10 +193,11 @@ async fn serve(
         };
         // Waiting entries are written first, so that a search finds every change that has been answered.
         let waiting = (0..entries.len()).map_while(|_| entries.try_recv().ok());
-        let records = first.into_iter().chain(waiting).map(|(time, entry)| {
+        let mut records = [Vec::new(), Vec::new()];
+        for (time, entry) in first.into_iter().chain(waiting) {
             let time_ns = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
             last_id = time_ns.max(last_id + 1);
-            AuditRecord {
+            records[usize::from(entry.lacks_role)].push(AuditRecord {
                 id: U64(last_id),
                 time: model::time(time_ns),
                 node: node.clone(),
@@ -181,16 +212,18 @@ async fn serve(
                 target: entry.target,
                 outcome: entry.outcome.name().to_owned(),
                 error: entry.error,
-            }
-        });
-        let (records, file): (Vec<_>, _) = (records.collect(), file.clone());
+            });
+        }
+        let files = files.clone();
         let work = move || {
-            if let Err(error) = file.append(&records) {
-                let entries = serde_json::to_string(&records).unwrap_or_default();
-                tracing::error!(%error, %entries, "cannot write the audit log in {}", file.directory.display());
+            for (file, records) in files.iter().zip(records) {
+                if let Err(error) = file.append(&records) {
+                    let entries = serde_json::to_string(&records).unwrap_or_default();
+                    tracing::error!(%error, %entries, "cannot write the audit log in {}", file.directory.display());
+                }
             }
             if let Some((search, sender)) = request {
-                let _ = sender.send(file.newest(search.limit, |record| search.matches(record)));
+                let _ = sender.send(search.newest(&files));
             }
         };
         let _ = tokio::task::spawn_blocking(work).await;

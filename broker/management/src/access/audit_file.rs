@@ -9,22 +9,27 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Newest first.
-const FILES: [&str; 4] = ["audit.jsonl", "audit.1.jsonl", "audit.2.jsonl", "audit.3.jsonl"];
+const SUFFIXES: [&str; 4] = ["jsonl", "1.jsonl", "2.jsonl", "3.jsonl"];
 
 #[derive(Clone)]
 pub(super) struct AuditFile {
     pub(super) directory: PathBuf,
+    pub(super) name: &'static str,
     /// A file is rotated once it has this size.
     pub(super) max_bytes: u64,
 }
 
 impl AuditFile {
+    fn paths(&self) -> [PathBuf; 4] {
+        SUFFIXES.map(|suffix| self.directory.join(format!("{}.{suffix}", self.name)))
+    }
+
     pub(super) fn append(&self, records: &[impl Serialize]) -> io::Result<()> {
         if records.is_empty() {
             return Ok(());
         }
         fs::create_dir_all(&self.directory)?;
-        let paths = FILES.map(|name| self.directory.join(name));
+        let paths = self.paths();
         let mut file = OpenOptions::new()
             .read(true)
             .append(true)
@@ -60,8 +65,8 @@ impl AuditFile {
         matches: impl Fn(&T) -> bool,
     ) -> io::Result<Vec<T>> {
         let mut found = Vec::new();
-        for name in FILES {
-            let bytes = unless_missing(fs::read(self.directory.join(name)))?;
+        for path in self.paths() {
+            let bytes = unless_missing(fs::read(path))?;
             let records = bytes
                 .rsplit(|byte| *byte == b'\n')
                 .filter_map(|line| serde_json::from_slice::<T>(line).ok());
@@ -90,13 +95,14 @@ mod tests {
         let directory = tempfile::tempdir()?;
         let file = AuditFile {
             directory: directory.path().into(),
+            name: "audit",
             max_bytes: 6,
         };
         for number in 10..21 {
             file.append(&[number])?;
         }
         assert_eq!(file.newest(99, |_: &u32| true)?, [20, 19, 18, 17, 16, 15, 14]);
-        fs::write(directory.path().join(FILES[0]), "20\n{\"to")?;
+        fs::write(directory.path().join("audit.jsonl"), "20\n{\"to")?;
         file.append(&[22])?;
         assert_eq!(file.newest(3, |number: &u32| *number != 19)?, [22, 20, 18]);
         Ok(())

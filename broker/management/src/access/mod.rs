@@ -27,6 +27,7 @@ use crate::{Result, Service};
 pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
     App {
         public: &["/api/v1/login", "/api/v1/logout"],
+        body_role: http::body_role,
         sessions: Some(Arc::<Service>::clone(service)),
         ..App::new(http::router(Arc::clone(service)).merge(pages), http::error)
     }
@@ -100,6 +101,7 @@ async fn log_in(
         .wait()
         .await;
     let mut entry = entry(
+        &service,
         &visitor,
         "login",
         principal.as_ref().map_err(|_| login.user.as_str()),
@@ -133,7 +135,7 @@ async fn log_out(
         service
             .access
             .audit
-            .record(entry(&visitor, "logout", Ok(&principal)));
+            .record(entry(&service, &visitor, "logout", Ok(&principal)));
     }
     Ok(set_cookie(&visitor, &headers, "", 0))
 }
@@ -168,13 +170,17 @@ async fn audit_log(
 }
 
 /// `who` is the principal, or else the name that failed to authenticate.
-fn entry(visitor: &Visitor, action: &str, who: Result<&Principal, &str>) -> AuditEntry {
+fn entry(service: &Service, visitor: &Visitor, action: &str, who: Result<&Principal, &str>) -> AuditEntry {
+    let via = Api::Console.section();
+    let admitted = who
+        .ok()
+        .and_then(|principal| Actor::new(&service.access, principal.clone(), via, None).ok());
     AuditEntry {
         user: who.map_or_else(str::to_owned, |principal| principal.name().to_owned()),
         address: Some(visitor.peer.ip().to_canonical()),
-        via: Api::Console.section(),
-        account: who
-            .map(|principal| principal.account().name.clone())
+        via,
+        account: admitted
+            .map(|actor| actor.account().name.clone())
             .unwrap_or_default(),
         action: action.to_owned(),
         outcome: Outcome::Ok,

@@ -13,6 +13,7 @@ use wire_amqp::{Properties, ShortBytes, Table};
 
 use super::Reply;
 use super::request::{DEFAULT_VHOST, Fields, Request};
+use crate::access::audit::audit_publish;
 use crate::{Error, Kind, Result};
 
 /// Per request. It also ends once it holds [`buffer_limit`] bytes.
@@ -54,14 +55,8 @@ pub(super) async fn publish(request: Request, body: Bytes) -> Reply {
             Err(error) => Err(Error::from(error)),
         }
     };
-    let routed = actor
-        .change(
-            Role::Operator,
-            "exchange.publish",
-            &format!("exchange {exchange:?}, key {key:?}"),
-            work,
-        )
-        .await?;
+    let target = format!("exchange {exchange:?}, key {key:?}");
+    let routed = audit_publish(&actor, "exchange.publish", &target, work).await?;
     Ok(request.one(json!({ "routed": routed })))
 }
 
