@@ -113,6 +113,32 @@ impl Client {
         Ok(())
     }
 
+    /// As [`publish`](Self::publish), for a retained message with the properties that a subscriber would get from a header block.
+    pub async fn retain(&mut self, topic: &str, qos: u8, block: &[u8], payload: &[u8]) -> Result<()> {
+        check_field(topic.as_bytes())?;
+        let mut decoded = mainstem_message::mqtt::decode(block, b"");
+        if let Some(seconds) = decoded.expiry_s {
+            wire_mqtt::encode::property(&mut decoded.properties, &wire_mqtt::Property::ExpiryS(seconds));
+        }
+        self.wait_below(self.window).await?;
+        self.link.writable().await?;
+        let head = wire_mqtt::encode::Head {
+            dup: false,
+            qos: wire_mqtt::QoS::from_bits(qos).ok_or_else(invalid_qos)?,
+            retain: true,
+            topic: topic.as_bytes(),
+            id: self.next_id(),
+        };
+        let version = wire_mqtt::Version::V5;
+        let mut packet = Vec::new();
+        wire_mqtt::encode::publish_head(&mut packet, version, &head, &decoded.properties, payload.len());
+        packet.extend_from_slice(payload);
+        wire_mqtt::parse(&packet, Some(version), usize::MAX)
+            .map_err(|error| Kind::Invalid.with(error.what))?;
+        self.write(&packet, qos > 0);
+        Ok(())
+    }
+
     /// Waits until the broker has handled everything sent so far.
     pub async fn confirm(&mut self) -> Result<()> {
         self.write(&[PINGREQ, 0], true);
@@ -417,7 +443,11 @@ fn check_field(field: &[u8]) -> Result<()> {
 }
 
 fn qos(level: u8) -> Result<QoS> {
-    mqttbytes::qos(level).ok_or_else(|| Kind::Invalid.with("qos must be 0, 1 or 2"))
+    mqttbytes::qos(level).ok_or_else(invalid_qos)
+}
+
+fn invalid_qos() -> Error {
+    Kind::Invalid.with("qos must be 0, 1 or 2")
 }
 
 fn refusal(code: u8) -> Error {

@@ -19,13 +19,20 @@ pub fn encode<'a>(
         let value = value.unwrap_or_default();
         if name == CORRELATION.as_bytes() {
             writer.property(CORRELATION, value);
-        } else if is_printable(name, Part::Name) && is_printable(value, Part::Value) {
-            writer.literal(name, value);
         } else {
-            writer.user(name, value);
+            write_header(&mut writer, name, value);
         }
     }
     writer.finish()
+}
+
+/// Adds a header that sets no protected property.
+pub(crate) fn write_header(writer: &mut Writer, name: &[u8], value: &[u8]) {
+    if is_printable(name, Part::Name) && is_printable(value, Part::Value) {
+        writer.literal(name, value);
+    } else {
+        writer.user(name, value);
+    }
 }
 
 /// A name and a value.

@@ -1,54 +1,64 @@
 <script lang="ts">
   import { api, asError, post } from "../api/client";
-  import type { Data, Message } from "../api/data";
+  import type { Imported, Message, Source } from "../api/data";
   import type { Form } from "../lib/form";
   import { count, plural } from "../lib/format";
   import Action from "./Action.svelte";
 
-  const { kind, name }: { kind: "topic" | "queue"; name: string } = $props();
+  const { kind, name }: Source = $props();
   const MAX_MIB = 64;
+  const OMITTED = { user_id: "without another user's user_id", route: "without an exchange that you may not use" };
   let published = $state(0);
-  const restart = () => (published = 0);
+  /** How many messages each remark applies to. */
+  let remarks: Record<string, number> = {};
 
-  function text(data: Data | null) {
-    if (!data || data.base64 !== null) throw new Error("keys and headers must be text");
-    return data.text;
+  function restart() {
+    published = 0;
+    remarks = {};
   }
 
-  function toRequest(line: string, index: number) {
+  function parse(line: string, index: number) {
     try {
-      const { key, value, headers, properties }: Message = JSON.parse(line);
-      if (value === undefined || value?.truncated) throw new Error("it is not a complete exported message");
-      return {
-        kind,
-        name,
-        key: kind === "topic" && key ? text(key) : undefined,
-        payload: value && (value.base64 ?? value.text),
-        encoding: value?.base64 ? "base64" : "text",
-        headers: headers.map((header) => ({ name: header.name, value: text(header.value) })),
-        content_type: properties.content_type,
-        correlation_id: properties.correlation_id,
-        reply_to: properties.reply_to,
-      };
+      const message: Message = JSON.parse(line);
+      const parts = [message.key, message.value, ...message.headers.map((header) => header.value)];
+      if (message.value === undefined || parts.some((part) => part?.truncated))
+        throw new Error("it is not a complete exported message");
+      // Decoded text can be far larger than the stored bytes.
+      for (const part of parts) if (part?.base64) part.text = null;
+      return message;
     } catch (cause) {
       throw new Error(`Nothing was imported. Line ${index + 1}: ${asError(cause).message}`, { cause });
     }
   }
 
   async function run(form: Form, signal: AbortSignal) {
-    const [url, file] = [api("messages"), form.data.get("file") as File];
+    const [url, file] = [api("messages/import", { kind, name }), form.data.get("file") as File];
     if (file.size > MAX_MIB << 20) throw new Error(`The file is larger than ${MAX_MIB} MiB.`);
-    const requests = (await file.text()).trimEnd().split("\n").map(toRequest);
+    const text = (await file.text()).trimEnd();
+    const messages = text ? text.split("\n").map(parse) : [];
+    const placement = form.data.has("partitions") ? {} : { partition: null };
     // After an error, submitting the same file continues where it stopped.
-    for (; published < requests.length && !signal.aborted; published++) await post(url, requests[published]);
-    return `Imported ${plural(published, "message")}`;
+    for (; published < messages.length && !signal.aborted; published++) {
+      const { duplicate, omitted } = await post<Imported>(url, { ...messages[published], ...placement });
+      for (const remark of duplicate ? ["skipped as duplicates"] : omitted.map((part) => OMITTED[part]))
+        remarks[remark] = (remarks[remark] ?? 0) + 1;
+    }
+    const details = Object.entries(remarks).map(([remark, times]) => `, ${count(times)} ${remark}`);
+    return `Imported ${plural(published, "message")}${details.join("")}`;
   }
 </script>
 
 <Action label="Import" title="Import messages" {run} onopen={restart} onedit={restart}>
   <p class="muted">
-    Publishes the messages of an exported file to this {kind}, in order, with new times and positions.
+    {#if kind === "retained"}Publishes the messages of an exported file as the retained values of their topics.
+    {:else}Publishes the messages of an exported file to this {kind}, in order, with new times and positions.{/if}
   </p>
   <input type="file" name="file" aria-label="Exported file" required />
+  {#if kind === "topic"}
+    <label class="row">
+      <input type="checkbox" name="partitions" checked />
+      Keep each record's partition, if this topic has it
+    </label>
+  {/if}
   {#if published}<p>{count(published)} published</p>{/if}
 </Action>

@@ -24,6 +24,13 @@ export interface Message {
   headers: { name: string; value: Data | null }[];
   properties: Record<string, string>;
   dead_letter: { queue: string; reason: string; count: number } | null;
+  amqp_properties?: string;
+  header_block?: string;
+}
+
+export interface Imported {
+  duplicate: boolean;
+  omitted: ("user_id" | "route")[];
 }
 
 export interface Data {

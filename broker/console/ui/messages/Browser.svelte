@@ -57,7 +57,7 @@
   >
     Export
   </a>
-  {#if name && (kind === "queue" || kind === "topic")}<Import {kind} {name} />{/if}
+  <Import {kind} {name} />
 </div>
 <div class="columns top">
   <section class="card" aria-label="Messages">

@@ -19,6 +19,8 @@ pub struct Publish<'a> {
     /// Empty for none.
     pub reply: &'a str,
     pub headers: &'a [(String, String)],
+    /// Unless it is empty, a block in the broker's own encoding that is sent instead of `headers`. The caller vouches for it.
+    pub block: &'a [u8],
     pub payload: &'a [u8],
     /// Unless it is empty, each destination stores one message with this ID.
     pub id: &'a str,
@@ -167,7 +169,10 @@ impl Client {
         if subject::is_between_servers(subject) || subject::is_reserved_reply(message.reply.as_bytes()) {
             return Err(denied(subject));
         }
-        let mut block = header_block(message.headers)?;
+        let mut block = match message.block {
+            [] => header_block(message.headers)?,
+            encoded => encoded.to_vec(),
+        };
         let (bytes, limit) = (
             block.len() + message.payload.len(),
             self.principal
@@ -179,7 +184,7 @@ impl Client {
                 "message size {bytes} exceeds max_payload of {limit} bytes"
             )));
         }
-        if nats::needs_encoding(&block) {
+        if message.block.is_empty() && nats::needs_encoding(&block) {
             block = if subject.starts_with(b"$QUEUE.") {
                 nats::encode_for_queue(&block)
             } else {

@@ -30,6 +30,9 @@ pub(super) struct Entry {
     pub(super) headers: Vec<(String, Option<Bytes>)>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) dead_letter: Option<DeadLetter>,
+    /// See [`Message`](super::model::Message).
+    pub(super) amqp_properties: Option<Vec<u8>>,
+    pub(super) header_block: Option<Vec<u8>>,
 }
 
 /// A constructor that takes a principal returns `None` for a message that it may not read.
@@ -120,6 +123,8 @@ impl Entry {
                 reason: death.reason.into(),
                 count: death.count,
             }),
+            amqp_properties: Some(stored.properties.clone()),
+            header_block: None,
             ..Self::new(message)
         })
     }
@@ -144,7 +149,17 @@ impl Entry {
     fn new(message: &StoredMessage) -> Self {
         // Of all protocols' views, only Kafka's keeps binary header values.
         let decoded = kafka::decode(&message.headers);
+        let shown = decoded
+            .headers
+            .iter()
+            .map(|(name, value)| (&**name, Some(&**value)));
+        let is_exact = kafka::encode(decoded.key.as_deref(), shown) == message.headers
+            && decoded
+                .headers
+                .iter()
+                .all(|(name, _)| str::from_utf8(name).is_ok());
         Self {
+            header_block: (!is_exact).then(|| message.headers.to_vec()),
             position: message.seq,
             time_ns: message.timestamp_ns.into(),
             address: text(&message.subject),
@@ -169,7 +184,8 @@ impl Entry {
             OVERHEAD_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
         };
         let headers: usize = self.headers.iter().map(|(name, value)| size(name, value)).sum();
-        headers + size(&self.address, &self.key) + size("", &self.value)
+        let encoded = self.amqp_properties.as_ref().or(self.header_block.as_ref());
+        headers + encoded.map_or(0, Vec::len) + size(&self.address, &self.key) + size("", &self.value)
     }
 }
 
@@ -179,8 +195,9 @@ pub(super) fn is_from_denied_topic(message: &StoredMessage, who: &Principal) -> 
         exchange == topics::EXCHANGE && who.denies_any(&topics::subject_of(key), Reach::All)
     };
     who.is_restricted()
-        && (mainstem_message::route(&message.headers)
-            .is_some_and(|(exchange, key)| is_denied(&exchange, &key))
+        && (who.denies_collected(&message.subject)
+            || mainstem_message::route(&message.headers)
+                .is_some_and(|(exchange, key)| is_denied(&exchange, &key))
             || Deaths::read(&message.headers).0.iter().any(|death| {
                 death
                     .routing_keys

@@ -9,8 +9,9 @@ use utoipa_axum::routes;
 
 use super::browse::Export;
 use super::model::{
-    Flow, FlowQuery, Message, MessagePage, MessageQuery, NewMessage, OffsetChanges, Published, Replay,
-    Replayed, Reset, RetainedPage, RetainedQuery, SchemaQuery, SchemaSubject, SchemaVersion,
+    ExportedMessage, Flow, FlowQuery, ImportQuery, Imported, Message, MessagePage, MessageQuery, NewMessage,
+    OffsetChanges, Published, Replay, Replayed, Reset, RetainedPage, RetainedQuery, SchemaQuery,
+    SchemaSubject, SchemaVersion,
 };
 use crate::Result;
 use crate::http::{Admin, Json, List, Routes};
@@ -20,6 +21,7 @@ pub(crate) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(browse_messages, publish_message))
         .routes(routes!(export_messages))
+        .routes(routes!(import_message))
         .routes(routes!(replay_dead_letters))
         .routes(routes!(reset_offsets))
         .routes(routes!(list_retained))
@@ -67,6 +69,18 @@ async fn next_lines(mut export: Export) -> Result<Option<(Vec<u8>, Export)>, axu
         lines.push(b'\n');
     }
     Ok((!lines.is_empty()).then_some((lines, export)))
+}
+
+/// Store one line of an export in a stream, topic, queue or bucket, or as a retained message
+#[utoipa::path(post, path = "/api/v1/messages/import", tag = "messages",
+    params(ImportQuery), request_body = ExportedMessage, responses((status = 200, body = Imported)))]
+async fn import_message(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(query): Query<ImportQuery>,
+    Json(body): Json<ExportedMessage>,
+) -> Result<Json<Imported>> {
+    service.import_message(&actor, &query, body).await.map(Json)
 }
 
 /// Publish to a subject, MQTT topic, Kafka topic, exchange or queue

@@ -4,8 +4,10 @@
 
 mod browse;
 mod entry;
+mod exported;
 mod flow;
 mod http;
+mod import;
 mod log;
 pub mod model;
 mod offsets;

@@ -78,6 +78,12 @@ pub struct Message {
     pub properties: BTreeMap<String, String>,
     /// Present if the message can be replayed.
     pub dead_letter: Option<DeadLetter>,
+    /// For an import: a queue's properties and typed headers in AMQP's encoding, as base64. Absent above `max_bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub amqp_properties: Option<String>,
+    /// For an import: the stored headers as base64, if `key` and `headers` do not reproduce them. Absent above `max_bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub header_block: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -183,6 +189,60 @@ pub struct Published {
     pub stream: Option<String>,
     pub partition: Option<i32>,
     pub position: Option<U64>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ImportQuery {
+    #[param(inline)]
+    pub kind: SourceKind,
+    /// Not needed for retained messages.
+    #[serde(default)]
+    pub name: String,
+}
+
+/// The fields of an exported message that an import reads.
+#[derive(Debug, Deserialize, ToSchema)]
+pub struct ExportedMessage {
+    /// Kept if the topic has this partition.
+    pub partition: Option<i32>,
+    #[serde(default)]
+    pub address: String,
+    pub key: Option<ExportedData>,
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(required)]
+    pub value: Option<ExportedData>,
+    #[serde(default)]
+    pub headers: Vec<ExportedHeader>,
+    #[serde(default)]
+    pub properties: BTreeMap<String, String>,
+    /// Takes precedence over `headers` and `properties`.
+    pub amqp_properties: Option<String>,
+    /// Takes precedence over `key` and `headers`.
+    pub header_block: Option<String>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+pub struct ExportedHeader {
+    pub name: String,
+    pub value: Option<ExportedData>,
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+pub struct ExportedData {
+    pub text: Option<String>,
+    /// Takes precedence over `text`.
+    pub base64: Option<String>,
+    #[serde(default)]
+    pub truncated: bool,
+}
+
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct Imported {
+    /// The stream already had a message with this `Nats-Msg-Id`, and stored nothing.
+    pub duplicate: bool,
+    /// What the user may not set: `user_id`, or `route` for the exchange and the routing key.
+    pub omitted: Vec<String>,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]

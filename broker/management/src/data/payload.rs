@@ -99,6 +99,10 @@ impl Renderer {
             name,
             value: value.map(|value| plain(&value, self.max_bytes)),
         });
+        let encoded = |bytes: Option<Vec<u8>>| {
+            let bytes = bytes.filter(|bytes| bytes.len() <= self.max_bytes)?;
+            Some(BASE64_STANDARD.encode(bytes))
+        };
         Message {
             position: U64(entry.position),
             partition: entry.partition,
@@ -111,6 +115,8 @@ impl Renderer {
             headers: headers.collect(),
             properties: entry.properties,
             dead_letter: entry.dead_letter,
+            amqp_properties: encoded(entry.amqp_properties),
+            header_block: encoded(entry.header_block),
         }
     }
 

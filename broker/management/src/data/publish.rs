@@ -1,7 +1,7 @@
 //! Publishes one message as a client of the chosen protocol, so that its rules and guarantees apply.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_core::auth::{Actor, Principal};
 use mainstem_core::{address, subject};
 use mainstem_inproc::{Headers, amqp, mqtt, nats};
 use mainstem_streams::config::is_republish_target;
@@ -9,6 +9,7 @@ use wire_amqp::{Properties, ShortBytes, Table};
 
 use super::model::{AddressKind, Encoding, NewMessage, Published};
 use super::{authorize, require};
+use crate::access::audit::audit_publish;
 use crate::model::U64;
 use crate::{Kind, Result, Service};
 
@@ -27,9 +28,7 @@ impl Service {
                 AddressKind::Exchange | AddressKind::Queue => self.publish_amqp(who, message, payload).await,
             }
         };
-        actor
-            .change(Role::Operator, &format!("{kind}.publish"), &message.name, work)
-            .await
+        audit_publish(actor, &format!("{kind}.publish"), &message.name, work).await
     }
 
     async fn encode_payload(&self, actor: &Actor, message: &NewMessage) -> Result<Option<Vec<u8>>> {
@@ -44,7 +43,9 @@ impl Service {
             return Ok(Some(bytes));
         };
         let schema = self.registry(actor)?.schema(id).await?;
+        let mut charge = self.node.budget.charge();
         let encode = move || -> Result<Vec<u8>> {
+            mainstem_http::charge_json(&mut charge, &bytes)?;
             let value: serde_json::Value =
                 mainstem_http::json(&bytes).map_err(|error| Kind::Invalid.with(error))?;
             let mut framed = schema
@@ -75,7 +76,7 @@ impl Service {
             reply,
             headers: &message.headers_and_properties(),
             payload,
-            id: "",
+            ..nats::Publish::default()
         };
         let (stream, sequence) = client.publish(&publish).await?.await?.position.unzip();
         Ok(Published {
@@ -85,19 +86,19 @@ impl Service {
         })
     }
 
-    async fn publish_mqtt(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
+    pub(super) async fn mqtt_publisher(&self, who: &Principal, topic: &str) -> Result<mqtt::Client> {
         let mut subject = Vec::new();
-        address::to_subject(message.name.as_bytes(), &mut subject);
-        check_subject(who, &subject, &message.name)?;
-        let mut client = mqtt::Client::connect(
-            &self.clients,
-            who,
-            &mqtt::Connect {
-                clean: true,
-                ..mqtt::Connect::default()
-            },
-        )
-        .await?;
+        address::to_subject(topic.as_bytes(), &mut subject);
+        check_subject(who, &subject, topic)?;
+        let options = mqtt::Connect {
+            clean: true,
+            ..mqtt::Connect::default()
+        };
+        Ok(mqtt::Client::connect(&self.clients, who, &options).await?)
+    }
+
+    async fn publish_mqtt(&self, who: &Principal, message: &NewMessage, payload: &[u8]) -> Result<Published> {
+        let mut client = self.mqtt_publisher(who, &message.name).await?;
         let publish = mqtt::Publish {
             topic: &message.name,
             qos: message.qos.unwrap_or(client.max_qos.min(1)),
@@ -192,7 +193,7 @@ pub(super) fn route<'a>(kind: AddressKind, name: &'a str, key: Option<&'a str>) 
 }
 
 /// A request to the broker's own APIs would let an operator do what takes an administrator.
-fn check_subject(who: &Principal, subject: &[u8], name: &str) -> Result<()> {
+pub(super) fn check_subject(who: &Principal, subject: &[u8], name: &str) -> Result<()> {
     authorize(
         is_republish_target(subject) && !subject.starts_with(subject::CORRELATED),
         "publish to the reserved address",

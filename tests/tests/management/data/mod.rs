@@ -3,6 +3,7 @@
 mod browse;
 mod changes;
 mod flow;
+mod import;
 
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::http::{Client, Response};

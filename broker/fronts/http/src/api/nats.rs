@@ -49,7 +49,7 @@ pub(super) async fn publish(Path(subject): Path<String>, call: Call) -> Result {
         reply: params.reply_to.as_deref().unwrap_or_default(),
         headers: &headers,
         payload: &call.body,
-        id: "",
+        ..Publish::default()
     };
     let client = connect(&call);
     idempotency::once(&call, |id| async move {
