@@ -193,6 +193,9 @@ pub enum StreamVerb {
         /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
+        /// Also if the stream is a topic's partition, a queue or the broker's own state, which this can damage
+        #[arg(long)]
+        allow_internal: bool,
     },
     /// Delete messages from a stream
     Purge {
@@ -209,6 +212,9 @@ pub enum StreamVerb {
         /// Do not ask for confirmation
         #[arg(long, short)]
         force: bool,
+        /// Also if the stream is a topic's partition, a queue or the broker's own state, which this can damage
+        #[arg(long)]
+        allow_internal: bool,
     },
     /// Print messages as they arrive
     Tail {
@@ -345,7 +351,7 @@ pub enum KvVerb {
         #[arg(long, value_name = "text", default_value = "")]
         description: String,
     },
-    /// Print a raw value
+    /// Print a raw value. On a terminal, control characters are escaped
     Get {
         bucket: String,
         key: String,

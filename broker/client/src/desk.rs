@@ -1,6 +1,5 @@
 //! Requests to the fronts of our own broker.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -8,6 +7,7 @@ use async_nats::StatusCode;
 use futures_util::StreamExt as _;
 use serde_json::Value;
 
+pub(super) use super::print::json as print_json;
 use super::{Server, tame};
 
 /// Nodes that are known to be there have so long to answer after the last that did.
@@ -60,10 +60,4 @@ pub(super) fn read_answer(answer: &async_nats::Message) -> Result<Value> {
         Some(problem) => bail!("{}: {}", tame::cell(&read["node"]), tame::text(problem)),
         None => Ok(read),
     }
-}
-
-/// Prints what users have named, without what would steer the terminal.
-pub(super) fn print_json(value: &Value) -> Result<()> {
-    let text = tame::json(&serde_json::to_string_pretty(value)?);
-    Ok(writeln!(std::io::stdout().lock(), "{text}")?)
 }

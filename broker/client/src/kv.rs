@@ -1,6 +1,6 @@
 //! `mainstem kv`.
 
-use std::io::{Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -10,7 +10,8 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use serde_json::json;
 
 use super::args::{Kv, KvVerb, Storage};
-use super::{Server, confirm, print};
+use super::internal::Removal;
+use super::{Server, confirm, print, tame};
 
 /// Streams that are buckets begin with it.
 const PREFIX: &str = "KV_";
@@ -45,7 +46,7 @@ impl Server {
                     ..Config::default()
                 };
                 self.context.create_key_value(config).await?;
-                self.note(&json!({"bucket": bucket}), &format!("created {bucket}"))
+                self.say_done(&json!({"bucket": bucket}), &format!("created {bucket}"))
             }
             KvVerb::Get {
                 bucket,
@@ -61,11 +62,11 @@ impl Server {
             } => self.put(&bucket, &key, value, create, revision).await,
             KvVerb::Del { bucket, key } => {
                 self.bucket(&bucket).await?.delete(&key).await?;
-                self.note(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
+                self.say_done(&json!({"bucket": bucket, "key": key}), &format!("deleted {key}"))
             }
             KvVerb::Purge { bucket, key } => {
                 self.bucket(&bucket).await?.purge(&key).await?;
-                self.note(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
+                self.say_done(&json!({"bucket": bucket, "key": key}), &format!("purged {key}"))
             }
             KvVerb::Watch {
                 bucket,
@@ -78,9 +79,12 @@ impl Server {
                 self.entries(history.map_err(anyhow::Error::from), false).await
             }
             KvVerb::Rm { bucket, force } => {
+                // A topic may have the name of a bucket's stream.
+                self.ensure_removable(&format!("{PREFIX}{bucket}"), Removal::Delete)
+                    .await?;
                 confirm(force, &format!("Delete bucket {bucket} and all its keys"))?;
                 self.context.delete_key_value(&bucket).await?;
-                self.note(&json!({"bucket": bucket}), &format!("deleted {bucket}"))
+                self.say_done(&json!({"bucket": bucket}), &format!("deleted {bucket}"))
             }
         }
     }
@@ -112,7 +116,7 @@ impl Server {
         }
         let mut out = std::io::stdout().lock();
         for line in lines {
-            writeln!(out, "{}", line.as_ref())?;
+            writeln!(out, "{}", tame::text(line.as_ref()))?;
         }
         Ok(())
     }
@@ -130,7 +134,11 @@ impl Server {
             return print::json(&print::entry_json(&entry));
         }
         let mut out = std::io::stdout().lock();
-        out.write_all(&entry.value)?;
+        if out.is_terminal() {
+            out.write_all(tame::lines(&String::from_utf8_lossy(&entry.value)).as_bytes())?;
+        } else {
+            out.write_all(&entry.value)?;
+        }
         Ok(out.flush()?)
     }
 
@@ -188,14 +196,6 @@ impl Server {
                 break;
             }
         }
-        Ok(())
-    }
-
-    fn note(&self, answer: &serde_json::Value, line: &str) -> Result<()> {
-        if self.as_json {
-            return print::json(answer);
-        }
-        eprintln!("{line}");
         Ok(())
     }
 }

@@ -11,8 +11,10 @@ mod cluster;
 mod desk;
 pub mod exit;
 pub mod import;
+mod internal;
 pub mod kafka;
 mod kv;
+mod message;
 pub mod migrate;
 pub mod mqtt;
 mod nodes;
@@ -167,6 +169,8 @@ struct Server {
     as_json: bool,
     /// The last error that the server sent, or empty.
     refusal: tokio::sync::watch::Receiver<String>,
+    /// Changes when the connection is lost. The library also drops it at a message whose headers are not UTF-8.
+    disconnects: tokio::sync::watch::Receiver<()>,
 }
 
 /// Tries the servers in order, each with its own credentials.
@@ -197,12 +201,14 @@ fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
 
 async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
     let (refused, refusal) = tokio::sync::watch::channel(String::new());
+    let (disconnected, disconnects) = tokio::sync::watch::channel(());
     let mut options = ConnectOptions::new()
         .event_callback(move |event| {
             match event {
                 Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP) => {
                     drop(refused.send_replace(error.to_string()))
                 }
+                Event::Disconnected => disconnected.send_replace(()),
                 Event::SlowConsumer(_) => eprintln!("a message was dropped: the output is too slow"),
                 _ => {}
             }
@@ -259,19 +265,24 @@ async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
         timeout: client.timeout(),
         as_json: client.json,
         refusal,
+        disconnects,
     })
 }
 
 impl Server {
     /// Asks the API; `subject` without its prefix.
     async fn ask(&self, subject: &str, request: &Value) -> Result<Value> {
-        let answer: Value = self.context.request(subject.to_owned(), request).await?;
-        match answer.get("error") {
-            None => Ok(answer),
-            Some(error) => {
-                let text = error["description"].as_str().unwrap_or("unknown error");
-                bail!("{text} ({})", error["err_code"]);
-            }
+        api_result(self.context.request(subject.to_owned(), request).await?)
+    }
+}
+
+/// A response of the JetStream API, or the error that it reports.
+fn api_result(response: Value) -> Result<Value> {
+    match response.get("error") {
+        None => Ok(response),
+        Some(error) => {
+            let text = error["description"].as_str().unwrap_or("unknown error");
+            bail!("{text} ({})", error["err_code"]);
         }
     }
 }
@@ -290,7 +301,7 @@ fn confirm(forced: bool, what: &str) -> Result<()> {
         bail!("{what} needs --force");
     }
     let mut errors = std::io::stderr().lock();
-    write!(errors, "{what}? (y/N) ")?;
+    write!(errors, "{}? (y/N) ", tame::text(what))?;
     errors.flush()?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
@@ -300,7 +311,7 @@ fn confirm(forced: bool, what: &str) -> Result<()> {
     }
 }
 
-/// An error with its causes, leaving out those that an outer message already quotes.
+/// An error with its causes, leaving out those that an outer message already quotes. It is safe for a terminal.
 fn describe(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -308,7 +319,7 @@ fn describe(error: &anyhow::Error) -> String {
             text = format!("{text}: {cause}");
         }
     }
-    text
+    tame::lines(&text)
 }
 
 #[cfg(test)]

@@ -1,21 +1,15 @@
-//! How answers are printed.
+//! How answers are printed. Everything here escapes control characters.
 
 use std::fmt::Write as _;
 use std::io::Write;
 
 use anyhow::Result;
 use async_nats::jetstream::kv::{Entry, Operation};
-use async_nats::jetstream::{Message, message};
 use serde_json::{Value, json};
 
-/// A value as it is, without quotes.
-pub fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
+use crate::message::{Stored, put_headers, put_text_and_bytes};
+use crate::tame;
+pub use crate::tame::cell as text;
 
 /// Texts with commas between them.
 pub fn list(value: &Value) -> String {
@@ -70,13 +64,16 @@ pub fn sequence(state: &Value, which: &str) -> String {
 }
 
 pub fn json(value: &Value) -> Result<()> {
-    let mut out = std::io::stdout().lock();
-    serde_json::to_writer_pretty(&mut out, value)?;
-    Ok(writeln!(out)?)
+    let text = tame::json(&serde_json::to_string_pretty(value)?);
+    Ok(writeln!(std::io::stdout().lock(), "{text}")?)
 }
 
 /// Columns as wide as they need to be.
 pub fn table(out: &mut impl Write, titles: &[&str], rows: Vec<Vec<String>>) -> Result<()> {
+    let rows: Vec<Vec<String>> = rows
+        .into_iter()
+        .map(|row| row.iter().map(|cell| tame::text(cell)).collect())
+        .collect();
     let width = |at: usize| {
         let cells = rows
             .iter()
@@ -101,68 +98,55 @@ pub fn pairs(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let mut out = std::io::stdout().lock();
     for (name, value) in rows {
-        writeln!(out, "{name:width$}  {value}")?;
+        writeln!(out, "{name:width$}  {}", tame::text(value))?;
     }
     Ok(())
 }
 
-/// One message of a stream, on one line.
-pub fn message(as_json: bool, message: &Message, info: &message::Info<'_>) -> Result<()> {
-    let mut out = std::io::stdout().lock();
-    let payload = String::from_utf8_lossy(&message.payload);
-    if as_json {
-        let headers: Option<Value> = message.headers.as_ref().map(|headers| {
-            let all = headers.iter().map(|(name, values)| {
-                let values = values.iter().map(|value| Value::from(value.as_str())).collect();
-                (name.to_string(), Value::Array(values))
-            });
-            Value::Object(all.collect())
-        });
-        let line = json!({
-            "seq": info.stream_sequence,
-            "time": info.published.to_string(),
-            "subject": message.subject.as_str(),
-            "headers": headers,
-            "payload": payload,
-        });
-        writeln!(out, "{line}")?;
+/// One line: `fields` as JSON, or else `text`.
+pub fn line(as_json: bool, fields: &Value, text: &str) -> Result<()> {
+    let line = if as_json {
+        tame::json(&fields.to_string())
     } else {
-        let (seq, subject) = (info.stream_sequence, &message.subject);
-        writeln!(out, "[{seq}] {subject}: {payload}")?;
-    }
+        tame::text(text)
+    };
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{line}")?;
     Ok(out.flush()?)
 }
 
+/// One message of a stream, on one line.
+pub fn message(as_json: bool, message: &Stored) -> Result<()> {
+    let Stored { seq, subject, .. } = message;
+    let mut fields = json!({"seq": seq, "time": message.time, "subject": subject, "headers": null});
+    if !message.headers.is_empty() {
+        put_headers(&mut fields, &message.headers);
+    }
+    put_text_and_bytes(&mut fields, "payload", &message.payload);
+    let payload = String::from_utf8_lossy(&message.payload);
+    line(as_json, &fields, &format!("[{seq}] {subject}: {payload}"))
+}
+
 pub fn entry_json(entry: &Entry) -> Value {
-    json!({
+    let mut fields = json!({
         "bucket": entry.bucket,
         "key": entry.key,
         "revision": entry.revision,
         "created": entry.created.to_string(),
         "operation": operation(entry.operation),
-        "value": String::from_utf8_lossy(&entry.value),
-    })
+    });
+    put_text_and_bytes(&mut fields, "value", &entry.value);
+    fields
 }
 
 /// One value of a bucket, on one line.
 pub fn entry(as_json: bool, entry: &Entry) -> Result<()> {
-    let mut out = std::io::stdout().lock();
-    if as_json {
-        writeln!(out, "{}", entry_json(entry))?;
-    } else {
-        let (revision, key) = (entry.revision, &entry.key);
-        match entry.operation {
-            Operation::Put => {
-                writeln!(
-                    out,
-                    "[{revision}] {key}: {}",
-                    String::from_utf8_lossy(&entry.value)
-                )?;
-            }
-            other => writeln!(out, "[{revision}] {key} {}", operation(other))?,
-        }
-    }
-    Ok(out.flush()?)
+    let Entry { revision, key, .. } = entry;
+    let text = match entry.operation {
+        Operation::Put => format!("[{revision}] {key}: {}", String::from_utf8_lossy(&entry.value)),
+        other => format!("[{revision}] {key} {}", operation(other)),
+    };
+    line(as_json, &entry_json(entry), &text)
 }
 
 fn operation(operation: Operation) -> &'static str {

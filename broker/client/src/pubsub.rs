@@ -1,19 +1,19 @@
 //! `mainstem pub` and `mainstem sub`.
 
-use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::io::{IsTerminal as _, Read as _};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use async_nats::{HeaderMap, HeaderName, HeaderValue, Message};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use futures_util::StreamExt as _;
 use mainstem_core::subject;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::args::Client;
-use crate::{Server, tame};
+use crate::message::{headers_of, put_bytes, put_headers};
+use crate::{Server, print, tame};
 
 #[derive(Debug, Args)]
 pub struct Pub {
@@ -132,9 +132,20 @@ impl Server {
             };
             self.round_trip().await?;
             eprintln!("subscribed to {}", tame::text(&subject));
-            for _ in 0..count.unwrap_or(u64::MAX) {
-                let message = messages.next().await.context("the connection was closed")?;
-                self.print_live(&message, &format!("{}: ", message.subject))?;
+            let mut disconnects = self.disconnects.clone();
+            let mut left = count.unwrap_or(u64::MAX);
+            while left > 0 {
+                tokio::select! {
+                    biased;
+                    message = messages.next() => {
+                        let message = message.context("the connection was closed")?;
+                        self.print_live(&message, &format!("{}: ", message.subject))?;
+                        left -= 1;
+                    }
+                    Ok(()) = disconnects.changed() => {
+                        eprintln!("reconnecting, so messages may be missed: the connection failed, or a header was not UTF-8");
+                    }
+                }
             }
             Ok(())
         })
@@ -171,36 +182,18 @@ impl Server {
     }
 
     fn print_live(&self, message: &Message, prefix: &str) -> Result<()> {
-        let headers = message.headers.iter().flat_map(HeaderMap::iter);
-        let headers: Map<_, _> = headers
-            .map(|(name, values)| (name.to_string(), values.iter().map(HeaderValue::as_str).collect()))
-            .collect();
-        let fields = json!({"subject": message.subject.as_str(), "reply": message.reply.as_deref(), "headers": headers});
+        let mut fields = json!({"subject": message.subject.as_str(), "reply": message.reply.as_deref()});
+        put_headers(&mut fields, &headers_of(message.headers.as_ref()));
         self.print_line(prefix, fields, Some(&message.payload))
     }
 
     /// Prints one line: the payload after `prefix`, or as JSON with `fields`.
     pub(super) fn print_line(&self, prefix: &str, mut fields: Value, payload: Option<&[u8]>) -> Result<()> {
-        let line = if self.as_json {
-            put_bytes(&mut fields, "payload", payload);
-            tame::json(&fields.to_string())
-        } else {
-            tame::text(&format!(
-                "{prefix}{}",
-                String::from_utf8_lossy(payload.unwrap_or(b"(null)"))
-            ))
-        };
-        Ok(writeln!(std::io::stdout().lock(), "{line}")?)
+        put_bytes(&mut fields, "payload", payload);
+        let payload = String::from_utf8_lossy(payload.unwrap_or(b"(null)"));
+        print::line(self.as_json, &fields, &format!("{prefix}{payload}"))
     }
 }
 
 /// A refusal of this subscription is harmless, and ends a round trip too.
 pub(super) const ROUND_TRIP: &str = "_INBOX.round-trip";
-
-/// Sets the field `name` to text, or `name_base64` to binary data.
-pub(super) fn put_bytes(fields: &mut Value, name: &str, bytes: Option<&[u8]>) {
-    match bytes.map(str::from_utf8).transpose() {
-        Ok(text) => fields[name] = text.into(),
-        Err(_) => fields[format!("{name}_base64")] = bytes.map(|bytes| BASE64_STANDARD.encode(bytes)).into(),
-    }
-}

@@ -3,11 +3,14 @@
 use std::io::Write as _;
 
 use anyhow::{Context as _, Result};
+use async_nats::jetstream;
 use async_nats::jetstream::consumer::{DeliverPolicy, pull};
 use futures_util::StreamExt as _;
 use serde_json::{Map, Value, json};
 
 use super::args::{CreateStream, Discard, Retention, Storage, Stream, StreamVerb};
+use super::internal::Removal;
+use super::message::{Delivery, has_binary};
 use super::{Server, confirm, print};
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -26,10 +29,17 @@ impl Server {
                     .await?;
                 self.print_info(&info)
             }
-            StreamVerb::Rm { name, force } => {
+            StreamVerb::Rm {
+                name,
+                force,
+                allow_internal,
+            } => {
+                if !allow_internal {
+                    self.ensure_removable(&name, Removal::Delete).await?;
+                }
                 confirm(force, &format!("Delete stream {name} and all its messages"))?;
                 let answer = self.ask(&format!("STREAM.DELETE.{name}"), &json!({})).await?;
-                self.done(&answer, &format!("deleted {name}"))
+                self.say_done(&answer, &format!("deleted {name}"))
             }
             StreamVerb::Purge {
                 name,
@@ -37,12 +47,16 @@ impl Server {
                 seq,
                 keep,
                 force,
+                allow_internal,
             } => {
+                if !allow_internal {
+                    self.ensure_removable(&name, Removal::Purge).await?;
+                }
                 confirm(force, &format!("Delete messages from stream {name}"))?;
                 let request = without_nulls(json!({"filter": subject, "seq": seq, "keep": keep}));
                 let answer = self.ask(&format!("STREAM.PURGE.{name}"), &request).await?;
                 let purged = answer["purged"].as_u64().unwrap_or_default();
-                self.done(&answer, &format!("deleted {purged} messages from {name}"))
+                self.say_done(&answer, &format!("deleted {purged} messages from {name}"))
             }
             StreamVerb::Tail {
                 name,
@@ -78,7 +92,7 @@ impl Server {
         let mut out = std::io::stdout().lock();
         if names {
             for name in &all {
-                writeln!(out, "{}", name.as_str().unwrap_or_default())?;
+                writeln!(out, "{}", print::text(name))?;
             }
             return Ok(());
         }
@@ -137,14 +151,6 @@ impl Server {
         print::pairs(&rows)
     }
 
-    fn done(&self, answer: &Value, line: &str) -> Result<()> {
-        if self.as_json {
-            return print::json(answer);
-        }
-        eprintln!("{line}");
-        Ok(())
-    }
-
     async fn tail(
         &self,
         name: &str,
@@ -156,29 +162,59 @@ impl Server {
         let stream = self.context.get_stream(name).await?;
         let state = &stream.cached_info().state;
         let end = state.last_sequence;
-        let start = seq.unwrap_or((end + 1).saturating_sub(last)).max(1);
+        let mut start = Some(seq.unwrap_or((end + 1).saturating_sub(last)).max(1));
+        while let Some(seq) = start {
+            start = self
+                .tail_from(&stream, subject.as_deref(), seq, no_follow)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Prints messages through one consumer. After a message that the library cannot receive, returns where to continue.
+    async fn tail_from(
+        &self,
+        stream: &jetstream::stream::Stream,
+        subject: Option<&str>,
+        mut next: u64,
+        no_follow: bool,
+    ) -> Result<Option<u64>> {
         let config = pull::OrderedConfig {
-            filter_subject: subject.unwrap_or_default(),
-            deliver_policy: DeliverPolicy::ByStartSequence {
-                start_sequence: start,
-            },
+            filter_subject: subject.unwrap_or_default().to_owned(),
+            deliver_policy: DeliverPolicy::ByStartSequence { start_sequence: next },
             ..pull::OrderedConfig::default()
         };
         let mut consumer = stream.create_consumer(config).await?;
         if no_follow && consumer.info().await?.num_pending == 0 {
-            return Ok(());
+            return Ok(None);
         }
+        let mut disconnects = self.disconnects.clone();
+        disconnects.mark_unchanged();
         let mut messages = consumer.messages().await?;
-        while let Some(message) = messages.next().await {
-            let message = message?;
-            // The client's own error type is not one that anyhow takes.
-            let info = message.info().map_err(|error| anyhow::anyhow!("{error}"))?;
-            print::message(self.as_json, &message, &info)?;
-            if no_follow && info.pending == 0 {
-                break;
+        loop {
+            tokio::select! {
+                biased;
+                message = messages.next() => {
+                    let Some(message) = message else { return Ok(None) };
+                    let delivery = Delivery::of(&message?)?;
+                    print::message(self.as_json, &delivery.message)?;
+                    if no_follow && delivery.is_last {
+                        return Ok(None);
+                    }
+                    next = delivery.message.seq + 1;
+                }
+                // After any other disconnect, the consumer recovers by itself.
+                Ok(()) = disconnects.changed() => {
+                    let name = &stream.cached_info().config.name;
+                    if let Ok(Some(message)) = self.next_stored(name, subject.unwrap_or(">"), next).await
+                        && has_binary(&message.headers)
+                    {
+                        print::message(self.as_json, &message)?;
+                        return Ok(Some(message.seq + 1));
+                    }
+                }
             }
         }
-        Ok(())
     }
 }
 

@@ -23,6 +23,11 @@ pub fn text(text: &str) -> String {
     out
 }
 
+/// As [`text`], but line breaks stay.
+pub fn lines(lines: &str) -> String {
+    lines.split('\n').map(text).collect::<Vec<_>>().join("\n")
+}
+
 /// A value as text; what is not there is `-`.
 pub fn cell(value: &Value) -> String {
     match value {
@@ -58,6 +63,7 @@ mod tests {
             text("a\u{1b}[2J\n\u{9b}b\u{202e}c é🚀"),
             r"a\u{1b}[2J\n\u{9b}b\u{202e}c é🚀"
         );
+        assert_eq!(lines("a\r\n\u{7}\n"), "a\\r\n\\u{7}\n");
         assert_eq!(cell(&Value::Null), "-");
     }
 

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use crate::args::Client;
 use crate::desk::print_json;
 use crate::kafka::{items, table};
-use crate::pubsub::{Content, put_bytes};
+use crate::message::{Header, put_bytes, put_headers};
+use crate::pubsub::Content;
 use crate::{Server, confirm, tame};
 
 /// In base64, it has to fit an admin request.
@@ -207,6 +208,10 @@ impl Server {
         };
         let (key, offset) = (decode("key")?, &record["offset"]);
         let mut fields = json!({"partition": partition, "offset": offset, "timestamp_ms": record["timestamp_ms"], "headers": record["headers"]});
+        // An older node sends the headers only as text.
+        if let Some(headers) = record.get("exact_headers") {
+            put_headers(&mut fields, &decode_headers(headers)?);
+        }
         put_bytes(&mut fields, "key", key.as_deref());
         let key = key
             .map(|key| format!("{}: ", String::from_utf8_lossy(&key)))
@@ -217,4 +222,13 @@ impl Server {
             decode("value")?.as_deref(),
         )
     }
+}
+
+fn decode_headers(encoded: &Value) -> Result<Vec<Header>> {
+    let pairs: Vec<(String, Option<String>)> = serde_json::from_value(encoded.clone())?;
+    let decode = |text: String| BASE64_STANDARD.decode(text);
+    pairs
+        .into_iter()
+        .map(|(name, value)| Ok((decode(name)?, value.map(decode).transpose()?)))
+        .collect()
 }

@@ -11,7 +11,7 @@ use mainstem_core::auth::Actor;
 use mainstem_queues::{CONSUMER, Counts};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
-use mainstem_streams::{Definition, StreamInfo};
+use mainstem_streams::{Definition, StreamInfo, StreamKind, TOPIC_KEY};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -35,19 +35,16 @@ pub(crate) enum Class {
 impl Class {
     pub(crate) fn of(config: &StreamConfig) -> Self {
         let name = &config.name;
-        if name.starts_with("$QUEUE_") {
-            Self::Queue
-        } else if front_nats::jetstream::is_managed(name) {
-            Self::Internal
-        } else if config.metadata.contains_key(mainstem_topics::MARK_KEY)
-            && mainstem_topics::partition_of(name).is_some()
-        {
-            Self::Topic
-        } else {
-            let mut kinds = [BucketKind::Kv, BucketKind::Object].into_iter();
-            kinds
-                .find(|kind| name.starts_with(kind.prefix()))
-                .map_or(Self::Stream, Self::Bucket)
+        match StreamKind::of(name, config.metadata.contains_key(TOPIC_KEY)) {
+            StreamKind::Queue => Self::Queue,
+            StreamKind::Internal => Self::Internal,
+            StreamKind::Partition if mainstem_topics::partition_of(name).is_some() => Self::Topic,
+            StreamKind::Partition | StreamKind::Plain => {
+                let mut kinds = [BucketKind::Kv, BucketKind::Object].into_iter();
+                kinds
+                    .find(|kind| name.starts_with(kind.prefix()))
+                    .map_or(Self::Stream, Self::Bucket)
+            }
         }
     }
 }

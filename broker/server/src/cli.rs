@@ -265,6 +265,8 @@ fn serve_command() -> Command {
                 let arg = Arg::new(flag).long(flag).value_name(key.noun).help(key.help);
                 command.arg(if flag == "metrics" {
                     arg.num_args(0..=1)
+                } else if key.noun == "boolean" {
+                    arg.num_args(0..=1).default_missing_value("true")
                 } else {
                     arg
                 })
@@ -447,6 +449,23 @@ mod tests {
             let admin = sources.load().unwrap().admin;
             assert_eq!((admin.port, admin.metrics_port), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn a_boolean_flag_without_a_value_means_true() {
+        let flags = serve_line("--mqtt false --management --kafka").sources.flags;
+        let set: Vec<_> = flags
+            .iter()
+            .map(|set| format!("{}={}", set.key, set.text))
+            .collect();
+        assert_eq!(
+            set,
+            [
+                "mqtt.enabled=false",
+                "kafka.enabled=true",
+                "management.enabled=true"
+            ]
+        );
     }
 
     #[test]

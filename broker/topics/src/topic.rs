@@ -20,7 +20,7 @@ use crate::routes::rules::{self, FROM};
 /// Says in the metadata of partition 0 how many there are.
 pub(crate) const PARTITIONS_KEY: &str = "mainstem.partitions";
 /// The mark in the metadata of all partitions of one topic.
-pub const MARK_KEY: &str = "mainstem.topic";
+pub const MARK_KEY: &str = mainstem_streams::TOPIC_KEY;
 
 /// Longest name of a topic, as with Kafka.
 const MAX_NAME_BYTES: usize = 249;

@@ -1,12 +1,15 @@
 //! Queues of AMQP while nodes change: what was confirmed through nodes of either binary is read through nodes of either, in order,
 //! and what was acknowledged does not come again.
 
+use std::process::Command;
+
 use anyhow::{Context as _, Result, ensure};
 use mainstem_tests::amqp::{Client, address};
 use mainstem_tests::binaries;
 use mainstem_tests::operator::until;
 use mainstem_tests::server::{Server, Signal};
 use mainstem_tests::stomp::start_cluster_of;
+use serde_json::Value;
 
 use crate::STEPS;
 
@@ -42,6 +45,7 @@ impl Queue {
         for (number, node) in nodes.iter().enumerate() {
             self.publish(node).await?;
             let next = &nodes[(number + 1) % nodes.len()];
+            self.peek(next).await.context("peeking")?;
             self.take(next, BATCH / 2).await.context("taking")?;
         }
         Ok(())
@@ -60,6 +64,25 @@ impl Queue {
             self.published += 1;
         }
         Ok(())
+    }
+
+    /// The new `queue get` works whichever versions the node and the queue's leader run.
+    async fn peek(&self, node: &Server) -> Result<()> {
+        until("a peek shows the next message", async || {
+            let output = Command::new(std::fs::canonicalize(binaries::broker()?)?)
+                .args(["queue", "get", QUEUE, "--json", "--server"])
+                .arg(node.nats_address()?.to_string())
+                .output()?;
+            ensure!(
+                output.status.success(),
+                "{}",
+                String::from_utf8_lossy(&output.stderr)
+            );
+            let message: Value = serde_json::from_slice(&output.stdout)?;
+            let number: u64 = message["payload"].as_str().context("no payload")?.parse()?;
+            Ok((number <= self.taken + 1).then_some(()))
+        })
+        .await
     }
 
     async fn take(&mut self, node: &Server, count: u64) -> Result<()> {

@@ -65,7 +65,7 @@ pub enum QueueVerb {
         #[arg(long, short)]
         force: bool,
     },
-    /// Print the first messages, then requeue them in place, marked as redelivered
+    /// Print the first ready messages. Without --ack they stay untouched
     Get {
         name: String,
         /// Maximum number of messages

@@ -3,6 +3,7 @@
 pub mod args;
 mod definitions;
 mod exchange;
+mod peek;
 mod policy;
 mod queue;
 

@@ -1,11 +1,10 @@
 //! `mainstem queue`.
 
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use async_nats::HeaderMap;
-use async_nats::jetstream::AckKind;
 use async_nats::jetstream::consumer::PullConsumer;
 use futures_util::StreamExt as _;
 use mainstem_queues::{CONSUMER, stream_of, subject_of};
@@ -14,6 +13,7 @@ use serde_json::{Value, json};
 use super::args::{Queue, QueueVerb};
 use super::{cell, flags, table};
 use crate::desk::print_json;
+use crate::message::{Delivery, Stored, put_headers, put_text_and_bytes};
 use crate::{Server, confirm, print, tame};
 
 /// How long it may take until a queue that has messages hands some out.
@@ -155,11 +155,11 @@ impl Server {
         ])
     }
 
-    pub(super) fn say_done(&self, answer: &Value, line: &str) -> Result<()> {
+    pub(crate) fn say_done(&self, answer: &Value, line: &str) -> Result<()> {
         if self.as_json {
             return print_json(answer);
         }
-        eprintln!("{line}");
+        eprintln!("{}", tame::text(line));
         Ok(())
     }
 
@@ -169,56 +169,42 @@ impl Server {
         let stream = stream.with_context(|| format!("queue {shown} not found"))?;
         let consumer: Result<PullConsumer, _> = stream.get_consumer(CONSUMER).await;
         let consumer = consumer.map_err(|error| anyhow::anyhow!("cannot read queue {shown}: {error}"))?;
+        if !ack {
+            return self
+                .unless_refused(self.peek(name, consumer.cached_info(), count))
+                .await;
+        }
         let batch = consumer
             .fetch()
             .max_messages(count)
             .expires(SILENCE.min(self.timeout));
         let mut batch = batch.messages().await?;
-        let unknown =
-            |error| anyhow::anyhow!("message acknowledgement or requeue was not confirmed: {error}");
-        let mut taken = Vec::new();
+        let unknown = |error| anyhow::anyhow!("message acknowledgement was not confirmed: {error}");
         while let Some(message) = batch.next().await {
             // The client's own error type is not one that anyhow takes.
             let message = message.map_err(|error| anyhow::anyhow!("{error}"))?;
-            self.print_message(&message)?;
-            if ack {
-                // Now: when the batch is over they are others'.
-                message.ack().await.map_err(unknown)?;
-            } else {
-                taken.push(message);
-            }
+            let delivery = Delivery::of(&message)?;
+            self.print_queued(&delivery.message, delivery.redelivered)?;
+            // Now: when the batch is over they are others'.
+            message.ack().await.map_err(unknown)?;
         }
-        for message in taken {
-            message.ack_with(AckKind::Nak(None)).await.map_err(unknown)?;
-        }
+        ensure!(
+            !self.disconnects.has_changed().unwrap_or_default(),
+            "the connection failed, or a message has a header that is not UTF-8: `queue get` without --ack shows it"
+        );
         // What it counts as acknowledged is on disk.
         let info = consumer.get_info().await;
         info.map(drop)
-            .with_context(|| format!("acknowledgement or requeue of messages from {shown} was not confirmed"))
+            .with_context(|| format!("acknowledgement of messages from {shown} was not confirmed"))
     }
 
-    fn print_message(&self, message: &async_nats::jetstream::Message) -> Result<()> {
-        let info = message.info().map_err(|error| anyhow::anyhow!("{error}"))?;
+    pub(super) fn print_queued(&self, message: &Stored, redelivered: bool) -> Result<()> {
+        let mut fields = json!({"time": message.time, "redelivered": redelivered});
+        put_headers(&mut fields, &message.headers);
+        put_text_and_bytes(&mut fields, "payload", &message.payload);
         let payload = String::from_utf8_lossy(&message.payload);
-        let redelivered = info.delivered > 1;
-        let mut out = std::io::stdout().lock();
-        if self.as_json {
-            let headers = message.headers.iter().flat_map(HeaderMap::iter);
-            let headers: serde_json::Map<String, Value> = headers
-                .map(|(name, values)| {
-                    let values: Vec<&str> = values.iter().map(|value| value.as_str()).collect();
-                    (name.to_string(), json!(values))
-                })
-                .collect();
-            let line = json!({
-                "time": info.published.to_string(), "redelivered": redelivered, "headers": headers, "payload": payload,
-            });
-            writeln!(out, "{}", tame::json(&line.to_string()))?;
-        } else {
-            let mark = if redelivered { " (redelivered)" } else { "" };
-            writeln!(out, "{}{mark}", tame::text(&payload))?;
-        }
-        Ok(out.flush()?)
+        let mark = if redelivered { " (redelivered)" } else { "" };
+        print::line(self.as_json, &fields, &format!("{payload}{mark}"))
     }
 
     async fn publish_to(

@@ -178,5 +178,18 @@ fn to_json(record: &Record) -> Value {
             .or_default()
             .push(header.value.as_deref().map(String::from_utf8_lossy));
     }
-    json!({"offset": record.offset, "timestamp_ms": record.timestamp_ms, "key": base64(&record.key), "value": base64(&record.value), "headers": headers})
+    // Released clients print `headers` as it is, so the exact bytes need a field of their own.
+    let exact_headers: Value = record
+        .headers
+        .iter()
+        .map(|header| json!([BASE64_STANDARD.encode(&header.name), base64(&header.value)]))
+        .collect();
+    json!({
+        "offset": record.offset,
+        "timestamp_ms": record.timestamp_ms,
+        "key": base64(&record.key),
+        "value": base64(&record.value),
+        "headers": headers,
+        "exact_headers": exact_headers,
+    })
 }

@@ -15,6 +15,7 @@ mod info;
 mod input;
 mod moves;
 mod owners;
+mod peek;
 mod pending;
 mod picks;
 mod planner;

@@ -143,6 +143,10 @@ impl Ranks {
         self.leaving.insert(seq);
     }
 
+    pub(super) fn is_done(&self, seq: u64) -> bool {
+        self.leaving.contains(&seq)
+    }
+
     /// These are not in the stream any more.
     pub(super) fn are_gone(&mut self, ranges: &[(u64, u64)]) {
         for &(first, last) in ranges {

@@ -26,6 +26,7 @@ pub mod messages;
 mod onward;
 pub(crate) mod outbox;
 mod own;
+pub mod peek;
 mod reconcile;
 pub mod replication;
 pub mod standalone;

@@ -9,6 +9,7 @@ use super::enforce::ROUTE_STREAMS;
 use super::lane::META;
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::kind::TOPIC_KEY;
 use crate::meta::{Members, MetaCommand, Placed};
 
 /// Replicas of the streams that frontends create.
@@ -16,8 +17,6 @@ pub(super) const REPLICAS: i32 = 3;
 
 /// Metadata key of the wanted count, present only if it differs from [`implied`].
 const WANTED_KEY: &str = "mainstem.replicas";
-/// Metadata key that marks a topic's partitions.
-const TOPIC_KEY: &str = "mainstem.topic";
 /// Name prefixes of queues and internal streams. Earlier releases recorded no wanted count for them.
 const MANAGED: [&str; 6] = [
     "$QUEUE_",

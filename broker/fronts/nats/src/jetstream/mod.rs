@@ -38,6 +38,7 @@ mod monitor;
 mod ops;
 mod outlet;
 mod owner;
+mod peek;
 mod publish;
 mod pull;
 mod puller;
@@ -57,6 +58,7 @@ pub(crate) use mainstem_record::headers;
 use mainstem_routing::sources::Sources;
 use mainstem_streams::{Service, Streams};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 use crate::front::Front;
 use api::{Api, Counts};
@@ -88,6 +90,7 @@ pub struct JetStream {
     streams: ArcSwapOption<Streams>,
     api: Api,
     hold: Hold,
+    peeks: Arc<Semaphore>,
     transfers: backup::Slots,
     pub sources: Arc<Sources>,
     batches: Arc<batch::Batches>,
@@ -129,6 +132,7 @@ impl JetStream {
             streams: ArcSwapOption::empty(),
             api: Api::default(),
             hold: Hold::default(),
+            peeks: Arc::new(Semaphore::new(peek::MAX_PEEKS)),
             transfers: backup::Slots::default(),
             sources: Sources::new(&front.node, &front.access),
             tapped: Mutex::default(),

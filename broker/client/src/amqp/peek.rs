@@ -1,0 +1,114 @@
+//! `mainstem queue get` without `--ack`. The broker's side of the protocol is `front_nats::jetstream::peek`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use async_nats::jetstream::consumer::Info;
+use futures_util::StreamExt as _;
+use mainstem_queues::{CONSUMER, stream_of, urgent_subjects};
+use mainstem_streams::config::StreamConfig;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Server;
+use crate::message::Stored;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+struct Ready {
+    message: Stored,
+    redelivered: bool,
+}
+
+impl Server {
+    /// Prints the first `count` ready messages. `consumer` is the queue's shared consumer.
+    pub(super) async fn peek(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
+        let subject = format!(
+            "{}.CONSUMER.MSG.NEXT.{}.{CONSUMER}",
+            self.api_prefix,
+            stream_of(queue)
+        );
+        let inbox = self.client.new_inbox();
+        let mut responses = self.client.subscribe(inbox.clone()).await?;
+        let mut from = json!([0, 0]);
+        let mut left = count;
+        let mut deadline = Instant::now() + self.timeout;
+        while left > 0 {
+            let request = json!({"batch": {"peek": left, "from": from}}).to_string();
+            self.client
+                .publish_with_reply(subject.clone(), inbox.clone(), request.into())
+                .await?;
+            let (status, end) = loop {
+                let response = timeout(self.timeout, responses.next()).await.ok().flatten();
+                let response = response
+                    .with_context(|| format!("request timed out after {:?} (--timeout)", self.timeout))?;
+                if let Some(status) = response.status {
+                    break (status, response);
+                }
+                let Ready { message, redelivered } = serde_json::from_slice(&response.payload)?;
+                self.print_queued(&message, redelivered)?;
+                left = left.saturating_sub(1);
+            };
+            match status.as_u16() {
+                204 => {
+                    from = serde_json::from_slice(&end.payload)?;
+                    deadline = Instant::now() + self.timeout;
+                }
+                404 => break,
+                400 if left == count => return self.peek_at_older_leader(queue, consumer, count).await,
+                503 if Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+                503 if end.description.is_none() => bail!("cannot read queue {queue}: it has no leader"),
+                _ => bail!(
+                    "cannot read queue {queue}: {status} {}",
+                    end.description.unwrap_or_default()
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the queue's stream instead. Such a leader does not report which of the delivered messages were requeued, so they are
+    /// shown only if no client holds a message.
+    async fn peek_at_older_leader(&self, queue: &str, consumer: &Info, count: usize) -> Result<()> {
+        let stream = stream_of(queue);
+        let info = self.ask(&format!("STREAM.INFO.{stream}"), &json!({})).await?;
+        let mut subjects = urgent_subjects(&StreamConfig {
+            name: stream.as_str().into(),
+            metadata: serde_json::from_value(info["config"]["metadata"].clone()).unwrap_or_default(),
+            ..StreamConfig::default()
+        });
+        subjects.push(">".into());
+        let delivered = consumer.delivered.stream_sequence;
+        let has_delivered = consumer.num_ack_pending > 0;
+        let mut first = 1;
+        if has_delivered && self.is_any_held(queue).await? {
+            eprintln!(
+                "warning: the queue's leader runs an older version: some ready messages may be omitted"
+            );
+            first = delivered + 1;
+        }
+        let mut left = count;
+        for (rank, subject) in subjects.iter().enumerate() {
+            let mut seq = first;
+            while left > 0
+                && let Some(message) = self.next_stored(&stream, subject, seq).await?
+            {
+                seq = message.seq + 1;
+                if !subjects[..rank].iter().any(|higher| **higher == message.subject) {
+                    self.print_queued(&message, has_delivered && message.seq <= delivered)?;
+                    left -= 1;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn is_any_held(&self, queue: &str) -> Result<bool> {
+        let found = self
+            .ask_amqp("QUEUE.LIST", None, json!({ "name": queue }))
+            .await?;
+        Ok(found["queues"][0]["messages_unacknowledged"] != 0)
+    }
+}

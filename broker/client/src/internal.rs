@@ -1,0 +1,110 @@
+//! Keeps the stream commands from damaging a topic, a queue or the broker's own state.
+
+use anyhow::{Context as _, Result, bail};
+use mainstem_streams::{StreamKind, TOPIC_KEY};
+use serde_json::{Value, json};
+
+use crate::{Server, api_result};
+
+const UNDELIVERABLE: &str = "$MAINSTEM_undeliverable";
+const SCHEMAS: &str = "$MAINSTEM_schemas";
+const STREAM_NOT_FOUND: u64 = 10059;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Removal {
+    Delete,
+    Purge,
+}
+
+impl Server {
+    /// Fails, and names the right command, unless the stream may be deleted or purged as a stream.
+    pub(crate) async fn ensure_removable(&self, stream: &str, removal: Removal) -> Result<()> {
+        let verb = match removal {
+            Removal::Delete => "rm",
+            Removal::Purge => "purge",
+        };
+        let escape = format!("`mainstem stream {verb} --allow-internal` skips this check");
+        let kind = match StreamKind::of_reserved_name(stream) {
+            Some(kind) => kind,
+            None => {
+                let has_topic_key = self.has_topic_key(stream).await.with_context(|| {
+                    format!("cannot check whether stream {stream} is a partition of a topic ({escape})")
+                })?;
+                StreamKind::of(stream, has_topic_key)
+            }
+        };
+        match objection(stream, kind, removal) {
+            Some(objection) => bail!("stream {stream} {objection}\n{escape}"),
+            None => Ok(()),
+        }
+    }
+
+    async fn has_topic_key(&self, stream: &str) -> Result<bool> {
+        let mut refusal = self.refusal.clone();
+        let request = json!({});
+        let info: Value = tokio::select! {
+            info = self.context.request(format!("STREAM.INFO.{stream}"), &request) => info?,
+            // Permission to delete or purge a stream is enough to do so.
+            Ok(_) = refusal.wait_for(|text| text.contains("STREAM.INFO.")) => {
+                eprintln!("warning: without permission for STREAM.INFO, a topic's partition is not recognized");
+                return Ok(false);
+            }
+        };
+        if info["error"]["err_code"] == STREAM_NOT_FOUND {
+            return Ok(false);
+        }
+        Ok(api_result(info)?["config"]["metadata"].get(TOPIC_KEY).is_some())
+    }
+}
+
+/// What the stream is, and what to use instead. `None`: the removal is harmless, or the manual documents it.
+fn objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String> {
+    Some(match kind {
+        StreamKind::Plain => return None,
+        StreamKind::Queue => {
+            let queue = mainstem_queues::queue_of(stream).unwrap_or_default();
+            let verb = match removal {
+                Removal::Delete => "delete",
+                Removal::Purge => "purge",
+            };
+            format!("holds a queue: use `mainstem queue {verb} {}`", quote(&queue))
+        }
+        StreamKind::Partition => {
+            let topic = stream.split(':').next().unwrap_or(stream).replace('=', ".");
+            let delete = format!("`mainstem topic rm {}`", quote(&topic));
+            match removal {
+                Removal::Delete => format!("is a partition of a Kafka topic: use {delete}"),
+                Removal::Purge => format!(
+                    "is a partition of a Kafka topic: use the console's Purge or kafka-delete-records.sh, \
+                     or delete the topic with {delete}"
+                ),
+            }
+        }
+        StreamKind::Internal => format!("holds the broker's own state: {}", alternative(stream, removal)?),
+    })
+}
+
+fn alternative(stream: &str, removal: Removal) -> Option<&'static str> {
+    Some(match (stream, removal) {
+        (UNDELIVERABLE, Removal::Purge) | (SCHEMAS, Removal::Delete) => return None,
+        (UNDELIVERABLE, _) => "empty it with `mainstem stream purge`",
+        (SCHEMAS, _) => "reset the registry with `mainstem stream rm`",
+        ("$EXCHANGES", _) => "use `mainstem exchange delete` or `mainstem exchange unbind`",
+        ("$POLICIES", _) => "use `mainstem policy rm`",
+        ("$MQTT_sess" | "$MQTT_msgs", _) => "delete sessions with `mainstem mqtt kick --forget`",
+        ("$MQTT_rmsgs", _) => "use `mainstem mqtt retained --delete`",
+        ("$KAFKA_offsets", _) => {
+            "list groups with `mainstem kafka groups`, and delete them in the console or with kafka-consumer-groups.sh"
+        }
+        _ => "the broker maintains it",
+    })
+}
+
+/// A name as a shell argument.
+fn quote(name: &str) -> String {
+    if name.chars().all(|c| c.is_alphanumeric() || "._-/".contains(c)) {
+        name.to_owned()
+    } else {
+        format!("'{}'", name.replace('\'', r"'\''"))
+    }
+}

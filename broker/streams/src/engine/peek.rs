@@ -1,0 +1,51 @@
+//! Which messages of a queue are ready, without changing its delivery state.
+
+use std::sync::Arc;
+
+use super::Engine;
+use super::active::restore;
+use super::consumer::Consumer;
+use super::input::Key;
+use crate::error::Error;
+use crate::machine::Position;
+
+impl Engine {
+    /// The ready messages among `candidates`, each with whether its next delivery would be a redelivery.
+    pub(crate) fn ready_among(
+        &mut self,
+        key: Key,
+        candidates: Vec<Position>,
+    ) -> Result<Vec<(Position, bool)>, Error> {
+        if let Some(consumer) = self.consumers.get(&key) {
+            return Ok(consumer.ready_among(candidates));
+        }
+        // Activating the consumer would count as using the queue.
+        let stream = self.stream(key.0).ok_or(Error::NotAvailable)?;
+        let times = (self.now_ns, self.parts.clock.wall_ns());
+        let outlet = Arc::clone(&self.parts.outlet);
+        let restored = self
+            .parts
+            .machine
+            .with(|view| restore(view, &*outlet, (key, stream), times))?;
+        Ok(restored.ok_or(Error::NotAvailable)?.ready_among(candidates))
+    }
+}
+
+impl Consumer {
+    fn ready_among(&self, candidates: Vec<Position>) -> Vec<(Position, bool)> {
+        candidates
+            .into_iter()
+            .filter(|position| self.would_deliver(position.seq))
+            .map(|position| (position, self.pick(position).count > 1))
+            .collect()
+    }
+
+    /// An acknowledged message stays in the stream until its removal is committed.
+    fn would_deliver(&self, seq: u64) -> bool {
+        match (self.pending.get(seq), &self.ranks) {
+            (Some(unacked), _) => unacked.is_queued(),
+            (None, Some(ranks)) => !ranks.is_done(seq),
+            (None, None) => seq >= self.next_seq,
+        }
+    }
+}

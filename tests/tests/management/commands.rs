@@ -1,0 +1,37 @@
+//! Runs the client commands of the binary under test.
+
+use std::process::{Command, Output, Stdio};
+
+use anyhow::{Result, ensure};
+use mainstem_tests::binaries;
+use mainstem_tests::server::Server;
+use serde_json::Value;
+
+/// `line` is split at spaces.
+pub fn run(server: &Server, line: &str) -> Result<Output> {
+    Ok(Command::new(std::fs::canonicalize(binaries::broker()?)?)
+        .args(line.split(' '))
+        .args(["--server", &format!("nats://{}", server.nats_address()?)])
+        .stdin(Stdio::null())
+        .output()?)
+}
+
+/// The standard output of a command that must succeed.
+pub fn output(server: &Server, line: &str) -> Result<String> {
+    let output = run(server, line)?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{line}: {errors}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// The same with `--json`.
+pub fn json(server: &Server, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&output(server, &format!("{line} --json"))?)?)
+}
+
+/// The standard error of a command that must fail.
+pub fn failure(server: &Server, line: &str) -> Result<String> {
+    let output = run(server, line)?;
+    ensure!(!output.status.success(), "{line} succeeded");
+    Ok(String::from_utf8(output.stderr)?)
+}
