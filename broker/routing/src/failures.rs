@@ -10,7 +10,7 @@ use crate::lock;
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
-const LABELS: [&str; 4] = ["unavailable", "full", "too_large", "refused"];
+const LABELS: [&str; 5] = ["unavailable", "full", "too_large", "refused", "cycle"];
 
 /// In the order of [`LABELS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,7 @@ pub(crate) enum Reason {
     Full,
     TooLarge,
     Refused,
+    Cycle,
 }
 
 impl Reason {
@@ -32,6 +33,7 @@ impl Reason {
                 Self::Full
             }
             Error::MessageTooLarge | Error::HeaderTooLarge => Self::TooLarge,
+            _ if *error == Error::IN_CYCLE => Self::Cycle,
             _ => Self::Refused,
         }
     }

@@ -1,21 +1,21 @@
 //! Publishing a stream's messages so that each durable destination stores them exactly once and in order.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
 use mainstem_core::auth::Principal;
+use mainstem_core::subject::collide;
 use mainstem_core::{Gate, Injection};
 use mainstem_record::Origin;
-use mainstem_streams::command::{Link, SourceSeq, StreamId};
-use mainstem_streams::{Error, Level4, StreamRef};
+use mainstem_streams::command::{Conditions, Cycle, Link, SourceSeq, StreamId};
+use mainstem_streams::{Error, Level4, Level6, StreamRef, Streams};
 use tokio::sync::oneshot;
 
 use crate::dispatch::flush;
 use crate::outcomes::{Outcome, Waiter};
-use crate::{Message, Routes, is_permanent};
+use crate::{Message, Routes, is_permanent, sources};
 
 /// How long a batch yields to live subscribers that are behind. Like any publisher, it does not wait for them for good.
 const BACKPRESSURE: Duration = Duration::from_millis(10);
@@ -30,7 +30,22 @@ pub struct Forwarded {
     pub payload: Bytes,
 }
 
-/// After an error, start a new [`Forwarder`] behind the last completed sequence, or anywhere before.
+impl Forwarded {
+    fn message<'a>(&'a self, source: &'a StreamId) -> Message<'a> {
+        Message {
+            origin: self.origin,
+            subject: &self.subject,
+            headers: &self.headers,
+            payload: &self.payload,
+            at_least_once: true,
+            forwarded: Some((*source, self.seq)),
+            exclude: std::slice::from_ref(source),
+            ..Message::default()
+        }
+    }
+}
+
+/// After an error, forward the same messages again, or start anywhere before them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     #[error("the owner may not publish to the subject")]
@@ -39,36 +54,93 @@ pub enum ForwardError {
     Streams(#[from] Error),
 }
 
-/// The last sequence in flight to each destination.
+/// Links each copy to the previous one for its destination, which refuses it unless it has that one.
 #[derive(Default)]
-pub(crate) struct Chains(HashMap<StreamId, SourceSeq>);
+pub(crate) struct Chains {
+    /// The last sequence that was submitted to each destination.
+    last: HashMap<StreamId, SourceSeq>,
+    /// Set for `republish`, whose copies are JetStream publishes to the stream that captures them.
+    republishing: Option<Arc<Streams>>,
+    /// The destinations that are in a cycle with the source.
+    cycle: Option<(Level6, Vec<StreamId>)>,
+}
 
 impl Chains {
-    pub(crate) fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<Link> {
+    fn link(&mut self, message: &Message<'_>, destination: &StreamRef) -> Option<Link> {
         let (source, seq) = message.forwarded?;
-        let previous = self.0.insert(destination.id(), seq).unwrap_or_default();
+        let previous = self.last.insert(destination.id(), seq).unwrap_or_default();
         Some(Link {
             source,
             previous,
             seq,
         })
     }
+
+    /// The conditions of a message's copy for one destination.
+    pub(crate) fn conditions<'a>(
+        &mut self,
+        message: &Message<'a>,
+        destination: &StreamRef,
+    ) -> Conditions<'a> {
+        let cycle = match &self.cycle {
+            Some((level, members)) if members.contains(&destination.id()) => {
+                Cycle::of(*level, destination.name(), message.headers)
+            }
+            _ => Cycle::None,
+        };
+        Conditions {
+            link: self.link(message, destination),
+            cycle,
+            ..self.requested(message, destination).unwrap_or_default()
+        }
+    }
+
+    /// The ID and the rollup of a republished message. Queues, topics and sessions ignore them, as they do in a publish.
+    fn requested<'a>(&self, message: &Message<'a>, destination: &StreamRef) -> Option<Conditions<'a>> {
+        let streams = self
+            .republishing
+            .as_ref()
+            .filter(|_| message.origin == Origin::NATS)?;
+        let config = streams.config(destination.account(), destination.name())?;
+        let is_captured = config
+            .subjects
+            .iter()
+            .any(|filter| collide(filter.as_bytes(), message.subject));
+        is_captured.then(|| sources::conditions(&config, message.headers))
+    }
 }
 
-struct Batch {
-    last_seq: u64,
-    outcomes: VecDeque<oneshot::Receiver<Outcome>>,
-    live: Injection,
+/// Copies that wait for their commit. Dropping it does not withdraw them.
+pub struct Submitted {
+    outcomes: Vec<oneshot::Receiver<Outcome>>,
+    skips_refusals: bool,
 }
 
-/// Pipelines batches from one source. The caller bounds their size and number.
+impl Submitted {
+    /// Waits until all destinations have the messages.
+    ///
+    /// # Errors
+    /// A destination is full or unavailable. One that a message can never fit is skipped, counted and logged instead.
+    pub async fn stored(self) -> Result<(), Error> {
+        for outcome in self.outcomes {
+            if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
+                && !(self.skips_refusals && is_permanent(&error))
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Forwards batches from one source, in ascending order of sequence. The caller bounds their size.
 pub struct Forwarder {
     routes: Arc<Routes>,
     source: StreamId,
     chains: Chains,
-    batches: VecDeque<Batch>,
+    /// A message is in no chain, so later ones could move a destination's mark past it.
+    has_gap: bool,
     gate: Arc<Gate>,
-    skips_refusals: bool,
 }
 
 impl Forwarder {
@@ -77,99 +149,99 @@ impl Forwarder {
             routes,
             source,
             chains: Chains::default(),
-            batches: VecDeque::new(),
+            has_gap: false,
             gate: Gate::new(),
-            skips_refusals: false,
         }
     }
 
-    /// Skips a destination that [will never take](is_permanent) a message, such as a sealed stream, instead of failing.
+    /// Applies `Nats-Msg-Id` and `Nats-Rollup` in the capturing stream, and skips a destination that
+    /// [will never take](is_permanent) a message, such as a sealed stream.
     #[must_use]
-    pub fn skipping_refusals(self) -> Self {
-        Self {
-            skips_refusals: true,
-            ..self
-        }
+    pub fn republishing(mut self, streams: &Arc<Streams>) -> Self {
+        self.chains.republishing = Some(Arc::clone(streams));
+        self
     }
 
-    /// Batches that were sent and not completed.
-    pub fn in_flight(&self) -> usize {
-        self.batches.len()
+    /// Names the source's [upstream](Streams::upstream), where a full outbox must not hold copies back.
+    pub fn set_cycle(&mut self, level: Level6, upstream: Vec<StreamId>) {
+        self.chains.cycle = Some((level, upstream));
     }
 
-    /// Submits messages, in ascending order of sequence, without waiting for their commit. An empty batch is ignored.
+    /// Stores a batch and then publishes it to live subscribers. All earlier messages must be stored.
     ///
     /// # Errors
-    /// The owner lacks a right, or the routes are not known.
-    pub async fn send(&mut self, owner: &Principal, messages: Vec<Forwarded>) -> Result<(), ForwardError> {
-        let Some(last_seq) = messages.last().map(|last| last.seq.seq) else {
-            return Ok(());
-        };
+    /// The owner lacks a permission, or a destination may lack a message.
+    pub async fn forward(&mut self, owner: &Principal, messages: &[Forwarded]) -> Result<(), ForwardError> {
         if !messages.iter().all(|message| owner.may_publish(&message.subject)) {
             return Err(ForwardError::Forbidden);
         }
-        self.routes.ready_with_streams().await?;
-        let live = Injection::new(&self.routes.account).gated(&self.gate);
-        let mut batch = Batch {
-            last_seq,
-            outcomes: VecDeque::new(),
-            live,
-        };
-        for forwarded in &messages {
-            let message = Message {
-                origin: forwarded.origin,
-                subject: &forwarded.subject,
-                headers: &forwarded.headers,
-                payload: &forwarded.payload,
-                at_least_once: true,
-                forwarded: Some((self.source, forwarded.seq)),
-                exclude: &[self.source],
-                ..Message::default()
-            };
-            let (task, mut outcome) = oneshot::channel();
-            self.routes
-                .dispatch_or_complete(&message, Waiter::Task(task), None, Some(&mut self.chains));
-            match outcome.try_recv() {
-                // It may be in no chain, so later messages could move a mark past it.
-                Ok(Err(error)) => {
-                    flush();
-                    return Err(error.into());
-                }
-                Ok(Ok(_)) => {}
-                Err(_) => batch.outcomes.push_back(outcome),
-            }
-            self.routes.push_live(&mut batch.live, &message);
-        }
-        flush();
-        self.batches.push_back(batch);
+        self.reset();
+        self.submit(messages).await?.stored().await?;
+        self.publish_live(messages).await;
         Ok(())
     }
 
-    /// Waits for the oldest batch, publishes it to live subscribers and returns its last sequence. Cancel safe.
+    /// Declares that all destinations have the messages before the next batch.
+    pub fn reset(&mut self) {
+        self.chains.last.clear();
+        self.has_gap = false;
+    }
+
+    /// Submits a batch to the durable destinations. One that lacks a message since the last [`reset`](Self::reset) refuses
+    /// its copies, and the others store theirs. The caller checks permissions. Cancel safe.
     ///
     /// # Errors
-    /// A destination is full or unavailable. One that a message can never fit is skipped, counted and logged instead.
-    pub async fn complete(&mut self) -> Result<Option<u64>, ForwardError> {
-        let Some(batch) = self.batches.front_mut() else {
-            return Ok(None);
+    /// The destinations of a message are not known. Every batch fails from then until the next reset.
+    pub async fn submit(&mut self, messages: &[Forwarded]) -> Result<Submitted, Error> {
+        let mut submitted = Submitted {
+            outcomes: Vec::new(),
+            skips_refusals: self.chains.republishing.is_some(),
         };
-        while let Some(outcome) = batch.outcomes.front_mut() {
-            if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
-                && !(self.skips_refusals && is_permanent(&error))
-            {
-                self.batches.clear();
-                return Err(error.into());
+        if messages.is_empty() {
+            return Ok(submitted);
+        }
+        if std::mem::replace(&mut self.has_gap, true) {
+            return Err(Error::NotAvailable);
+        }
+        self.routes.ready_with_streams().await?;
+        for forwarded in messages {
+            let (task, mut outcome) = oneshot::channel();
+            let message = forwarded.message(&self.source);
+            self.routes
+                .dispatch_or_complete(&message, Waiter::Task(task), None, Some(&mut self.chains));
+            match outcome.try_recv() {
+                Ok(Err(error)) => {
+                    flush();
+                    return Err(error);
+                }
+                Ok(Ok(_)) => {}
+                Err(_) => submitted.outcomes.push(outcome),
             }
-            batch.outcomes.pop_front();
+        }
+        flush();
+        self.has_gap = false;
+        Ok(submitted)
+    }
+
+    /// Publishes a batch to live subscribers. The caller checks permissions.
+    pub async fn publish_live(&self, messages: &[Forwarded]) {
+        if messages.is_empty() {
+            return;
         }
         let node = &self.routes.shared.node;
         if node.is_full() || !self.gate.is_open() {
             tokio::time::sleep(BACKPRESSURE).await;
         }
-        Ok(self.batches.pop_front().map(|batch| {
-            node.inject(batch.live);
-            self.chains.0.retain(|_, sent| sent.seq > batch.last_seq);
-            batch.last_seq
-        }))
+        let mut live = Injection::new(&self.routes.account).gated(&self.gate);
+        for forwarded in messages {
+            self.routes.push_live(&mut live, &forwarded.message(&self.source));
+        }
+        node.inject(live);
+    }
+
+    /// Counts and logs a message that `stream` drops to end a cycle.
+    pub fn record_cycle(&self, stream: &StreamRef) {
+        let failures = &self.routes.shared.failures;
+        failures.record(stream.account(), Some(&**stream.name()), &Error::IN_CYCLE);
     }
 }

@@ -7,6 +7,7 @@ use mainstem_record::{EntryReader, InvalidRecord, Reader, Record, Truncated, Wri
 use crate::config::{ConsumerConfig, InvalidConfig, StreamConfig, SubjectTransform};
 use crate::error::Error;
 
+mod cycle;
 mod group;
 mod import;
 mod moving;
@@ -16,6 +17,7 @@ pub(crate) mod share;
 mod timed;
 mod write;
 
+pub use cycle::Cycle;
 pub use group::Group;
 pub use import::Import;
 pub use moving::{Step, Summary, TakeIn};
@@ -103,6 +105,12 @@ pub enum Command {
         stream: StreamId,
         seq: u64,
     },
+    /// Replaces a forwarding mark, also with a lower one. Format 6.
+    SetMark {
+        stream: StreamId,
+        source: StreamId,
+        seq: SourceSeq,
+    },
     /// Creates or replaces a consumer of an importing stream. Format 5.
     ImportConsumer {
         stream: StreamId,
@@ -179,6 +187,7 @@ const COMPACT: u8 = 16;
 const SHARE: u8 = 17;
 const CONDITIONAL_SHARE: u8 = 18;
 const REPUBLISHED: u8 = 50;
+const SET_MARK: u8 = 51;
 const GROUP: u8 = 28;
 const RESET_CONSUMER: u8 = 60;
 const IMPORT: u8 = 40;
@@ -352,6 +361,11 @@ impl Command {
                 begin(out, REPUBLISHED, *stream);
                 out.put_varint(*seq);
             }
+            Self::SetMark { stream, source, seq } => {
+                begin(out, SET_MARK, *stream);
+                out.put_varint(source.0);
+                seq.encode(out);
+            }
             Self::ImportConsumer {
                 stream,
                 consumer,
@@ -432,6 +446,11 @@ impl Command {
             REPUBLISHED => Self::Republished {
                 stream,
                 seq: reader.varint()?,
+            },
+            SET_MARK => Self::SetMark {
+                stream,
+                source: StreamId(reader.varint()?),
+                seq: SourceSeq::decode(reader)?,
             },
             RESET_CONSUMER => Self::ResetConsumer {
                 stream,

@@ -311,12 +311,19 @@ pub enum Error {
 }
 
 impl Error {
+    /// A copy has returned to a stream that it has passed, and is dropped.
+    pub const IN_CYCLE: Self = Self::Api {
+        status: 400,
+        code: 10077,
+        text: Cow::Borrowed("the copy is dropped: it is in a cycle"),
+    };
+
     /// Whether a forwarded message with this refusal can never be stored, so that the mark moves past it.
     pub fn is_skipped_by_links(&self) -> bool {
         matches!(
             self,
             Self::MessageTooLarge | Self::HeaderTooLarge | Self::Counter(_)
-        )
+        ) || *self == Self::IN_CYCLE
     }
 
     pub fn api(status: u16, code: u16, text: impl Into<Cow<'static, str>>) -> Self {

@@ -41,6 +41,37 @@ fn every_protocol_is_transformed_and_republished_to_every_protocol() -> Result<(
 }
 
 #[test]
+fn queues_topics_and_sessions_ignore_the_id_of_a_republished_message() -> Result<()> {
+    let brokers = Brokers::start(1, &config(None))?;
+    let endpoint = brokers.endpoint(0, ADMIN);
+    let protocols = || {
+        Protocol::ALL
+            .into_iter()
+            .filter(|protocol| !matches!(protocol, Protocol::Nats))
+    };
+    for protocol in protocols() {
+        endpoint
+            .connect(protocol)?
+            .create_durable(protocol.name(), "out.>")?;
+    }
+    let mut nats = Nats::connect(&endpoint)?;
+    for name in ["east", "west"] {
+        nats.create_stream(
+            name,
+            json!({"subjects": [name], "republish": {"src": name, "dest": "out.x"}}),
+        )?;
+        nats.store(name, &Message::new("x").with_header("Nats-Msg-Id", "7"))?;
+    }
+    for protocol in protocols() {
+        let mut reader = endpoint.resume(protocol, protocol.name(), "out.>")?;
+        for _ in 0..2 {
+            assert_eq!(reader.receive()?.body, "x", "read by {protocol}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn the_permissions_of_the_owner_hold_after_a_reload() -> Result<()> {
     let denied = json!({"publish": {"deny": ["out.s.closed"]}, "subscribe": {"deny": ["s.secret"]}});
     let brokers = Brokers::start(1, &config(None))?;

@@ -3,8 +3,10 @@
 use anyhow::{Result, ensure};
 use mainstem_tests::cluster::Cluster;
 use mainstem_tests::jetstream::{Api, start, stream_config};
+use mainstem_tests::watch::until_metric;
 use serde_json::{Value, json};
 
+use crate::sources::until;
 use crate::support::{self, Disruption};
 
 async fn await_messages(api: &mut Api, stream: &str, count: u64) -> Result<()> {
@@ -112,13 +114,127 @@ async fn two_streams_with_full_backlogs_drain_into_each_other() -> Result<()> {
 
 #[tokio::test]
 async fn a_cycle_through_two_streams_ends() -> Result<()> {
-    let server = start("")?;
+    let server = start(r#"http: "127.0.0.1:-1""#)?;
     let mut api = Api::open(&server).await?;
     api.stream("a", republishing("a", "b")).await?;
     api.stream("b", republishing("b", "a")).await?;
     api.stored("a.x", "x").await?;
     server.await_log("it is in a cycle")?;
+    until_metric(&server, r#"mainstem_routing_failures_total{reason="cycle"} 1"#).await?;
     await_messages(&mut api, "b", 8).await
+}
+
+/// Each copy is republished by its destination too, so it needs room in an outbox that waits for the sender's.
+#[tokio::test]
+async fn a_cycle_of_full_outboxes_drains_without_loss() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    for (name, other) in [("a", "b"), ("b", "a")] {
+        let config = json!({
+            "subjects": [format!("{name}.to.>"), format!("{name}.gate")],
+            "republish": {"src": format!("{name}.to.>"), "dest": format!("{other}.>")},
+            "discard": "new",
+            "discard_new_per_subject": true,
+            "max_msgs_per_subject": 1,
+        });
+        api.stream(name, config).await?;
+        api.stored(&format!("{name}.gate"), "").await?;
+    }
+    let payload = vec![b'x'; 1_000_000];
+    let mut stored = 0;
+    for name in ["a", "b"] {
+        // Its copy is refused until the gate is purged, and holds back those behind it.
+        api.stored(&format!("{name}.to.gate"), "").await?;
+        while api
+            .request(&format!("{name}.to.to.{stored}"), &[], &payload)
+            .await?
+            .status()
+            != Some(429)
+        {
+            stored += 1;
+            ensure!(stored < 80, "the backlog is unbounded");
+        }
+    }
+    for name in ["a", "b"] {
+        api.done(
+            &format!("STREAM.PURGE.{name}"),
+            &json!({"filter": format!("{name}.gate")}),
+        )
+        .await?;
+    }
+    await_messages(&mut api, "a", stored + 2).await?;
+    await_messages(&mut api, "b", stored + 2).await
+}
+
+#[tokio::test]
+async fn a_destination_stores_a_message_id_once() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    api.stream("d", json!({})).await?;
+    let live = api.subscribe("d.>").await?;
+    for name in ["east", "west"] {
+        api.stream(name, republishing(name, "d")).await?;
+        api.put(&format!("{name}.order"), &[("Nats-Msg-Id", "7")], name)
+            .await?;
+        assert_eq!(api.next(&live).await?.text(), name);
+    }
+    api.stored("west.last", "last").await?;
+    let last = support::request(&mut api, "STREAM.MSG.GET.d", &json!({"last_by_subj": "d.last"})).await?;
+    assert_eq!(last["message"]["seq"], 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_delete_marker_rolls_up_the_destinations_that_allow_it() -> Result<()> {
+    let server = start("")?;
+    let mut api = Api::open(&server).await?;
+    for (name, allows_rollup, kept) in [("open", true, 1), ("closed", false, 2)] {
+        api.stream(name, json!({"allow_rollup_hdrs": allows_rollup}))
+            .await?;
+        let origin = format!("to_{name}");
+        let mut config = republishing(&origin, name);
+        config["allow_msg_ttl"] = true.into();
+        config["subject_delete_marker_ttl"] = 3_600_000_000_000_u64.into();
+        config["max_msgs_per_subject"] = 1.into();
+        api.stream(&origin, config).await?;
+        api.put(&format!("{origin}.key"), &[("Nats-TTL", "1s")], "value")
+            .await?;
+        let info = until(&mut api, name, "/state/last_seq", 2).await?;
+        assert_eq!(info["state"]["messages"], kept);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_full_destination_holds_back_only_its_own_copies() -> Result<()> {
+    const COUNT: u64 = 20;
+    Cluster::run(3, async |cluster| {
+        let full = |limit: u64| json!({"name": "full", "subjects": ["out.full"], "num_replicas": 3, "discard": "new", "max_msgs": limit});
+        support::create(cluster, "full", full(1)).await?;
+        support::create(cluster, "open", json!({"subjects": ["out.open"]})).await?;
+        let origin = json!({"subjects": ["in.*"], "republish": {"src": "in.*", "dest": "out.$1"}});
+        let mut subscriber = support::create(cluster, "s", origin).await?;
+        let live = subscriber.subscribe("out.open").await?;
+        for number in 1..=COUNT {
+            subscriber.stored("in.full", "").await?;
+            subscriber.stored("in.open", number.to_string()).await?;
+            assert_eq!(subscriber.next(&live).await?.text(), number.to_string());
+        }
+        await_messages(&mut subscriber, "open", COUNT).await?;
+
+        let mut api = Disruption::Failover.apply(cluster, "s").await?;
+        support::retry("a publish", async || {
+            let ack = api.put("in.open", &[("Nats-Msg-Id", "last")], "last").await?;
+            ensure!(ack["error"].is_null(), "{ack}");
+            Ok(())
+        })
+        .await?;
+        assert_ne!(subscriber.next(&live).await?.text(), "1", "the backlog is published again");
+        support::request(&mut api, "STREAM.UPDATE.full", &full(2 * COUNT)).await?;
+        await_messages(&mut api, "full", COUNT).await?;
+        await_messages(&mut api, "open", COUNT + 1).await
+    })
+    .await
 }
 
 #[tokio::test]

@@ -78,7 +78,11 @@ async fn copies_survive_disruptions_on_both_sides() -> Result<()> {
         }
         until(&mut api, "s", "/state/last_seq", count).await?;
         until(&mut api, "q", "/state/messages", 0).await?;
-        until(&mut api, "m", "/mirror/active", 1).await?;
+        let mirror = until(&mut api, "m", "/mirror/active", 1).await?;
+        assert_eq!(mirror.get("alternates"), None);
+        let name = &mirror["cluster"]["name"];
+        let alternates = json!([{"name": "o", "cluster": name}, {"name": "m", "cluster": name}]);
+        until(&mut api, "o", "/alternates", alternates).await?;
         for seq in 1..=count {
             let original = get(&mut api, "o", seq).await?;
             assert_eq!(get(&mut api, "m", seq).await?, original);
@@ -121,6 +125,55 @@ async fn a_missing_or_recreated_origin_is_followed() -> Result<()> {
     let api = &mut Api::open(&server).await?;
     api.stored("o.a", "last").await?;
     assert_eq!(get(api, "s", 8).await?["data"], get(api, "o", 3).await?["data"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_source_that_is_added_again_starts_where_it_is_told() -> Result<()> {
+    let server = jetstream::start("")?;
+    let api = &mut Api::open(&server).await?;
+    api.stream("o", json!({})).await?;
+    api.fill("o.a", 3).await?;
+    let time = get(api, "o", 1).await?["time"].take();
+    let cases = [
+        ("by_seq", true, json!({"name": "o", "opt_start_seq": 2}), 2),
+        ("by_time", true, json!({"name": "o", "opt_start_time": time}), 1),
+        ("no_start", true, json!({"name": "o"}), 4),
+        ("still_held", false, json!({"name": "o", "opt_start_seq": 2}), 4),
+        ("ahead", false, json!({"name": "o", "opt_start_seq": 5}), 5),
+    ];
+    let config = |name: &str, sources: Value| json!({"subjects": [name], "sources": sources});
+    for (name, is_purged, ..) in &cases {
+        configure(api, "CREATE", name, config(name, json!([{"name": "o"}]))).await?;
+        until(api, name, "/state/last_seq", 3).await?;
+        configure(api, "UPDATE", name, config(name, json!([]))).await?;
+        if *is_purged {
+            api.done(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
+        }
+        // The search for the last copy must get past the stream's own messages.
+        api.fill(name, 300).await?;
+    }
+    api.stored("o.a", "4").await?;
+    api.stored("o.a", "5").await?;
+    for (name, _, source, first) in cases {
+        let config = config(name, json!([source]));
+        configure(api, "UPDATE", name, config.clone()).await?;
+        let last_seq = 303 + (6 - first);
+        until(api, name, "/state/last_seq", last_seq).await?;
+        assert_eq!(
+            get(api, name, 304).await?["data"],
+            get(api, "o", first).await?["data"],
+            "{name}"
+        );
+
+        // An update that keeps the source does not restart it.
+        api.done(&format!("STREAM.PURGE.{name}"), &Value::Null).await?;
+        configure(api, "UPDATE", name, config).await?;
+        assert_eq!(
+            until(api, name, "/sources/0/lag", 0).await?["state"]["last_seq"],
+            last_seq
+        );
+    }
     Ok(())
 }
 

@@ -8,10 +8,10 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use mainstem_core::auth::Principal;
 use mainstem_record::{Native, Record};
-use mainstem_streams::command::{Conditions, Import, Link, Publish, SourceSeq};
+use mainstem_streams::command::{Conditions, Cycle, Import, Link, Publish, SourceSeq};
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
 use mainstem_streams::matching::Filters;
-use mainstem_streams::{Error, Lead, Level5, StoreBatch, StoredMessage, StreamRef, Streams};
+use mainstem_streams::{Error, Lead, Level5, Level6, StoreBatch, StoredMessage, StreamRef, Streams};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
@@ -63,6 +63,8 @@ pub(super) struct Feed {
 /// Lasts until the first error. The next one starts from what the destination has.
 struct Session {
     level: Level5,
+    /// Set if the destination republishes into a cycle with the origin, and a full outbox has stopped the feed.
+    cycle: Option<Level6>,
     owner: Option<Principal>,
     filters: Arc<Filters>,
     /// The origin's consumer for which copied messages are acknowledged.
@@ -257,12 +259,24 @@ impl Feed {
             .send_modify(|state| state.backlog = Some((Arc::clone(&filters), start_seq)));
         Ok(Session {
             level,
+            cycle: self.cycle(streams).await?,
             owner,
             filters,
             consumer,
             start_seq,
             previous,
         })
+    }
+
+    async fn cycle(&self, streams: &Streams) -> Result<Option<Level6>, Error> {
+        let was_refused = matches!(
+            self.state.borrow().fault,
+            Some((Fault::Streams(Error::TooManyRequests), _))
+        );
+        if was_refused && self.consumes() && streams.upstream(&self.origin).contains(&self.destination.id()) {
+            return streams.level_6().await;
+        }
+        Ok(None)
     }
 
     /// Whether the origin reuses sequences that the mirror has passed. A cumulative acknowledgement would delete them uncopied.
@@ -340,10 +354,13 @@ impl Feed {
             if self.consumes() && !self.fits(&native) {
                 return Err(Fault::TooLarge(seq));
             }
-            let (conditions, record) = (
-                rules::conditions(&self.config, &message.headers),
-                Record::Native(native),
-            );
+            let conditions = Conditions {
+                cycle: session.cycle.map_or(Cycle::None, |level| {
+                    Cycle::of(level, &self.config.name, &message.headers)
+                }),
+                ..rules::conditions(&self.config, &message.headers)
+            };
+            let record = Record::Native(native);
             session.previous = SourceSeq { seq, stored_ns };
             if is_mirror {
                 batch.push(&Import {

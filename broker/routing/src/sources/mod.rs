@@ -2,6 +2,7 @@
 //! predecessor. The only position is the destination's own mark or last sequence, so it is harmless if two nodes forward at once.
 
 mod feed;
+mod rewind;
 mod rules;
 mod status;
 mod supervisor;
@@ -21,7 +22,9 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
 use self::feed::Feed;
-pub use self::rules::{filters, imported_conditions, may_request, source_id};
+pub use self::rewind::rewind_added;
+pub(crate) use self::rules::conditions;
+pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
 use crate::failures::Failures;
 use crate::lock;
 
@@ -112,15 +115,23 @@ impl Sources {
         }
     }
 
+    /// The names of a stream's mirrors, in order.
+    pub fn mirrors(&self, account: &str, origin: &str) -> Vec<Box<str>> {
+        let mut names: Vec<_> = lock(&self.destinations)
+            .values()
+            .filter(|destination| mirror_of(destination, account, origin).is_some())
+            .map(|(_, config)| config.name.clone())
+            .collect();
+        names.sort();
+        names
+    }
+
     /// The mirrors that may answer direct gets for a stream, those with all of its subjects first.
     pub fn direct_mirrors(&self, account: &str, origin: &str) -> Vec<StreamRef> {
-        let candidate = |(stream, config): &Destination| {
-            let mirror = config
-                .mirror
-                .as_deref()
-                .filter(|mirror| *mirror.name == *origin && mirror.external.is_none())?;
-            (config.mirror_direct && **stream.account() == *account)
-                .then(|| (!filters(mirror).is_empty(), stream.clone()))
+        let candidate = |destination: &Destination| {
+            let (stream, config) = destination;
+            let mirror = mirror_of(destination, account, origin).filter(|_| config.mirror_direct)?;
+            Some((!filters(mirror).is_empty(), stream.clone()))
         };
         let mut mirrors: Vec<_> = lock(&self.destinations).values().filter_map(candidate).collect();
         mirrors.sort_by_key(|(is_partial, stream)| (*is_partial, stream.id()));
@@ -160,4 +171,10 @@ impl Sources {
     pub fn skipped(&self) -> u64 {
         self.skipped.counts().map(|(_, count)| count).sum()
     }
+}
+
+/// The `mirror` setting of a destination, if it mirrors this origin.
+fn mirror_of<'a>((stream, config): &'a Destination, account: &str, origin: &str) -> Option<&'a StreamSource> {
+    let mirror = config.mirror.as_deref()?;
+    (*mirror.name == *origin && mirror.external.is_none() && **stream.account() == *account).then_some(mirror)
 }

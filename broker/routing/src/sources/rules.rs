@@ -28,7 +28,7 @@ pub fn source_id(source: &StreamSource) -> StreamId {
 }
 
 /// The name of the consumer that holds the origin's messages.
-pub(super) fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
+pub fn hold_name(config: &StreamConfig, source: &StreamSource) -> String {
     let kind = if config.mirror.is_some() { "MIRROR" } else { "SRC" };
     format!("JS_{kind}_{:016x}", hash(&[&config.name, &selection(source)]))
 }
@@ -119,7 +119,8 @@ pub(super) fn headers<'a>(block: &'a [u8], source: Option<&[u8]>) -> Cow<'a, [u8
     }
 }
 
-pub(super) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditions<'a> {
+/// The ID and the rollup of a copy. A stream that does not allow rollups stores the copy without one.
+pub(crate) fn conditions<'a>(config: &StreamConfig, block: &'a [u8]) -> Conditions<'a> {
     Conditions {
         msg_id: headers::value(block, "Nats-Msg-Id").unwrap_or_default(),
         rollup: match headers::value(block, "Nats-Rollup") {
@@ -143,7 +144,8 @@ pub fn imported_conditions<'a>(config: &StreamConfig, block: &'a [u8], stored_ns
             name.split(":C=").next() == Some(&*source.name)
                 && (selected.is_empty() || selected == selection(source))
         };
-        let source = source_id(config.sources.iter().find(is_it)?);
+        let mut matching = config.sources.iter().filter(is_it);
+        let source = source_id(matching.next().filter(|_| matching.next().is_none())?);
         Some(Link {
             source,
             previous: SourceSeq::default(),

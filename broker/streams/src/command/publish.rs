@@ -2,7 +2,7 @@
 
 use mainstem_record::{Batch, Native, Reader, Record, Writer};
 
-use super::{InvalidCommand, Storable, StreamId};
+use super::{Cycle, InvalidCommand, Storable, StreamId};
 use crate::config::SubjectTransform;
 
 /// What a message removes once it is stored.
@@ -34,6 +34,8 @@ pub struct Conditions<'a> {
     pub rollup: Rollup,
     /// Format 4.
     pub link: Option<Link>,
+    /// Format 6.
+    pub cycle: Cycle,
 }
 
 /// Identifies a forwarded message. The destination keeps the last `seq` of each source as a mark.
@@ -54,7 +56,8 @@ pub struct SourceSeq {
 }
 
 impl SourceSeq {
-    pub(crate) fn covers(self, other: Self) -> bool {
+    /// Whether `other` is this message or an earlier one.
+    pub fn covers(self, other: Self) -> bool {
         other.seq <= self.seq && other.stored_ns <= self.stored_ns
     }
 
@@ -88,6 +91,9 @@ const ROLLUP_SUBJECT: u8 = 1 << 6;
 const ROLLUP_ALL: u8 = 1 << 7;
 /// An otherwise invalid combination. The link follows, and then the real flags.
 const LINK: u8 = ROLLUP_SUBJECT | ROLLUP_ALL;
+/// Two more invalid combinations. Each precedes the link or the real flags.
+const PASSING: u8 = LINK | 1;
+const RETURNING: u8 = LINK | 2;
 
 impl Storable for Publish<'_> {
     #[inline]
@@ -150,7 +156,7 @@ impl<'a> Conditions<'a> {
     /// Nothing has to hold, and nothing is removed.
     #[inline]
     pub fn is_none(&self) -> bool {
-        self.flags() == 0 && self.link.is_none()
+        self.flags() == 0 && self.link.is_none() && self.cycle == Cycle::None
     }
 
     fn flags(&self) -> u8 {
@@ -170,6 +176,11 @@ impl<'a> Conditions<'a> {
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        match self.cycle {
+            Cycle::None => {}
+            Cycle::Passing => out.put_u8(PASSING),
+            Cycle::Returning => out.put_u8(RETURNING),
+        }
         if let Some(link) = self.link {
             out.put_u8(LINK);
             out.put_varint(link.source.0);
@@ -203,6 +214,14 @@ impl<'a> Conditions<'a> {
         if flags == 0 {
             return Ok(Self::default());
         }
+        let cycle = match flags {
+            PASSING => Cycle::Passing,
+            RETURNING => Cycle::Returning,
+            _ => Cycle::None,
+        };
+        if cycle != Cycle::None {
+            flags = reader.u8()?;
+        }
         let mut link = None;
         if flags == LINK {
             link = Some(Link {
@@ -215,6 +234,7 @@ impl<'a> Conditions<'a> {
         let is_set = |flag: u8| flags & flag != 0;
         Ok(Self {
             link,
+            cycle,
             msg_id: if is_set(MSG_ID) { reader.bytes()? } else { &[] },
             expected_stream: is_set(STREAM).then(|| reader.bytes()).transpose()?,
             expected_last_seq: is_set(LAST_SEQ).then(|| reader.varint()).transpose()?,

@@ -170,6 +170,13 @@ impl View {
             Command::Republished { stream, seq } => self
                 .here(stream)
                 .map_or_else(Ok, |(stream, cx)| stream.trim_outbox(cx, 0, seq)),
+            Command::SetMark { stream, source, seq } => Ok(match self.here(stream) {
+                Ok((stream, cx)) => {
+                    stream.set_mark(cx, source, seq);
+                    DONE
+                }
+                Err(refused) => refused,
+            }),
             Command::ResetConsumer {
                 stream,
                 consumer,

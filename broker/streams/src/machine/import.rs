@@ -97,7 +97,10 @@ impl StreamState {
                 return Ok(Outcome::Refused(Error::StoreFailed(refusal)));
             }
         }
-        if let Some(error) = self.check_outbox(cx, message.subject)? {
+        if let Some(error) = self.check_outbox(cx, message.subject, conditions.cycle)? {
+            if error == Error::IN_CYCLE {
+                self.import_gap(cx, import)?;
+            }
             return Ok(Outcome::Refused(error));
         }
         if let Some(record) = &import.record {

@@ -14,13 +14,17 @@ use super::depart::Leaving;
 use super::rows::Rows;
 use super::stream::StreamState;
 use super::view::View;
-use crate::command::{Command, Outcome, Step, StreamId};
+use crate::command::{Command, Cycle, Outcome, Step, StreamId};
 use crate::error::Error;
 use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
 use crate::keys::{Kind, of_stream};
 
 /// Above this, the stream refuses messages that it would republish.
 const MAX_BYTES: u64 = 32 << 20;
+
+/// The limit for copies that [pass](Cycle::Passing) through a cycle. The messages that entered its streams below [`MAX_BYTES`]
+/// must fit, with the headers that republishing adds.
+const MAX_CYCLE_BYTES: u64 = 8 * MAX_BYTES;
 
 /// What a row costs in memory besides its value.
 const ROW_OVERHEAD_BYTES: u64 = 64;
@@ -70,13 +74,23 @@ impl StreamState {
     /// Backpressure from a destination that is full or unavailable. It spares subjects that are not republished, or two streams
     /// that republish into each other would deadlock.
     #[inline]
-    pub(super) fn check_outbox(&self, cx: &Context, subject: &[u8]) -> Result<Option<Error>, StorageError> {
+    pub(super) fn check_outbox(
+        &self,
+        cx: &Context,
+        subject: &[u8],
+        cycle: Cycle,
+    ) -> Result<Option<Error>, StorageError> {
         let Some(republish) = &self.config.republish else {
             return Ok(None);
         };
-        let is_full = totals(&cx.rows, self.id)?.bytes >= MAX_BYTES
+        let (max_bytes, refusal) = match cycle {
+            Cycle::None => (MAX_BYTES, Error::TooManyRequests),
+            Cycle::Passing => (MAX_CYCLE_BYTES, Error::TooManyRequests),
+            Cycle::Returning => (MAX_BYTES, Error::IN_CYCLE),
+        };
+        let is_full = totals(&cx.rows, self.id)?.bytes >= max_bytes
             && republish.transform.apply_seeded(subject, || 0).is_some();
-        Ok(is_full.then_some(Error::TooManyRequests))
+        Ok(is_full.then_some(refusal))
     }
 
     /// Call it just before the record is stored from `seq` on, and before its rollup.

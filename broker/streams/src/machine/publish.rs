@@ -133,9 +133,9 @@ impl StreamState {
         {
             return Ok(Some(outcome));
         }
-        if let Some(error) = self
-            .check_size(message)
-            .or(self.check_outbox(cx, message.subject)?)
+        if let Some(error) =
+            self.check_size(message)
+                .or(self.check_outbox(cx, message.subject, conditions.cycle)?)
         {
             return Ok(Some(Outcome::Refused(error)));
         }

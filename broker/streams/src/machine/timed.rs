@@ -8,7 +8,7 @@ use super::publish::{Message, Place};
 use super::remove::STEP;
 use super::stream::StreamState;
 use super::{MAX_SEQ, Position};
-use crate::command::{Conditions, Outcome, Publish, Rollup, Timed, TimedAction};
+use crate::command::{Conditions, Cycle, Outcome, Publish, Rollup, Timed, TimedAction};
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::keys::deadline::{BLOCK_SEQS, Index};
@@ -121,7 +121,9 @@ impl StreamState {
             return Ok(Outcome::Refused(Error::StreamSealed));
         }
         if let Some(message) = timed.record.as_ref().and_then(Message::of)
-            && let Some(error) = self.check_writable().or(self.check_outbox(cx, message.subject)?)
+            && let Some(error) =
+                self.check_writable()
+                    .or(self.check_outbox(cx, message.subject, Cycle::None)?)
         {
             return Ok(Outcome::Refused(error));
         }

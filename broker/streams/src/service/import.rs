@@ -1,7 +1,7 @@
 //! The receiving side of mirrors, sources and migrations.
 
 use super::reconcile::done;
-use super::{Level5, Streams};
+use super::{Level5, Level6, Streams};
 use crate::command::{Command, Outcome, SeqPair, SourceSeq, Storable, StreamId};
 use crate::config::ConsumerConfig;
 use crate::error::Error;
@@ -82,7 +82,23 @@ impl Streams {
         .await
     }
 
-    /// Creates or replaces a durable consumer of an importing stream, with everything up to `position` acknowledged.
+    /// Replaces the [position](Self::source_position) of a source.
+    #[crate::boxed]
+    pub async fn set_mark(
+        &self,
+        _level: Level6,
+        stream: &StreamRef,
+        source: StreamId,
+        seq: SourceSeq,
+    ) -> Result<(), Error> {
+        let stream = stream.id();
+        done(
+            self.command(stream, &Command::SetMark { stream, source, seq })
+                .await?,
+        )
+    }
+
+    /// Creates or replaces a consumer of an importing stream, with everything up to `position` acknowledged.
     #[crate::boxed]
     pub async fn import_consumer(
         &self,
@@ -96,7 +112,7 @@ impl Streams {
         let _turn = self.turns.of(account, stream.name()).await;
         let (placed, lane) = self.locate_arrived(account, stream.name()).await?;
         config.validate(&placed.config, &self.consumer_limits(account), false)?;
-        if self.existing(&lane, placed.id, &config.durable).is_none() {
+        if self.existing(&lane, placed.id, &config.name).is_none() {
             self.check_count(account, &lane, &placed)?;
         }
         let now_ns = self.clock.wall_ns();

@@ -1,5 +1,7 @@
 //! Reading and trimming the outbox of a stream with `republish`.
 
+mod cycle;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -35,7 +35,18 @@ impl Streams {
         config: StreamConfig,
         pedantic: bool,
     ) -> Result<StreamInfo, Error> {
-        let mut config = config;
+        self.update_stream_after(account, config, pedantic, async { Ok(()) })
+            .await
+    }
+
+    /// Like [`update_stream`](Self::update_stream). `prepare` runs after validation, while other changes of the stream wait.
+    pub async fn update_stream_after(
+        &self,
+        account: &str,
+        mut config: StreamConfig,
+        pedantic: bool,
+        prepare: impl Future<Output = Result<(), Error>> + Send,
+    ) -> Result<StreamInfo, Error> {
         self.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let (before, lane) = self.locate(account, &config.name)?;
@@ -50,6 +61,7 @@ impl Streams {
         {
             return Err(Error::SubjectsOverlap);
         }
+        prepare.await?;
         let placed = self
             .change_stream(&MetaCommand::Update {
                 id: before.id,
@@ -488,7 +500,7 @@ fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<Str
         info.deleted = Some(view.deleted(id, MAX_DELETED)?);
     }
     if let Some(filter) = &options.subjects_filter {
-        info.subjects = Some(subjects(view, id, filter, options.offset)?);
+        info.subjects = Some(subjects(view, id, filter, options)?);
     }
     Ok(info)
 }
@@ -515,11 +527,13 @@ fn subjects(
     view: &mut View,
     id: StreamId,
     filter: &str,
-    offset: usize,
+    options: &InfoOptions,
 ) -> Result<Page<(Box<str>, u64)>, Error> {
-    let found = view
+    let mut found = view
         .subjects(id, &Filters::new([filter]), usize::MAX - 1)?
         .unwrap_or_default();
+    found.retain(|(subject, _)| options.reader.may_read(subject));
+    let offset = options.offset;
     let text = |(subject, count): &(Box<[u8]>, u64)| (Box::from(&*String::from_utf8_lossy(subject)), *count);
     Ok(Page {
         total: found.len(),

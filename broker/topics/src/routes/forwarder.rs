@@ -171,8 +171,7 @@ impl Partition {
                 .unwrap_or_else(|| Forwarder::new(table, self.stream.id(), level)),
             chunk.messages.len(),
         );
-        forwarder.send(&outbound.owner, chunk.messages).await?;
-        forwarder.complete().await?;
+        forwarder.forward(&outbound.owner, &chunk.messages).await?;
         state.forwarder = Some(forwarder);
         count(&routes.stats.forwarded, forwarded as u64);
         outbound

@@ -66,7 +66,7 @@ struct Entry {
 
 struct Outbound {
     template: Pattern,
-    /// The topic's ID, if it also captures: its records are marked with it, in case they return.
+    /// The topic's ID, if it also captures or has sources: its records are marked with it, in case they return.
     via: Option<u64>,
     owner: Principal,
     chunks: Semaphore,
@@ -262,7 +262,8 @@ impl TopicRoutes {
             Arc::new(Outbound {
                 template,
                 owner,
-                via: route.is_relay().then(|| topic::first_of(&route.topic.id).0),
+                via: (route.is_relay() || route.topic.config.origins().next().is_some())
+                    .then(|| topic::first_of(&route.topic.id).0),
                 chunks: Semaphore::new(TOPIC_CHUNKS),
             })
         });

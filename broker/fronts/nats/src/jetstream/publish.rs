@@ -192,7 +192,7 @@ mod tests {
             expected_last_subject_seq: Some(3),
             expected_subject: Some(b"a.*"),
             rollup: Rollup::All,
-            link: None,
+            ..Conditions::default()
         };
         assert_eq!(read(lines), Ok(format!("{expected:?}")));
         assert_eq!(read("Other: x"), Ok(format!("{:?}", Conditions::default())));

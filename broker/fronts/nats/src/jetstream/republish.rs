@@ -1,34 +1,23 @@
 //! Publishes the outboxes of the streams that this node leads, and enforces their owners' permissions on republishing and transforms.
-//!
-//! An outbox is trimmed after its destinations have the messages, so a new leader may resend some. Durable destinations drop those.
 
-use std::convert::Infallible;
+mod pump;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use foldhash::HashMap;
 use mainstem_core::auth::{Access, Principal, Reach};
 use mainstem_core::subject::is_valid_literal;
-use mainstem_routing::{ForwardError, Forwarded, Forwarder, Router};
+use mainstem_routing::{Forwarded, Router};
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, is_republish_target};
-use mainstem_streams::{Error, Outgoing, StoredMessage, StreamRef, Streams};
-use tokio::sync::{Notify, watch};
+use mainstem_streams::{Outgoing, StoredMessage, StreamRef, Streams};
+use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep};
 
+use self::pump::Pump;
 use super::json::time::Time;
 use super::{guard, headers};
-
-const TRIM_INTERVAL: Duration = Duration::from_millis(10);
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
-
-/// A message that one stream has republished this often is in a cycle through other streams.
-const MAX_ROUNDS: usize = 8;
-const STREAM_HEADER: &str = "Nats-Stream";
 
 type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
 
@@ -75,14 +64,10 @@ impl Republisher {
     pub fn destination(&self, stream: &StreamRef, subject: &[u8]) -> Option<Result<Vec<u8>, &'static str>> {
         let config = Arc::clone(&self.configs().get(&stream.id())?.1);
         let destination = config.active_republish()?.transform.apply(subject)?;
-        let message = StoredMessage {
-            subject: Bytes::copy_from_slice(subject),
-            ..StoredMessage::default()
-        };
         let reason = refusal(
             &config,
             self.owner(stream, &config).as_ref(),
-            &message,
+            subject,
             &destination,
         );
         Some(reason.map_or(Ok(destination), Err))
@@ -100,12 +85,7 @@ impl Republisher {
                 .filter(|stream| streams.lead_of(stream).is_some())
             {
                 let id = stream.id();
-                let pump = || Pump {
-                    republisher: Arc::clone(&self),
-                    streams: Arc::clone(&streams),
-                    stream,
-                    sent: watch::Sender::new(0),
-                };
+                let pump = || Pump::new(&self, &streams, stream);
                 running.insert(
                     id,
                     obsolete.remove(&id).unwrap_or_else(|| tasks.spawn(pump().run())),
@@ -160,98 +140,10 @@ impl Republisher {
     }
 }
 
-/// Empties one stream's outbox.
-struct Pump {
-    republisher: Arc<Republisher>,
-    streams: Arc<Streams>,
-    stream: StreamRef,
-    /// All destinations have the messages up to this sequence.
-    sent: watch::Sender<u64>,
-}
-
-impl Pump {
-    async fn run(self) {
-        tokio::join!(self.keep_forwarding(), self.keep_trimming());
-    }
-
-    async fn keep_forwarding(&self) {
-        let (mut backoff, mut logged) = (MIN_BACKOFF, None);
-        loop {
-            let Err(error) = self.forward(&mut backoff).await;
-            if backoff == MAX_BACKOFF && is_log_due(&mut logged) {
-                tracing::warn!(stream = ?self.stream, %error, "republishing is stalled; retrying");
-            }
-            sleep(backoff).await;
-            backoff = MAX_BACKOFF.min(2 * backoff);
-        }
-    }
-
-    async fn forward(&self, backoff: &mut Duration) -> Result<Infallible, ForwardError> {
-        let (streams, stream) = (&self.streams, &self.stream);
-        let level = streams.level_4().await?.ok_or(Error::NotAvailable)?;
-        streams.catch_up(stream.account(), stream.name()).await?;
-        let routes = self.republisher.router.routes(stream.account());
-        // Each message is authorized below, so that a denied one stops no other.
-        let publisher = Principal::service("republish", Arc::clone(routes.account()), None);
-        let (mut forwarder, mut logged) = (
-            Forwarder::new(routes, stream.id(), level).skipping_refusals(),
-            None,
-        );
-        loop {
-            let after = *self.sent.borrow();
-            let (mut messages, through) = streams.read_outbox(stream, after).await?;
-            let config = streams
-                .config(stream.account(), stream.name())
-                .ok_or(Error::StreamNotFound)?;
-            let owner = self.republisher.owner(stream, &config);
-            messages.retain(|outgoing| {
-                let reason = refusal(&config, owner.as_ref(), &outgoing.message, &outgoing.destination);
-                if let Some(reason) = reason.filter(|_| is_log_due(&mut logged)) {
-                    tracing::warn!(
-                        ?stream,
-                        seq = outgoing.message.seq,
-                        "message is not republished: {reason}"
-                    );
-                }
-                reason.is_none()
-            });
-            let messages = messages
-                .into_iter()
-                .map(|outgoing| annotate(stream.name(), outgoing))
-                .collect();
-            forwarder.send(&publisher, messages).await?;
-            forwarder.complete().await?;
-            self.sent.send_replace(through);
-            *backoff = MIN_BACKOFF;
-            tokio::task::yield_now().await;
-        }
-    }
-
-    async fn keep_trimming(&self) {
-        let (mut sent, mut trimmed) = (self.sent.subscribe(), 0);
-        while sent.wait_for(|seq| *seq > trimmed).await.is_ok() {
-            let seq = *sent.borrow();
-            match self.streams.trim_outbox(&self.stream, seq).await {
-                Ok(()) => trimmed = seq,
-                Err(_) => sleep(MAX_BACKOFF).await,
-            }
-            sleep(TRIM_INTERVAL).await;
-        }
-    }
-}
-
-fn is_log_due(logged: &mut Option<Instant>) -> bool {
-    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
-    if is_due {
-        *logged = Some(Instant::now());
-    }
-    is_due
-}
-
 fn refusal(
     config: &StreamConfig,
     owner: Option<&Principal>,
-    message: &StoredMessage,
+    subject: &[u8],
     destination: &[u8],
 ) -> Option<&'static str> {
     if config.owner().is_some() && owner.is_none() {
@@ -260,14 +152,10 @@ fn refusal(
     if !is_valid_literal(destination) || !is_republish_target(destination) {
         return Some("its destination is reserved");
     }
-    if owner.is_some_and(|owner| {
-        !owner.may_publish(destination) || owner.denies_any(&message.subject, Reach::All)
-    }) {
+    if owner.is_some_and(|owner| !owner.may_publish(destination) || owner.denies_any(subject, Reach::All)) {
         return Some("the stream's owner lacks permission");
     }
-    let rounds = headers::lines(&message.headers)
-        .filter(|line| *line == (STREAM_HEADER.as_bytes(), config.name.as_bytes()));
-    (rounds.count() >= MAX_ROUNDS).then_some("it is in a cycle")
+    None
 }
 
 /// Adds nats-server's headers.
@@ -282,7 +170,7 @@ fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
         ..
     } = outgoing.message;
     let mut block = headers::Builder::from(&block)
-        .line(STREAM_HEADER, stream)
+        .line("Nats-Stream", stream)
         .line("Nats-Subject", subject)
         .number("Nats-Sequence", seq)
         .line("Nats-Time-Stamp", Time(timestamp_ns).text())

@@ -12,13 +12,24 @@ use super::json::info::{Shown, StreamInfo};
 use super::json::stream::{External, Transform};
 use super::subject::Op;
 
-/// The part of a stream's info that describes its origins.
+/// The part of a stream's info that describes its origins and mirrors.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Origins {
     #[serde(skip_serializing_if = "Option::is_none")]
     mirror: Option<SourceInfo>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sources: Vec<SourceInfo>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    alternates: Vec<Alternate>,
+}
+
+/// A stream from which a client can read the same messages.
+#[derive(Debug, Serialize)]
+struct Alternate {
+    name: Box<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<Box<str>>,
+    cluster: Box<str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -77,18 +88,21 @@ fn describe(info: mainstem_streams::StreamInfo, statuses: Vec<Status>, shown: Sh
     info.origins = Origins {
         mirror: sources.pop_if(|_| is_mirror),
         sources,
+        alternates: Vec::new(),
     };
     info
 }
 
 impl JetStream {
-    /// A stream's info with the status of its origins.
+    /// The response to `STREAM.INFO`: a stream's info with the status of its origins, and its alternates.
     pub(super) async fn describe(&self, account: &str, info: mainstem_streams::StreamInfo) -> StreamInfo {
-        let statuses = self.sources.statuses(account, &[&info.config]).await.pop();
-        describe(info, statuses.unwrap_or_default(), Shown::Versions)
+        let alternates = self.alternates(account, &info);
+        let mut info = self.describe_with_origins(account, info).await;
+        info.origins.alternates = alternates;
+        info
     }
 
-    /// The same after a creation or an update.
+    /// A stream's info after a creation or an update.
     pub(super) async fn describe_changed(
         &self,
         account: &str,
@@ -97,7 +111,28 @@ impl JetStream {
         if info.config.retention != Retention::Limits {
             self.sources.await_feeds(account, &info.config.name).await;
         }
-        self.describe(account, info).await
+        self.describe_with_origins(account, info).await
+    }
+
+    async fn describe_with_origins(&self, account: &str, info: mainstem_streams::StreamInfo) -> StreamInfo {
+        let statuses = self.sources.statuses(account, &[&info.config]).await.pop();
+        describe(info, statuses.unwrap_or_default(), Shown::Versions)
+    }
+
+    /// The stream and its mirrors. As in nats-server, there are none on a standalone node or without a mirror.
+    fn alternates(&self, account: &str, info: &mainstem_streams::StreamInfo) -> Vec<Alternate> {
+        let mirrors = self.sources.mirrors(account, &info.config.name);
+        let Some(cluster) = info.cluster.as_ref().filter(|_| !mirrors.is_empty()) else {
+            return Vec::new();
+        };
+        std::iter::once(info.config.name.clone())
+            .chain(mirrors)
+            .map(|name| Alternate {
+                name,
+                domain: self.config.domain.clone(),
+                cluster: cluster.name.clone(),
+            })
+            .collect()
     }
 
     pub(super) async fn describe_all(

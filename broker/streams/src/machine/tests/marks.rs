@@ -2,8 +2,8 @@
 
 use super::moving::{move_over, tell};
 use super::*;
-use crate::command::{Link, Share, SourceSeq};
-use crate::config::Discard;
+use crate::command::{Cycle, Link, Share, SourceSeq};
+use crate::config::{Discard, Republish, SubjectTransform};
 use crate::error::{Error, StoreRefusal};
 
 const STREAM: StreamId = StreamId(0);
@@ -108,6 +108,63 @@ fn marks_survive_a_restart_and_a_move() {
     let bench = &mut move_over(bench, STREAM, 1);
     assert_eq!(forward(bench, 0, 5, b""), Outcome::Duplicate { seq: 1 });
     assert_eq!(forward(bench, 5, 6, b""), Outcome::Stored { seq: 2 });
+}
+
+#[test]
+fn a_lowered_mark_admits_messages_again() {
+    let bench = &mut bench();
+    forward(bench, 0, 5, b"");
+    let command = Command::SetMark {
+        stream: STREAM,
+        source: StreamId(9),
+        seq: SourceSeq { seq: 3, stored_ns: 1 },
+    };
+    tell(bench, &command);
+    assert_eq!(forward(bench, 0, 3, b""), Outcome::Duplicate { seq: 1 });
+    assert_eq!(forward(bench, 3, 4, b""), Outcome::Stored { seq: 2 });
+}
+
+#[test]
+fn a_full_outbox_takes_passing_copies_and_drops_returning_ones() {
+    let mut bench = Bench::new();
+    let config = StreamConfig {
+        republish: Some(Republish {
+            transform: SubjectTransform::new("a", "b"),
+            headers_only: false,
+        }),
+        ..config(0, STREAM)
+    };
+    bench.command(&Command::CreateStream {
+        stream: STREAM,
+        account: "A".into(),
+        config,
+    });
+    assert_eq!(
+        forward(&mut bench, 0, 1, &vec![0; 32 << 20]),
+        Outcome::Stored { seq: 1 }
+    );
+    let at = |seq| SourceSeq { seq, stored_ns: 1 };
+    for (cycle, seq, outcome) in [
+        (Cycle::None, 2, Outcome::Refused(Error::TooManyRequests)),
+        (Cycle::Returning, 2, Outcome::Refused(Error::IN_CYCLE)),
+        (Cycle::Passing, 3, Outcome::Stored { seq: 2 }),
+    ] {
+        let link = Some(Link {
+            source: StreamId(9),
+            previous: at(seq - 1),
+            seq: at(seq),
+        });
+        let entry = entry(
+            &bench,
+            Conditions {
+                link,
+                cycle,
+                ..Conditions::default()
+            },
+            b"",
+        );
+        assert_eq!(bench.apply(entry), [outcome]);
+    }
 }
 
 #[test]

@@ -416,6 +416,7 @@ impl Model {
             | Command::Moving { .. }
             | Command::Mark { .. }
             | Command::Republished { .. }
+            | Command::SetMark { .. }
             | Command::ImportConsumer { .. }
             | Command::Compact { .. } => None,
         }

@@ -1,6 +1,7 @@
 //! `STREAM.CREATE` and `STREAM.UPDATE`.
 
 use mainstem_core::subject::is_reserved;
+use mainstem_routing::sources::rewind_added;
 use mainstem_streams::config;
 use serde::Serialize;
 
@@ -54,9 +55,10 @@ pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option
     let pedantic = json.pedantic;
     let mut config = checked(json)?.with_owner(context.request.owner.as_deref());
     context.streams.keep_wanted_replicas(context.account, &mut config);
+    let rewind = rewind_added(context.streams, context.account, &config);
     let info = context
         .streams
-        .update_stream(context.account, config, pedantic)
+        .update_stream_after(context.account, config.clone(), pedantic, rewind)
         .await?;
     let mut info = context.jetstream.describe_changed(context.account, info).await;
     info.domain = context.domain();

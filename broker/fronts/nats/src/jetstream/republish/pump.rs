@@ -1,0 +1,273 @@
+//! Empties one stream's outbox.
+//!
+//! The first pass offers each batch to the durable destinations once, and then publishes it to live subscribers, whatever the
+//! outcome. A second pass retries what is not confirmed, so a full destination holds back only its own copies.
+//! The outbox is trimmed behind both, so a new leader may resend some messages. Durable destinations drop those.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_routing::{Forwarded, Forwarder};
+use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
+use mainstem_streams::{Error, StreamRef, Streams};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Republisher, annotate, refusal};
+
+const TRIM_INTERVAL: Duration = Duration::from_millis(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// How long live subscribers wait for the durable destinations of a batch.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same while a destination lacks an earlier batch.
+const STALLED_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// A message that one stream has republished this often is in a cycle through other streams.
+const MAX_ROUNDS: usize = 8;
+
+/// The key of the mark in which a stream keeps [`Progress::live`] during a stall, so that a new leader does not publish the
+/// whole outbox again. No stream has an ID this high.
+const LIVE_MARK: StreamId = StreamId(1 << 63);
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// The first pass has reached this sequence.
+    offered: u64,
+    /// All durable destinations have the messages up to this sequence.
+    stored: u64,
+    /// The last message that live subscribers got.
+    live: SourceSeq,
+}
+
+impl Progress {
+    fn completed(self) -> u64 {
+        self.offered.min(self.stored)
+    }
+
+    fn is_stalled(self) -> bool {
+        self.stored < self.offered
+    }
+}
+
+struct Batch {
+    messages: Vec<Forwarded>,
+    /// The sequence to continue after.
+    through: u64,
+    /// The messages that were left out to end a cycle.
+    cycling: Vec<SourceSeq>,
+}
+
+/// The state of a pass that outlives its failures.
+#[derive(Default)]
+struct Retry {
+    backoff: Duration,
+    /// Why the last attempt failed, unless a batch has succeeded since.
+    error: Option<Error>,
+    stall_logged: Option<Instant>,
+    refusal_logged: Option<Instant>,
+}
+
+impl Retry {
+    async fn back_off(&mut self, stream: &StreamRef, error: Error) {
+        self.backoff = if self.error.is_some() {
+            MAX_BACKOFF.min(2 * self.backoff)
+        } else {
+            MIN_BACKOFF
+        };
+        if self.backoff == MAX_BACKOFF && is_log_due(&mut self.stall_logged) {
+            tracing::warn!(?stream, %error, "republishing is stalled; retrying");
+        }
+        self.error = Some(error);
+        sleep(self.backoff).await;
+    }
+}
+
+pub(super) struct Pump {
+    republisher: Arc<Republisher>,
+    streams: Arc<Streams>,
+    stream: StreamRef,
+    progress: watch::Sender<Progress>,
+}
+
+impl Pump {
+    pub(super) fn new(republisher: &Arc<Republisher>, streams: &Arc<Streams>, stream: StreamRef) -> Self {
+        Self {
+            republisher: Arc::clone(republisher),
+            streams: Arc::clone(streams),
+            stream,
+            progress: watch::Sender::default(),
+        }
+    }
+
+    pub(super) async fn run(self) {
+        tokio::join!(self.keep_offering(), self.keep_resending(), self.keep_trimming());
+    }
+
+    fn progress(&self) -> Progress {
+        *self.progress.borrow()
+    }
+
+    async fn keep_offering(&self) {
+        let mut retry = Retry::default();
+        loop {
+            let Err(error) = self.offer(&mut retry).await;
+            retry.back_off(&self.stream, error).await;
+        }
+    }
+
+    /// The first pass.
+    async fn offer(&self, retry: &mut Retry) -> Result<Infallible, Error> {
+        let mut forwarder = self.forwarder().await?;
+        let saved = self
+            .streams
+            .source_position(&self.stream, Some(LIVE_MARK))
+            .await?;
+        // A new forwarder must link every copy that a destination may lack.
+        let mut after = self.progress().completed();
+        loop {
+            let batch = self.read(after, retry).await?;
+            let progress = self.progress();
+            let wait = if progress.stored >= after {
+                forwarder.reset();
+                STORE_TIMEOUT
+            } else {
+                STALLED_TIMEOUT
+            };
+            let is_stored = match timeout(STORE_TIMEOUT, forwarder.submit(&batch.messages)).await {
+                Ok(Ok(submitted)) => matches!(timeout(wait, submitted.stored()).await, Ok(Ok(()))),
+                _ => false,
+            };
+            let is_new = |seq: SourceSeq| seq.seq > progress.offered && !saved.covers(seq);
+            let mut messages = batch.messages;
+            messages.retain(|message| is_new(message.seq));
+            forwarder.publish_live(&messages).await;
+            for _ in batch.cycling.into_iter().filter(|seq| is_new(*seq)) {
+                forwarder.record_cycle(&self.stream);
+            }
+            self.progress.send_modify(|progress| {
+                if is_stored && progress.stored >= after {
+                    progress.stored = progress.stored.max(batch.through);
+                }
+                progress.offered = progress.offered.max(batch.through);
+                progress.live = messages.last().map_or(progress.live, |last| last.seq);
+            });
+            after = batch.through;
+            retry.error = None;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn keep_resending(&self) {
+        let mut changes = self.progress.subscribe();
+        let mut retry = Retry::default();
+        while changes.wait_for(|progress| progress.is_stalled()).await.is_ok() {
+            if let Err(error) = self.resend(&mut retry).await {
+                retry.back_off(&self.stream, error).await;
+            }
+        }
+    }
+
+    /// The second pass. It returns when it has caught up with the first.
+    async fn resend(&self, retry: &mut Retry) -> Result<(), Error> {
+        let mut forwarder = self.forwarder().await?;
+        // This is how a destination reports a full outbox.
+        if retry.error == Some(Error::TooManyRequests) {
+            let upstream = self.streams.upstream(&self.stream);
+            if upstream.contains(&self.stream.id())
+                && let Some(level) = self.streams.level_6().await?
+            {
+                forwarder.set_cycle(level, upstream);
+            }
+        }
+        while self.progress().is_stalled() {
+            let batch = self.read(self.progress().stored, retry).await?;
+            forwarder.reset();
+            forwarder.submit(&batch.messages).await?.stored().await?;
+            self.progress
+                .send_modify(|progress| progress.stored = progress.stored.max(batch.through));
+            retry.error = None;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn forwarder(&self) -> Result<Forwarder, Error> {
+        let level = self.streams.level_4().await?.ok_or(Error::NotAvailable)?;
+        let routes = self.republisher.router.routes(self.stream.account());
+        Ok(Forwarder::new(routes, self.stream.id(), level).republishing(&self.streams))
+    }
+
+    /// Waits for messages after a sequence. Each is authorized by itself, so that a denied one stops no other.
+    async fn read(&self, after: u64, retry: &mut Retry) -> Result<Batch, Error> {
+        let stream = &self.stream;
+        let (waiting, through) = self.streams.read_outbox(stream, after).await?;
+        let config = self
+            .streams
+            .config(stream.account(), stream.name())
+            .ok_or(Error::StreamNotFound)?;
+        let owner = self.republisher.owner(stream, &config);
+        let mut batch = Batch {
+            messages: Vec::with_capacity(waiting.len()),
+            through,
+            cycling: Vec::new(),
+        };
+        for outgoing in waiting {
+            let message = &outgoing.message;
+            if let Some(reason) = refusal(&config, owner.as_ref(), &message.subject, &outgoing.destination) {
+                if is_log_due(&mut retry.refusal_logged) {
+                    tracing::warn!(?stream, seq = message.seq, "message is not republished: {reason}");
+                }
+            } else if Cycle::rounds(stream.name(), &message.headers) >= MAX_ROUNDS {
+                batch.cycling.push(SourceSeq {
+                    seq: message.seq,
+                    stored_ns: message.timestamp_ns,
+                });
+            } else {
+                batch.messages.push(annotate(stream.name(), outgoing));
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn keep_trimming(&self) {
+        let mut changes = self.progress.subscribe();
+        let mut recorded = Progress::default();
+        while changes.changed().await.is_ok() {
+            while self.record(&mut recorded).await.is_err() {
+                sleep(MAX_BACKOFF).await;
+            }
+            sleep(TRIM_INTERVAL).await;
+        }
+    }
+
+    /// Replicates the progress since `recorded`.
+    async fn record(&self, recorded: &mut Progress) -> Result<(), Error> {
+        let progress = self.progress();
+        if progress.completed() > recorded.completed() {
+            self.streams
+                .trim_outbox(&self.stream, progress.completed())
+                .await?;
+        }
+        if progress.live != recorded.live
+            && progress.live.seq > progress.completed()
+            && let Some(level) = self.streams.level_6().await?
+        {
+            self.streams
+                .set_mark(level, &self.stream, LIVE_MARK, progress.live)
+                .await?;
+        }
+        *recorded = progress;
+        Ok(())
+    }
+}
+
+fn is_log_due(logged: &mut Option<Instant>) -> bool {
+    let is_due = logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+    if is_due {
+        *logged = Some(Instant::now());
+    }
+    is_due
+}

@@ -1,0 +1,67 @@
+//! Copies between streams that wait for each other. If all of their outboxes were full, none could drain.
+
+use mainstem_record::headers;
+
+use crate::Level6;
+
+/// How a full outbox treats a copy. Format 6.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cycle {
+    /// The copy comes from outside any cycle, and is refused like a publish.
+    #[default]
+    None,
+    /// The copy is new to its destination, and may use the outbox's reserve.
+    Passing,
+    /// The copy has passed its destination before, and is dropped.
+    Returning,
+}
+
+impl Cycle {
+    /// Classifies a copy, by its header block, for a destination that is in a cycle with the sender.
+    pub fn of(_: Level6, destination: &str, block: &[u8]) -> Self {
+        let origin = headers::value(block, "Nats-Stream-Source")
+            .and_then(|value| value.split(|byte| *byte == b' ').next());
+        if Self::rounds(destination, block) > 0 || origin == Some(destination.as_bytes()) {
+            Self::Returning
+        } else {
+            Self::Passing
+        }
+    }
+
+    /// How often a stream has republished the message with this header block.
+    pub fn rounds(stream: &str, block: &[u8]) -> usize {
+        headers::lines(block)
+            .filter(|line| *line == (&b"Nats-Stream"[..], stream.as_bytes()))
+            .count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstem_record::Reader;
+
+    use super::*;
+    use crate::command::{Conditions, Link, Rollup, SourceSeq, StreamId};
+
+    #[test]
+    fn conditions_round_trip_with_each_cycle() {
+        let link = Link {
+            source: StreamId(1),
+            previous: SourceSeq::default(),
+            seq: SourceSeq { seq: 2, stored_ns: 3 },
+        };
+        for cycle in [Cycle::None, Cycle::Passing, Cycle::Returning] {
+            for (link, rollup) in [(None, Rollup::None), (Some(link), Rollup::All)] {
+                let conditions = Conditions {
+                    cycle,
+                    link,
+                    rollup,
+                    ..Conditions::default()
+                };
+                let mut bytes = Vec::new();
+                conditions.encode(&mut bytes);
+                assert_eq!(Conditions::decode(&mut Reader::new(&bytes)), Ok(conditions));
+            }
+        }
+    }
+}
