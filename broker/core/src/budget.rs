@@ -30,6 +30,16 @@ pub struct Budget {
 #[error("request timed out while the node's request memory was exhausted (limits.request_budget)")]
 pub struct Exhausted;
 
+/// Why [`Charge::try_set`] failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NoRoom {
+    /// A retry may succeed.
+    #[error("request memory is exhausted (limits.request_budget)")]
+    Exhausted,
+    #[error("the request needs more memory than limits.request_budget allows")]
+    TooLarge,
+}
+
 /// One connection's or request's share of the budget, released on drop.
 pub struct Charge {
     budget: Arc<Budget>,
@@ -84,11 +94,41 @@ impl Charge {
             .fetch_add(self.counted().wrapping_sub(before), Relaxed);
     }
 
+    /// Like [`set`](Self::set), for memory that is about to be allocated: all of it must fit beside the other charges.
+    ///
+    /// # Errors
+    /// The charge keeps its previous size.
+    pub fn try_set(&mut self, bytes: usize) -> Result<(), NoRoom> {
+        let before = self.bytes + FREE_BYTES;
+        self.set(bytes);
+        let error = if self.bytes > self.ceiling() {
+            NoRoom::TooLarge
+        } else if self.bytes > 0 && self.others() + self.bytes > self.ceiling() {
+            NoRoom::Exhausted
+        } else {
+            return Ok(());
+        };
+        self.set(before);
+        Err(error)
+    }
+
     /// Whether the other charges leave room for one of this size. For callers that reject or reduce work instead of waiting.
     pub fn has_room(&self) -> bool {
-        let (limit, used) = (self.budget.limit, self.budget.used.load(Relaxed));
-        let reserve = if self.bytes <= MEDIUM_BYTES { 0 } else { limit / 4 };
-        self.bytes == 0 || used.saturating_sub(self.counted()) <= limit - reserve
+        self.bytes == 0 || self.others() <= self.ceiling()
+    }
+
+    /// The part of the budget that a charge of this size may use.
+    fn ceiling(&self) -> usize {
+        let limit = self.budget.limit;
+        if self.bytes <= MEDIUM_BYTES {
+            limit
+        } else {
+            limit - limit / 4
+        }
+    }
+
+    fn others(&self) -> usize {
+        self.budget.used.load(Relaxed).saturating_sub(self.counted())
     }
 
     fn counted(&self) -> usize {
@@ -159,6 +199,19 @@ mod tests {
     fn poll(charge: &mut Charge, bytes: usize) -> Poll<Result<(), Exhausted>> {
         charge.set(bytes);
         charge.poll_ready(&mut Context::from_waker(Waker::noop()))
+    }
+
+    #[test]
+    fn an_allocation_must_fit_beside_the_other_charges() {
+        let budget = Budget::new(16 << 20);
+        let [mut a, mut b] = std::array::from_fn(|_| budget.charge());
+        assert_eq!(a.try_set(13 << 20), Err(NoRoom::TooLarge));
+        assert_eq!(a.try_set(11 << 20), Ok(()));
+        assert_eq!(b.try_set(2 << 20), Ok(()));
+        assert_eq!(b.try_set(3 << 20), Err(NoRoom::Exhausted));
+        assert_eq!(budget.used.load(Relaxed), (13 << 20) - 2 * FREE_BYTES);
+        drop(a);
+        assert_eq!(b.try_set(3 << 20), Ok(()));
     }
 
     #[tokio::test]

@@ -24,7 +24,8 @@ pub const SESSION_COOKIE: &str = "mainstem_session";
 const CSRF_HEADER: &str = "x-mainstem-console";
 /// Other paths are static pages.
 const API_PREFIX: &str = "/api/";
-const MAX_PUBLIC_BODY_BYTES: usize = 16 << 10;
+/// The body limit of a login, and of a request that its role does not allow.
+const MAX_UNAUTHORIZED_BODY_BYTES: usize = 16 << 10;
 
 pub(crate) const HEADERS: [(HeaderName, &str); 4] = [
     (
@@ -174,11 +175,7 @@ async fn serve(
     let mut charge = front.node.budget.charge();
     if app.public.contains(&head.uri.path()) {
         check_csrf(&head)?;
-        let limits = HttpConfig {
-            max_body_bytes: MAX_PUBLIC_BODY_BYTES,
-            ..HttpConfig::clone(config)
-        };
-        let body = body::read(body, &limits, &mut charge).await?;
+        let body = body::read(body, &unauthorized(config), &mut charge).await?;
         head.extensions.insert(Visitor {
             peer: client.peer,
             is_tls: client.tls.is_some(),
@@ -189,12 +186,28 @@ async fn serve(
 
     let mut caller = authenticate(client, config, app, &mut head).await?;
     entry.user = caller.principal.name().to_owned();
+    let actor_of =
+        |caller: &Caller| Actor::new(&front.access, caller.principal.clone(), entry.via, entry.address);
+    let actor = actor_of(&caller)?;
+    // The audit log stores only entries with an account, so users without a role cannot displace any.
     entry.account.clone_from(&caller.principal.account().name);
     if head.extensions.get::<LoggedIn>().is_some() {
         check_csrf(&head)?;
     }
-    let body = buffer(&mut caller, config, app, &head, body, &mut charge).await?;
-    let actor = Actor::new(&front.access, caller.principal.clone(), entry.via, entry.address)?;
+    let body = match actor.require((app.body_role)(&head)) {
+        Ok(()) => buffer(&mut caller, config, app, &head, body, &mut charge).await?,
+        // A small body still reaches the handler, which decides, and names the action and its target in the audit log.
+        Err(denied) => {
+            match buffer(&mut caller, &unauthorized(config), app, &head, body, &mut charge).await {
+                Err(rejection) if rejection.status == StatusCode::PAYLOAD_TOO_LARGE => {
+                    return Err(denied.into());
+                }
+                body => body?,
+            }
+        }
+    };
+    // A reload may have changed the role while the body arrived.
+    let actor = actor_of(&caller)?;
     head.extensions.insert(actor.clone());
     let request = Request::from_parts(head, body);
     if request.method().is_safe() {
@@ -220,6 +233,13 @@ async fn serve(
         response
     });
     change.await.map_err(Rejection::unavailable)
+}
+
+fn unauthorized(config: &HttpConfig) -> HttpConfig {
+    HttpConfig {
+        max_body_bytes: MAX_UNAUTHORIZED_BODY_BYTES.min(config.max_body_bytes),
+        ..config.clone()
+    }
 }
 
 /// An `Authorization` header or a mapped certificate takes precedence over a session.

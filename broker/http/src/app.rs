@@ -9,6 +9,8 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{StatusCode, request};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt as _;
+use mainstem_core::auth::Role;
+use mainstem_core::budget::NoRoom;
 use tower_service::Service as _;
 
 use crate::administration::Sessions;
@@ -25,6 +27,10 @@ pub struct App {
     pub public: &'static [&'static str],
     /// Whether the handler reads and bounds this request's body itself. Other bodies are buffered before it runs.
     pub streams_body: fn(&request::Parts) -> bool,
+    /// Whether the request takes messages, which would be lost or delayed if its client had gone.
+    pub consumes: fn(&Request) -> bool,
+    /// Administration APIs only: the role that a request needs before a large body is read.
+    pub body_role: fn(&request::Parts) -> Role,
     /// Only an administration API can have them.
     pub sessions: Option<Arc<dyn Sessions>>,
 }
@@ -51,6 +57,15 @@ impl Rejection {
     }
 }
 
+impl From<NoRoom> for Rejection {
+    fn from(error: NoRoom) -> Self {
+        match error {
+            NoRoom::Exhausted => Self::unavailable(error),
+            NoRoom::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+        }
+    }
+}
+
 impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         (self.status, self.message).into_response()
@@ -65,6 +80,8 @@ impl App {
             error,
             public: &[],
             streams_body: |_| false,
+            consumes: |_| false,
+            body_role: |_| Role::Operator,
             sessions: None,
         }
     }

@@ -10,6 +10,7 @@ use axum::http::header::HOST;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, request};
 use bytes::Bytes;
+use http_body::Body as _;
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Charge;
 use tokio::time::timeout;
@@ -73,17 +74,19 @@ impl Caller {
     /// The next chunk of a [streamed](crate::App::streams_body) body. `charge` covers what the handler has buffered.
     ///
     /// # Errors
-    /// The body is malformed or idle, memory is exhausted, or as [`changed`](Self::changed).
+    /// The body is malformed or idle, memory is exhausted, or as [`changed`](Self::changed). A drain lets a body of known
+    /// length finish.
     pub async fn next_chunk(
         &mut self,
         body: &mut Body,
         charge: &mut Charge,
     ) -> Result<Option<Bytes>, Rejection> {
         let idle = Duration::from_millis(self.config().idle_timeout_ms);
+        let is_open_ended = body.size_hint().exact().is_none();
         loop {
             tokio::select! {
                 biased;
-                changed = self.changed() => changed?,
+                changed = self.changed(), if is_open_ended => changed?,
                 chunk = timeout(idle, poll_fn(|cx| poll_chunk(body, charge, cx))) => {
                     self.refresh()?;
                     return chunk.map_err(|_| Rejection::new(StatusCode::REQUEST_TIMEOUT, "the request body is idle"))?;

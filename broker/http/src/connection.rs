@@ -19,22 +19,29 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use mainstem_core::budget::Charge;
+use mainstem_core::budget::{Charge, NoRoom};
 use mainstem_net::Accepted;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::app::{App, Rejection};
 use crate::caller::Caller;
 use crate::config::{Api, HttpConfig};
+use crate::event_stream::EventRequest;
 use crate::front::Front;
 use crate::login::Client;
+use crate::parsed::charge_json;
 use crate::socket::Socket;
 use crate::{administration, body, origin};
 
 /// Bounds a request head, and hyper's read and write buffers.
 const BUFFER_BYTES: usize = 64 << 10;
-/// How long the current response may take once its connection has to close.
-const GRACE: Duration = Duration::from_secs(1);
+/// How long the current response may take once its connection has to close, except in a drain.
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
+/// How long a closing connection waits for a first request that is on its way, or to write a last status.
+const LAST_CHANCE: Duration = Duration::from_millis(100);
+/// How long a request that consumes nothing may run before its half-closed connection is probed.
+const PROBE_DELAY: Duration = Duration::from_secs(2);
 
 pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
     let client = Client {
@@ -49,9 +56,10 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
         lifecycle: front.lifecycle(),
         connected: Mutex::default(),
     };
-    let (config, open) = (front.config.load(), front.connections.subscribe());
+    let config = front.config.load();
+    let mut open = front.connections.subscribe();
     let is_excess = (1..front.connections.receiver_count()).contains(&config.max_connections);
-    let Ok(mut socket) = Socket::new(
+    let Ok(socket) = Socket::new(
         accepted,
         Arc::clone(&client.registration),
         Duration::from_millis(config.write_deadline_ms),
@@ -59,7 +67,7 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
         return;
     };
     tokio::spawn(async move {
-        if let Err(error) = serve(&client, &mut socket, is_excess).await {
+        if let Err(error) = serve(&client, &socket, &mut open, is_excess).await {
             tracing::debug!(peer = %client.peer, "HTTP connection ended: {error}");
         }
         drop((client, open));
@@ -67,20 +75,30 @@ pub(crate) fn spawn(front: &Arc<Front>, mut accepted: Accepted<()>) {
     });
 }
 
-async fn serve(client: &Client, socket: &mut Socket, is_excess: bool) -> hyper::Result<()> {
+async fn serve(
+    client: &Client,
+    socket: &Socket,
+    drain_end: &mut watch::Receiver<()>,
+    is_excess: bool,
+) -> hyper::Result<()> {
     let (config, has_request) = (client.front.config.load_full(), AtomicBool::new(false));
+    let cutoff = &Notify::new();
     let service = service_fn(|request: Request<Incoming>| {
         has_request.store(true, Relaxed);
         // Boxed, so that its memory is freed while a response streams.
-        Box::pin(async move { Ok::<_, Infallible>(respond(client, request.map(Body::new), is_excess).await) })
+        Box::pin(async move {
+            Ok::<_, Infallible>(respond(client, socket, cutoff, request.map(Body::new), is_excess).await)
+        })
     });
     let mut connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from_millis(config.idle_timeout_ms))
+            .half_close(true)
+            .max_header_size(BUFFER_BYTES)
             .max_buf_size(BUFFER_BYTES)
             .keep_alive(!is_excess)
-            .serve_connection(TokioIo::new(socket), service)
+            .serve_connection(TokioIo::new(socket.clone()), service)
     );
     let first_request = if is_excess {
         GRACE
@@ -88,40 +106,79 @@ async fn serve(client: &Client, socket: &mut Socket, is_excess: bool) -> hyper::
         Duration::from_millis(config.read_timeout_ms)
     };
     let mut lifecycle = client.lifecycle.clone();
-    loop {
+    let serving = async {
+        loop {
+            tokio::select! {
+                biased;
+                reloaded = lifecycle.reloaded() => if reloaded.is_err() || !client.recheck() {
+                    break;
+                },
+                ended = connection.as_mut() => return ended,
+                () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
+                    return Ok(());
+                },
+            }
+        }
+        let is_draining = client.front.is_draining();
+        if is_draining
+            && !has_request.load(Relaxed)
+            && let Ok(ended) = timeout(LAST_CHANCE, connection.as_mut()).await
+        {
+            return ended;
+        }
+        connection.as_mut().graceful_shutdown();
         tokio::select! {
             biased;
-            reloaded = lifecycle.reloaded() => if reloaded.is_err() || !client.recheck() {
-                break;
-            },
-            () = client.registration.kicked() => return Ok(()),
+            _ = drain_end.changed() => {}
+            () = sleep(GRACE), if !is_draining => {}
             ended = connection.as_mut() => return ended,
-            () = sleep(first_request), if !has_request.load(Relaxed) => if !has_request.load(Relaxed) {
-                return Ok(());
-            },
         }
+        cutoff.notify_one();
+        timeout(LAST_CHANCE, connection.as_mut()).await.unwrap_or(Ok(()))
+    };
+    tokio::select! {
+        biased;
+        () = client.registration.kicked() => Ok(()),
+        ended = serving => ended,
+        () = socket.reset() => Ok(()),
     }
-    connection.as_mut().graceful_shutdown();
-    timeout(GRACE, connection).await.unwrap_or(Ok(()))
 }
 
-async fn respond(client: &Client, request: Request, is_excess: bool) -> Response {
+/// `cutoff` means that the connection is about to close, so the request must be answered now.
+async fn respond(
+    client: &Client,
+    socket: &Socket,
+    cutoff: &Notify,
+    request: Request,
+    is_excess: bool,
+) -> Response {
     let (front, started) = (&client.front, Instant::now());
     let (config, app) = (front.config.load_full(), front.app.load_full());
     let (origin, has_body) = (
         origin::allowed(&config, request.headers()),
         !request.body().is_end_stream(),
     );
-    let handled = match is_excess {
-        true => Err(Rejection::unavailable(format!(
-            "connection limit reached ({}.max_connections is {})",
-            config.api.section(),
-            config.max_connections
-        ))),
-        false if config.api.is_administrative() => {
+    let events = EventRequest::of(&request).filter(|_| config.api == Api::Gateway);
+    let is_safe = request.method().is_safe();
+    let probe_delay = (!(app.consumes)(&request)).then_some(PROBE_DELAY);
+    let handling = async {
+        if is_excess {
+            Err(Rejection::unavailable(format!(
+                "connection limit reached ({}.max_connections is {})",
+                config.api.section(),
+                config.max_connections
+            )))
+        } else if config.api.is_administrative() {
             Box::pin(administration::handle(client, &config, &app, request)).await
+        } else {
+            handle(client, &config, &app, request).await
         }
-        false => handle(client, &config, &app, request).await,
+    };
+    let handled = tokio::select! {
+        biased;
+        handled = handling => handled,
+        () = cutoff.notified() => Err(interrupted(is_safe)),
+        never = socket.probe_on_half_close(probe_delay) => match never {},
     };
     let is_unread = has_body && handled.is_err();
     let mut response = handled.unwrap_or_else(app.error);
@@ -154,12 +211,27 @@ async fn respond(client: &Client, request: Request, is_excess: bool) -> Response
     if let Some(origin) = origin {
         origin::share(response.headers_mut(), origin);
     }
+    if let Some(events) = events {
+        response = events.adapt(response, socket);
+    }
     front.counts.record(status, started.elapsed());
     client.registration.count(|traffic| {
         traffic.in_msgs += 1;
         traffic.out_msgs += 1;
     });
     response
+}
+
+fn interrupted(is_safe: bool) -> Rejection {
+    const REASON: &str = "a shutdown or reload interrupted the request";
+    if is_safe {
+        Rejection::unavailable(format!("{REASON}: retry it"))
+    } else {
+        Rejection::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            format!("{REASON}; the outcome is unknown"),
+        )
+    }
 }
 
 async fn handle(
@@ -216,14 +288,17 @@ pub(crate) async fn buffer(
         // A response cannot be refused once it has consumed messages, so room is checked beforehand.
         charge.set(2 * BUFFER_BYTES);
         if !charge.has_room() {
-            return Err(Rejection::unavailable(
-                "request memory is exhausted (limits.request_budget)",
-            ));
+            return Err(NoRoom::Exhausted.into());
         }
         charge.set(0);
     }
     if !body.is_end_stream() && !(app.streams_body)(head) {
-        body = body::read(body, config, charge).await?.into();
+        let bytes = body::read(body, config, charge).await?;
+        // The other APIs parse into bounded types, or charge the parts that they do not.
+        if config.api.is_administrative() {
+            charge_json(charge, &bytes)?;
+        }
+        body = bytes.into();
         caller.refresh()?;
     }
     Ok(body)

@@ -21,6 +21,8 @@ use crate::metrics::Counts;
 
 /// Administrative changes that run at once. Further ones wait.
 const MAX_CHANGES: usize = 256;
+/// The last epoch. Connections and responses that start in it end as early as the others.
+const DRAINING: u64 = u64::MAX;
 
 pub struct Front {
     pub(crate) config: ArcSwap<HttpConfig>,
@@ -31,8 +33,10 @@ pub struct Front {
     pub(crate) counts: Counts,
     pub registry: Arc<Registry>,
     pub(crate) changes: Arc<Semaphore>,
-    /// Each open connection holds a receiver.
+    /// Each open connection holds a receiver. A value means that the time for a drain is over.
     pub(crate) connections: watch::Sender<()>,
+    /// Each request that another node has forwarded holds a receiver.
+    pub(crate) forwarded: watch::Sender<()>,
     /// Incremented to close all connections. Also signals each reload.
     epoch: watch::Sender<u64>,
 }
@@ -53,7 +57,7 @@ impl Lifecycle {
     }
 
     fn is_current(&self) -> bool {
-        *self.epoch.borrow() == self.started_in
+        *self.epoch.borrow() == self.started_in && self.started_in != DRAINING
     }
 }
 
@@ -69,6 +73,7 @@ impl Front {
             registry: Arc::default(),
             changes: Arc::new(Semaphore::new(MAX_CHANGES)),
             connections: watch::Sender::default(),
+            forwarded: watch::Sender::default(),
             epoch: watch::Sender::default(),
         }
     }
@@ -76,7 +81,7 @@ impl Front {
     /// Serves `app` from now on, and closes the connections of the previous one.
     pub fn mount(&self, app: App) {
         self.app.store(Arc::new(app));
-        self.epoch.send_modify(|epoch| *epoch += 1);
+        self.epoch.send_modify(|epoch| *epoch = epoch.saturating_add(1));
     }
 
     /// Releases the app and the streams that it holds.
@@ -90,6 +95,10 @@ impl Front {
         if let Some(relay) = relay {
             relay.register(self);
         }
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        *self.epoch.borrow() == DRAINING
     }
 
     pub(crate) fn lifecycle(&self) -> Lifecycle {
@@ -121,7 +130,11 @@ impl Served for Front {
     }
 
     async fn end_clients(self: &Arc<Self>, timeout: Duration) {
-        self.epoch.send_modify(|epoch| *epoch += 1);
-        let _ = tokio::time::timeout(timeout, self.connections.closed()).await;
+        self.epoch.send_replace(DRAINING);
+        let finished = async { tokio::join!(self.connections.closed(), self.forwarded.closed()) };
+        if tokio::time::timeout(timeout, finished).await.is_err() {
+            self.connections.send_replace(());
+            let _ = tokio::time::timeout(connection::GRACE, self.connections.closed()).await;
+        }
     }
 }

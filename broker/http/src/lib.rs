@@ -9,11 +9,13 @@ mod caller;
 mod config;
 mod connection;
 mod content;
+mod event_stream;
 mod forward;
 mod front;
 mod login;
 mod metrics;
 mod origin;
+mod parsed;
 mod socket;
 
 pub use administration::{Acting, LoggedIn, SESSION_COOKIE, Sessions, Visitor, session_token};
@@ -21,9 +23,11 @@ pub use app::{App, Rejection};
 pub use caller::Caller;
 pub use config::{Api, HttpConfig};
 pub use content::{JsonScanner, json, media_type, negotiate};
+pub use event_stream::EVENT_STREAM;
 pub use forward::{ForwardError, Relay, identity};
 pub use front::Front;
 pub use metrics::Metrics;
+pub use parsed::charge_json;
 
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use mainstem_core::auth::{ChangeError, Outcome};
+use mainstem_core::budget::NoRoom;
 use mainstem_http::Rejection;
 use mainstem_queues::QueueError;
 use mainstem_topology::Refusal;
@@ -73,6 +74,15 @@ impl ChangeError for Error {
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         Self::new(error.kind.status(), error.message)
+    }
+}
+
+impl From<NoRoom> for Error {
+    fn from(error: NoRoom) -> Self {
+        match error {
+            NoRoom::Exhausted => Kind::Unavailable.with(error),
+            NoRoom::TooLarge => Kind::TooLarge.with(error),
+        }
     }
 }
 

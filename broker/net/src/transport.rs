@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use socket2::SockRef;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::accept::Place;
@@ -166,6 +166,17 @@ impl Transport {
         let decoded = wrapped.layers.decode(&scratch[..count], plain, &mut wrapped.wire);
         wrapped.more = matches!(decoded, Ok(Decoded::More));
         Poll::Ready(decoded.map_err(invalid))
+    }
+
+    /// A future that completes when the peer resets the connection, which reads no longer report once they have reached the
+    /// end of the input. It holds a duplicate of the socket.
+    ///
+    /// # Errors
+    /// The socket is closed, or the process is out of file descriptors.
+    pub fn watch_reset(&mut self) -> io::Result<impl Future<Output = ()> + use<>> {
+        let duplicate = SockRef::from(&*open(&mut self.stream)?).try_clone()?;
+        let stream = TcpStream::from_std(duplicate.into())?;
+        Ok(async move { drop(stream.ready(Interest::ERROR).await) })
     }
 
     /// Whether the socket takes bytes again; registers for it otherwise.

@@ -106,6 +106,21 @@ impl Refusal {
         }
     }
 
+    /// Whether the queue is unavailable only for now, such as during an election.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(
+            self.cause.as_deref(),
+            Some(
+                Error::NotAvailable
+                    | Error::Moving
+                    | Error::OutcomeUnknown
+                    | Error::TooManyRequests
+                    | Error::NodeGone
+                    | Error::NodeRolledBack
+            )
+        )
+    }
+
     /// Ends the connection for a method.
     pub(crate) fn of(self, method: MethodId) -> CloseReason {
         CloseReason::Told(Arc::new(Told {

@@ -1,6 +1,6 @@
 //! A request, with its caller, parameters and body.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -8,7 +8,8 @@ use axum::extract::{FromRequest, FromRequestParts, Query, Request};
 use axum::http::{StatusCode, request};
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
-use mainstem_http::{Caller, media_type};
+use mainstem_core::budget::Charge;
+use mainstem_http::{Caller, Rejection, charge_json, media_type};
 use mainstem_inproc::{Clients, Headers};
 use mainstem_yaml::units::parse_duration_ms;
 use serde::de::DeserializeOwned;
@@ -27,6 +28,8 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     pub(crate) head: request::Parts,
     pub(crate) body: Bytes,
+    /// Covers the parsed body until the request ends.
+    parsed: OnceLock<Charge>,
 }
 
 impl FromRequest<Arc<Gateway>> for Call {
@@ -47,6 +50,7 @@ impl FromRequest<Arc<Gateway>> for Call {
             caller,
             head,
             body,
+            parsed: OnceLock::new(),
         })
     }
 }
@@ -101,6 +105,9 @@ impl Call {
                 format!("a JSON body is limited to {MAX_JSON_BYTES} bytes"),
             ));
         }
+        let mut charge = self.caller.charge();
+        charge_json(&mut charge, &self.body).map_err(Rejection::from)?;
+        self.parsed.get_or_init(|| charge);
         Ok(mainstem_http::json(&self.body)?)
     }
 

@@ -12,6 +12,7 @@ mod session;
 
 use std::sync::Arc;
 
+use axum::http::Method;
 use axum::response::IntoResponse;
 use mainstem_http::App;
 use mainstem_inproc::Clients;
@@ -49,5 +50,6 @@ pub fn app(clients: Arc<Clients>) -> App {
         Error::from(rejection).into_response()
     });
     app.public = &["/", api::DOCUMENT];
+    app.consumes = |request| request.method() == Method::GET;
     app
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
+use mainstem_core::budget::Charge;
+use mainstem_http::{Rejection, charge_json};
 use mainstem_registry::{self as registry, Definition, Schema, SchemaId, VersionId};
 use serde::{Deserialize, Serialize};
 
@@ -178,14 +180,19 @@ impl Selector {
 /// A key or value as valid JSON text; `None` is null.
 pub(crate) type Datum = Option<(Arc<Encoder>, Bytes)>;
 
-/// Encodes keys and values, off the runtime if any has a schema.
-pub(crate) async fn encode(data: Vec<Datum>) -> Result<Vec<Result<Option<Bytes>>>> {
+/// Encodes keys and values, off the runtime if any has a schema. `charge` covers the one that is being parsed.
+pub(crate) async fn encode(data: Vec<Datum>, mut charge: Charge) -> Result<Vec<Result<Option<Bytes>>>> {
     let has_schema = data.iter().flatten().any(|(encoder, _)| encoder.schema.is_some());
     let job = move || {
         let mut total = 0;
-        let mut one = |(encoder, json): (Arc<Encoder>, Bytes)| match total < MAX_ENCODED_BYTES {
-            true => encoder.encode(json).inspect(|bytes| total += bytes.len()),
-            false => Err(Code::TOO_LARGE.with("the encoded records are too large")),
+        let mut one = |(encoder, json): (Arc<Encoder>, Bytes)| {
+            if total >= MAX_ENCODED_BYTES {
+                return Err(Code::TOO_LARGE.with("the encoded records are too large"));
+            }
+            if encoder.schema.is_some() {
+                charge_json(&mut charge, &json).map_err(Rejection::from)?;
+            }
+            encoder.encode(json).inspect(|bytes| total += bytes.len())
         };
         data.into_iter()
             .map(|datum| datum.map(&mut one).transpose())

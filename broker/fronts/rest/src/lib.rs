@@ -53,6 +53,7 @@ pub fn app(
                 && head.uri.path().split('/').skip(6).eq(["records"])
                 && head.method == "POST"
         },
+        consumes: |request| request.method() == "GET" && request.uri().path().contains("/records"),
         ..App::new(router, |rejection| error::Error::from(rejection).into_response())
     }
 }

@@ -91,12 +91,15 @@ impl Relay {
         } else if let Some(request) = call.request
             && lock(&self.exchanges).len() < MAX_EXCHANGES
         {
-            let (response, relay) = (self.run(request)?, Arc::clone(self));
+            let front = lock(&self.fronts).get(&*request.api)?.upgrade()?;
+            let in_progress = front.forwarded.subscribe();
+            let (response, relay) = (self.run(front, request)?, Arc::clone(self));
             let (sender, pulls) = mpsc::channel(1);
             lock(&self.exchanges).insert(id, sender);
             self.runtime.spawn(async move {
                 answer(pulls, Box::pin(response).map(parts).flatten_stream()).await;
                 lock(&relay.exchanges).remove(&id);
+                drop(in_progress);
             });
         }
         let (pull, part) = oneshot::channel();
@@ -104,8 +107,11 @@ impl Relay {
         Some(part)
     }
 
-    fn run(&self, forwarded: HttpRequest) -> Option<impl Future<Output = Response> + use<>> {
-        let front = lock(&self.fronts).get(&*forwarded.api)?.upgrade()?;
+    fn run(
+        &self,
+        front: Arc<Front>,
+        forwarded: HttpRequest,
+    ) -> Option<impl Future<Output = Response> + use<>> {
         let (generation, lifecycle, app) =
             (self.access.generation(), front.lifecycle(), front.app.load_full());
         let (principal, is_tls) = (self.principal(&forwarded.identity?), forwarded.tls);

@@ -391,6 +391,8 @@ fn refusal(code: u16, text: &str) -> Error {
         404 => Kind::NotFound,
         406 if reason.starts_with("message size") => Kind::TooLarge,
         406 if reason.starts_with("invalid") || reason.starts_with("unknown") => Kind::Invalid,
+        // Only settlements are committed, and some of them may have taken effect.
+        406 if reason == "partial tx completion" => Kind::Timeout,
         405 | 406 => Kind::Conflict,
         320 | 506 | 541 => Kind::Unavailable,
         _ => Kind::Invalid,

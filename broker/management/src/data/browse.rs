@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use mainstem_core::auth::Actor;
+use mainstem_core::budget::{Charge, NoRoom};
 
 use super::entry::Entry;
 use super::log::{CHUNK, Log, decode_cursor, encode_cursor};
 use super::model::{Message, MessagePage, MessageQuery};
-use super::window::{Extent, Window, merge};
+use super::window::{Extent, Page, Window};
 use super::{parse_time, require};
 use crate::{Kind, Result, Service};
 
 const PAGE_BYTES: usize = 16 << 20;
-/// A page holds a message of each partition in memory, and its cursors have a position for each.
+/// A page reads from each partition, and its cursors have a position for each.
 const MAX_PARTITIONS: usize = 256;
 /// A call between nodes times out after ten seconds.
 const MAX_WAIT_MS: u64 = 5_000;
@@ -105,24 +106,34 @@ impl Service {
             entries,
             bytes: PAGE_BYTES,
         };
-        let (mut windows, count) = (Vec::new(), logs.len().max(1));
+        let count = logs.len().max(1);
         let share = Extent {
             entries: entries.min(16 * CHUNK / count),
             bytes: PAGE_BYTES / count,
             ..extent
         };
+        let mut page = Page::new(extent);
+        let mut charge = self.node.budget.charge();
         for (log, range) in logs.iter().zip(&selected) {
-            windows.push(Window::fill(range.clone(), share, |from, limit| log.read(from, limit)).await?);
+            let read = |from, limit| log.read(from, limit);
+            let held = page.bytes;
+            page.merge(
+                Window::fill(range.clone(), share, read, |bytes| {
+                    hold(&mut charge, held + bytes)
+                })
+                .await?,
+            );
+            charge.set(page.bytes);
         }
-        let entries = merge(&mut windows, extent);
-        let (lows, highs): (Vec<_>, Vec<_>) = windows
-            .into_iter()
+        let (lows, highs): (Vec<_>, Vec<_>) = page
+            .edges
+            .iter()
             .zip(selected)
-            .map(|(window, range)| {
+            .map(|(&edge, range)| {
                 if extent.is_backward {
-                    (window.edge(), range.end)
+                    (edge, range.end)
                 } else {
-                    (range.start, window.edge())
+                    (range.start, edge)
                 }
             })
             .unzip();
@@ -130,7 +141,7 @@ impl Service {
             items: self
                 .render(
                     actor,
-                    entries,
+                    page.into_entries(),
                     max_bytes.min(PAGE_BYTES),
                     query.decode != Some(false),
                 )
@@ -161,7 +172,19 @@ impl Service {
             remaining: query.limit.unwrap_or(usize::MAX),
             parts: parts.collect(),
             query,
+            charge: self.node.budget.charge(),
         })
+    }
+}
+
+/// Charges entries that were just read, because a record's size is known only after decompression. Waiting for room would keep
+/// them in memory, so the request fails instead.
+fn hold(charge: &mut Charge, bytes: usize) -> Result<()> {
+    charge.set(bytes);
+    if charge.has_room() {
+        Ok(())
+    } else {
+        Err(NoRoom::Exhausted.into())
     }
 }
 
@@ -171,6 +194,8 @@ pub struct Export {
     query: MessageQuery,
     parts: VecDeque<Part>,
     remaining: usize,
+    /// Covers the last messages until the client has taken them.
+    charge: Charge,
 }
 
 struct Part {
@@ -182,6 +207,7 @@ struct Part {
 impl Export {
     /// The next messages, under the actor's current permissions. Empty at the end.
     pub async fn read(&mut self) -> Result<Vec<Message>> {
+        self.charge.set(0);
         let mut entries: Vec<Entry> = Vec::new();
         while entries.is_empty() && self.remaining > 0 {
             let Some(part) = self.parts.front_mut() else { break };
@@ -205,6 +231,7 @@ impl Export {
             entries.extend(found.into_iter().filter(|entry| entry.position < part.unread.end));
             part.unread.start = next;
         }
+        hold(&mut self.charge, entries.iter().map(Entry::bytes).sum())?;
         self.remaining -= entries.len();
         self.service
             .render(&self.actor, entries, usize::MAX, self.query.decode != Some(false))

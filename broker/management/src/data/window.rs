@@ -1,6 +1,7 @@
 //! Collects a page's entries from logs that can only be read forward, and whose positions have gaps of any size.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::ops::Range;
 
 use super::entry::Entry;
@@ -22,15 +23,15 @@ pub(super) struct Window {
     /// In reading order.
     entries: VecDeque<Entry>,
     unread: Range<u64>,
-    is_backward: bool,
 }
 
 impl Window {
-    /// `read` works as [`Log::read`](super::log::Log::read).
+    /// `read` works as [`Log::read`](super::log::Log::read). `hold` is told the size of the entries after each read, and may refuse it.
     pub(super) async fn fill<F>(
         mut unread: Range<u64>,
         extent: Extent,
         read: impl Fn(u64, usize) -> F,
+        mut hold: impl FnMut(usize) -> Result<()>,
     ) -> Result<Self>
     where
         F: Future<Output = Result<(Vec<Entry>, u64)>>,
@@ -60,48 +61,78 @@ impl Window {
             }
             span = span.saturating_mul(2);
             bytes += found.iter().map(Entry::bytes).sum::<usize>();
+            hold(bytes)?;
             entries.extend(found);
         }
-        Ok(Self {
-            entries,
-            unread,
-            is_backward: extent.is_backward,
-        })
-    }
-
-    /// The boundary between the entries that were taken and all others.
-    pub(super) fn edge(&self) -> u64 {
-        match (self.entries.front(), self.is_backward) {
-            (Some(next), is_backward) => next.position + u64::from(is_backward),
-            (None, true) => self.unread.end,
-            (None, false) => self.unread.start,
-        }
+        Ok(Self { entries, unread })
     }
 }
 
-/// Takes a page from the windows, oldest entry first. Each log keeps its order, whatever its timestamps say.
-pub(super) fn merge(windows: &mut [Window], extent: Extent) -> Vec<Entry> {
-    let (mut page, mut bytes) = (Vec::new(), 0);
-    while page.len() < extent.entries && bytes < extent.bytes {
-        let candidates = windows.iter_mut().filter(|window| !window.entries.is_empty());
-        let time = |window: &&mut Window| window.entries.front().map(|entry| entry.time_ns);
-        let next = if extent.is_backward {
-            candidates.max_by_key(time)
-        } else {
-            candidates.min_by_key(time)
-        };
-        let Some(window) = next else { break };
-        bytes += window.entries.front().map_or(0, Entry::bytes);
-        page.extend(window.entries.pop_front());
-        // An entry that was not read could be the next in time.
-        if window.entries.is_empty() && !window.unread.is_empty() {
-            break;
+/// The entries of a page, merged by time from one window after another. Each log keeps its order, whatever its timestamps say.
+///
+/// An entry that misses the page is dropped at once, because further windows can only displace more.
+pub(super) struct Page {
+    extent: Extent,
+    /// In reading order, each with the index of its window.
+    entries: VecDeque<(usize, Entry)>,
+    /// Whether an entry that was not read could follow the last one.
+    has_unread: bool,
+    pub(super) bytes: usize,
+    /// For each window, the boundary between the entries that were taken and all others.
+    pub(super) edges: Vec<u64>,
+}
+
+impl Page {
+    pub(super) fn new(extent: Extent) -> Self {
+        Self {
+            extent,
+            entries: VecDeque::new(),
+            has_unread: false,
+            bytes: 0,
+            edges: Vec::new(),
         }
     }
-    if extent.is_backward {
-        page.reverse();
+
+    pub(super) fn merge(&mut self, Window { entries, unread }: Window) {
+        let is_backward = self.extent.is_backward;
+        let index = self.edges.len();
+        self.edges
+            .push(if is_backward { unread.end } else { unread.start });
+        let added: VecDeque<_> = entries.into_iter().map(|entry| (index, entry)).collect();
+        let mut sides = [
+            (take(&mut self.entries), take(&mut self.has_unread)),
+            (added, !unread.is_empty()),
+        ];
+        self.bytes = 0;
+        while self.entries.len() < self.extent.entries && self.bytes < self.extent.bytes && !self.has_unread {
+            let heads = sides
+                .iter_mut()
+                .filter_map(|side| Some((side.0.front()?.1.time_ns, side)));
+            let next = if is_backward {
+                heads.max_by_key(|(time_ns, _)| *time_ns)
+            } else {
+                heads.min_by_key(|(time_ns, _)| *time_ns)
+            };
+            let Some((_, (entries, has_unread))) = next else {
+                break;
+            };
+            self.bytes += entries.front().map_or(0, |(_, entry)| entry.bytes());
+            self.entries.extend(entries.pop_front());
+            self.has_unread = *has_unread && entries.is_empty();
+        }
+        for (index, entry) in sides.into_iter().flat_map(|(entries, _)| entries).rev() {
+            self.edges[index] = entry.position + u64::from(is_backward);
+        }
     }
-    page
+
+    /// Oldest first.
+    pub(super) fn into_entries(self) -> Vec<Entry> {
+        let mut entries: Vec<_> = self.entries.into_iter().map(|(_, entry)| entry).collect();
+        if self.extent.is_backward {
+            entries.reverse();
+        }
+        entries
+    }
 }
 
 #[cfg(test)]
@@ -132,21 +163,52 @@ mod tests {
         };
         let (mut unread, mut pages) = (0..end, VecDeque::new());
         while !unread.is_empty() {
-            let mut windows = [Window::fill(unread.clone(), extent, read)
+            let window = Window::fill(unread.clone(), extent, read, |_| Ok(()))
                 .now_or_never()
                 .expect("ready")
-                .expect("readable")];
-            let page = merge(&mut windows, extent);
+                .expect("readable");
+            let mut page = Page::new(extent);
+            page.merge(window);
+            let edge = page.edges[0];
+            let page = page.into_entries();
             assert!(page.len() <= extent.entries);
             if extent.is_backward {
-                unread.end = windows[0].edge();
+                unread.end = edge;
                 pages.push_front(page);
             } else {
-                unread.start = windows[0].edge();
+                unread.start = edge;
                 pages.push_back(page);
             }
         }
         pages.iter().flatten().map(|entry| entry.position).collect()
+    }
+
+    #[test]
+    fn a_page_is_in_time_order_and_stops_where_an_unread_entry_could_be_next() {
+        let window = |times: &[i128], end: u64| {
+            let entries = times.iter().zip(0..).map(|(&time_ns, position)| Entry {
+                position,
+                time_ns,
+                ..Entry::default()
+            });
+            Window {
+                entries: entries.collect(),
+                unread: times.len() as u64..end,
+            }
+        };
+        let mut page = Page::new(Extent {
+            is_backward: false,
+            entries: 5,
+            bytes: usize::MAX,
+        });
+        page.merge(window(&[1, 6, 7, 8, 9], 5));
+        page.merge(window(&[2, 5], 2));
+        assert_eq!(page.edges, [3, 2]);
+        page.merge(window(&[4], 9));
+        page.merge(window(&[3, 10], 2));
+        assert_eq!(page.edges, [1, 1, 1, 1]);
+        let times: Vec<_> = page.into_entries().iter().map(|entry| entry.time_ns).collect();
+        assert_eq!(times, [1, 2, 3, 4]);
     }
 
     #[test]

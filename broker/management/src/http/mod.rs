@@ -16,6 +16,7 @@ use axum::http::request;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
+use mainstem_core::auth::Role;
 use mainstem_http::{Acting, Rejection};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -81,6 +82,15 @@ pub fn router(service: Arc<Service>) -> Router {
             get(([(CONTENT_TYPE, "application/json")], document)),
         )
         .with_state(service)
+}
+
+/// Of an operator's requests, only a publish or an import has a large body.
+pub fn body_role(head: &request::Parts) -> Role {
+    if matches!(head.uri.path(), "/api/v1/messages" | "/api/v1/messages/import") {
+        Role::Operator
+    } else {
+        Role::Administrator
+    }
 }
 
 pub fn error(Rejection { status, message }: Rejection) -> Response {

@@ -17,9 +17,11 @@ mod users;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
+use mainstem_core::auth::Role;
 use mainstem_http::{App, Rejection};
 use serde_json::{Value, json};
 
@@ -121,12 +123,23 @@ pub fn app(service: &Arc<Service>) -> App {
             rates: Arc::default(),
         });
     let unknown = "Mainstem does not implement this part of RabbitMQ's management API. Its web console is on console.port, and users are defined in its configuration.";
-    App::new(
-        Router::new()
-            .nest("/api", router)
-            .fallback((StatusCode::NOT_FOUND, unknown)),
-        error,
-    )
+    let router = Router::new()
+        .nest("/api", router)
+        .fallback((StatusCode::NOT_FOUND, unknown));
+    App {
+        body_role,
+        ..App::new(router, error)
+    }
+}
+
+/// Of an operator's requests, only a publish has a large body.
+fn body_role(head: &Parts) -> Role {
+    // The only POST below an exchange is `publish`.
+    if head.method == "POST" && head.uri.path().starts_with("/api/exchanges/") {
+        Role::Operator
+    } else {
+        Role::Administrator
+    }
 }
 
 fn error(Rejection { status, message }: Rejection) -> Response {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use front_nats::Front;
 use mainstem_admin::Registry;
@@ -232,10 +233,11 @@ impl Others {
     }
 
     /// Their clients are told to go, and come back elsewhere by themselves: they have no word for "soon".
-    pub(super) async fn drain(&mut self) {
-        for http in &mut self.http {
-            http.drain(TELLING).await;
-        }
+    ///
+    /// HTTP requests get `timeout` to finish first, because the gateway is a client of the other frontends.
+    pub(super) async fn drain(&mut self, timeout: Duration) {
+        let [a, b, c, d, e] = self.http.each_mut().map(|http| http.drain(timeout));
+        tokio::join!(a, b, c, d, e);
         self.mqtt.drain(TELLING).await;
         self.stomp.drain(TELLING).await;
         self.amqp.drain(TELLING).await;

@@ -64,10 +64,9 @@ impl Broker {
         self.bridges.stop().await;
         self.leave_groups(timeout / 2).await;
         self.hide();
-        self.others.drain().await;
         let rest = timeout.saturating_sub(began.elapsed());
         tracing::info!("draining connections for at most {} ms", rest.as_millis());
-        self.serving.drain(rest).await;
+        tokio::join!(self.others.drain(rest), self.serving.drain(rest));
     }
 
     /// The same, as nats-server does it.
@@ -82,9 +81,8 @@ impl Broker {
         self.leave_groups(whole / 2).await;
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         self.hide();
-        self.others.drain().await;
         let rest = whole.saturating_sub(began.elapsed());
-        self.serving.lame_duck(rest, grace).await;
+        tokio::join!(self.others.drain(rest), self.serving.lame_duck(rest, grace));
     }
 
     /// Clients of the whole cluster are not sent here any more.
@@ -109,7 +107,7 @@ impl Broker {
         self.stop_fixtures().await;
         self.bridges.stop().await;
         self.serving.stop_accepting().await;
-        self.others.drain().await;
+        self.others.drain(TELLING).await;
         if let Some(streams) = &self.streams {
             // Whoever waits longer than that is told nothing, and sees the connection end.
             let _ = tokio::time::timeout(TELLING, streams.streams.end_requests()).await;

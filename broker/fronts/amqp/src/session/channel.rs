@@ -222,8 +222,14 @@ pub(crate) fn refuse(
         };
         client.channels.insert(number, channel);
     });
+    // An embedded client chooses an HTTP status by the code, which must therefore tell it to retry.
+    let code = if refusal.is_transient() && connection.facts.embedded.is_some() {
+        ReplyCode::RESOURCE_ERROR
+    } else {
+        refusal.code
+    };
     let close = ChannelClose {
-        reply_code: refusal.code as u16,
+        reply_code: code as u16,
         reply_text: &refusal.to_string(),
         class_id: method.class,
         method_id: method.method,

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use mainstem_http::EVENT_STREAM;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-use self::response::{EVENT_STREAM, Feed};
+use self::response::Feed;
 use self::source::Source;
 use self::subscription::{Command, Handle, Options, Reader};
 use crate::call::{Call, duration};

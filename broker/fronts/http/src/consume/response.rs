@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt, stream};
-use mainstem_http::Caller;
+use mainstem_http::{Caller, EVENT_STREAM};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
@@ -21,7 +21,6 @@ use super::source::position;
 use crate::error::{Error, Result};
 use crate::session::token::Token;
 
-pub(super) const EVENT_STREAM: &str = "text/event-stream";
 /// Below the 60 s after which proxies commonly close an idle connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mainstem_core::budget::NoRoom;
 use mainstem_topics::Scope;
 use mainstem_topics::records::{Cursor, PartitionRecords};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -18,6 +19,8 @@ const MAX_TIMEOUT_MS: u64 = 300_000;
 const MAX_BYTES: usize = 4 << 20;
 /// The size limit while the node's request memory is exhausted.
 const REDUCED_BYTES: usize = 32 << 10;
+/// A record is in memory as it was read, as text, and in the response.
+const COPIES: usize = 3;
 /// Between reads while a partition is unavailable, or `fetch.min.bytes` is not reached.
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -60,6 +63,13 @@ impl Instance {
                 .flat_map(|(_, found)| &found.records)
                 .map(record_bytes)
                 .sum();
+            // A read exceeds its limit by up to one record per leader, whose size is known only after decompression.
+            if bytes > 2 * MAX_BYTES {
+                charge.set(COPIES * bytes);
+                if !charge.has_room() {
+                    return Err(Code::TOO_MANY.with(NoRoom::Exhausted));
+                }
+            }
             let is_due = Instant::now() >= deadline;
             if bytes > 0 && (is_due || bytes >= self.definition.min_bytes.min(max_bytes)) {
                 let rendered = render(context, self.definition.format, found, max_bytes).await?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use bytes::Bytes;
+use mainstem_core::budget::NoRoom;
 use mainstem_topics::error::Refused;
 use mainstem_topics::records::Produced;
 use serde::{Deserialize, Serialize};
@@ -74,7 +75,7 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
     let mut charge = context.caller.charge();
     charge.set(records.len() * RECORD_BYTES);
     if !charge.has_room() {
-        return Err(Code::TOO_MANY.with("request memory is exhausted (limits.request_budget)"));
+        return Err(Code::TOO_MANY.with(NoRoom::Exhausted));
     }
     let topic = context.writable_topic(Code::TOPIC_NOT_FOUND).await?;
     let (keys, values) = (encoder(&context, keys).await?, encoder(&context, values).await?);
@@ -85,7 +86,11 @@ pub(super) async fn produce(context: Context, body: Bytes) -> Result<Json<Respon
         }
     }
     let mut encoded = Vec::with_capacity(data.len());
-    for (index, datum) in format::encode(data).await?.into_iter().enumerate() {
+    for (index, datum) in format::encode(data, context.caller.charge())
+        .await?
+        .into_iter()
+        .enumerate()
+    {
         encoded.push(datum.map_err(|error| {
             error.code.with(format!(
                 "records[{}].{}: {}",

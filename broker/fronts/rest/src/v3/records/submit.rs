@@ -107,7 +107,7 @@ async fn try_submit(context: &Context, objects: &[Bytes]) -> Result<Pending> {
         .flatten()
         .flat_map(|record| record.data.clone())
         .collect();
-    let mut encoded = format::encode(data).await?.into_iter();
+    let mut encoded = format::encode(data, context.caller.charge()).await?.into_iter();
     let encode = |record: Result<Prepared>| -> Result<Prepared> {
         let mut record = record?;
         for (datum, bytes) in record.data.iter_mut().zip([encoded.next(), encoded.next()]) {

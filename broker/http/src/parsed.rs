@@ -1,0 +1,66 @@
+//! Charges the parsed form of JSON, which can take a hundred times the memory of its text, to the node's budget.
+
+use mainstem_core::budget::{Charge, NoRoom};
+
+/// A nonempty object allocates at least one B-tree node.
+const OBJECT_BYTES: usize = 640;
+const ARRAY_BYTES: usize = 128;
+/// An element, key or member value, in a container that is half full.
+const VALUE_BYTES: usize = 64;
+/// Handlers copy or convert what they have parsed.
+const COPIES: usize = 2;
+/// Smaller trees are not charged, so that only `max_body` limits a body that is mostly text.
+const FREE_BYTES: usize = 64 << 10;
+
+/// Sets `charge` to cover `text` and the `serde_json::Value` that it is about to become.
+///
+/// # Errors
+/// Other requests hold the memory, or the budget is too small.
+pub fn charge_json(charge: &mut Charge, text: &[u8]) -> Result<(), NoRoom> {
+    let bytes = COPIES * tree_bytes(text);
+    if bytes > FREE_BYTES {
+        charge.try_set(text.len() + bytes)?;
+    }
+    Ok(())
+}
+
+/// An estimate of the parsed size without the contents of strings. The text need not be valid.
+fn tree_bytes(mut text: &[u8]) -> usize {
+    let mut bytes = 0;
+    while let [byte, rest @ ..] = text {
+        text = rest;
+        match byte {
+            b'"' => text = after_string(rest),
+            b'{' if rest.first() != Some(&b'}') => bytes += OBJECT_BYTES,
+            b'[' => bytes += ARRAY_BYTES,
+            b',' | b':' => bytes += VALUE_BYTES,
+            _ => {}
+        }
+    }
+    bytes
+}
+
+fn after_string(mut text: &[u8]) -> &[u8] {
+    while let Some(index) = memchr::memchr2(b'"', b'\\', text) {
+        if text[index] == b'"' {
+            return &text[index + 1..];
+        }
+        text = text.get(index + 2..).unwrap_or_default();
+    }
+    &[]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn structure_counts_and_the_contents_of_strings_do_not() {
+        assert_eq!(tree_bytes(br#""[{,:\"[{,:\\""#), 0);
+        assert_eq!(tree_bytes(br#""[{\"#), 0);
+        assert_eq!(
+            tree_bytes(br#"["\\",{"a":{}}]"#),
+            ARRAY_BYTES + OBJECT_BYTES + 2 * VALUE_BYTES
+        );
+    }
+}

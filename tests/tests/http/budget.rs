@@ -1,0 +1,54 @@
+//! Limits on request heads and on parsed bodies.
+
+use anyhow::Result;
+use mainstem_tests::http::Client;
+use mainstem_tests::kafka;
+use serde_json::json;
+
+use crate::availability::PORTS;
+use crate::rest::create_topic;
+
+#[test]
+fn the_header_limit_is_exact_on_every_port() -> Result<()> {
+    let server = kafka::start("")?;
+    for (port, path) in PORTS {
+        let limit = if port == "monitoring" { 16 << 10 } else { 64 << 10 };
+        let client = Client::of(&server, port)?;
+        let room = limit - client.with("padding", "").encode("GET", path, b"").len();
+        let padded = |bytes| client.with("padding", &"x".repeat(bytes));
+        // A large head first grows the connection's buffer.
+        let mut connection = padded(room).open("GET", path, b"")?;
+        assert_eq!(connection.response()?.status, 200, "{port}");
+        connection.write(&padded(room + 1).encode("GET", path, b""))?;
+        assert_eq!(connection.response()?.status, 431, "{port}");
+    }
+    Ok(())
+}
+
+#[test]
+fn json_that_parses_to_more_than_the_budget_is_refused() -> Result<()> {
+    let server = kafka::start("limits: {request_budget: 4MiB}")?;
+    let gateway = Client::of(&server, "http")?;
+    let rest = Client::of(&server, "rest")?;
+    create_topic(&rest, "t", 1)?;
+    let produce = |format: &str, count: usize| {
+        let records = json!([{"value": vec![json!({"a": 0}); count]}]);
+        rest.with("content-type", &format!("application/vnd.kafka.{format}.v2+json"))
+            .json(
+                "POST",
+                "/topics/t",
+                &json!({"value_schema": (format != "json").then_some("{}"), "records": records}),
+            )
+    };
+    let arguments = json!({"arguments": {"a": vec![json!({"a": 0}); 10_000]}});
+    for response in [
+        produce("jsonschema", 10_000)?,
+        gateway.json("PUT", "/v1/amqp/queues/q", &arguments)?,
+    ] {
+        assert_eq!(response.status, 413, "{}", response.text());
+        assert!(response.text().contains("limits.request_budget"));
+    }
+    produce("jsonschema", 1_000)?.ok()?;
+    // Without a schema, the value is stored without being parsed.
+    produce("json", 10_000)?.ok().map(drop)
+}
