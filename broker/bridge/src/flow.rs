@@ -243,6 +243,8 @@ impl Flow {
             return self.acknowledge(&item, from);
         };
         packet.retain &= self.limits.retain && verdict != Verdict::SendAloneUnretained;
+        // This broker then stores it only in the destinations that refused it.
+        packet.dup |= item.refusals > 0 && self.receiver != PEER && packet.qos == QoS::AtLeastOnce;
         let id = packet.pkid;
         if packet.qos == QoS::ExactlyOnce
             && (self.reused.as_mut().is_some_and(|reused| reused.insert(id))

@@ -10,9 +10,9 @@ use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::{Cause, DeadLetter, Error, FrontId, PublishBatch, Published};
 
 use crate::forward::Chains;
-use crate::outcomes::{NEW, Waiter};
+use crate::outcomes::{NEW, Waiter, copy_ticket};
 use crate::pressure::Client;
-use crate::{Message, Routes, Target, is_permanent};
+use crate::{Committed, Copies, Message, Routes, Target, is_permanent};
 
 /// Limit for the extra copies of one message, while the cluster's format does not let destinations share it.
 const MAX_COPIED_BYTES: usize = 64 << 20;
@@ -55,7 +55,12 @@ impl Routes {
         client: Option<Client>,
         chains: Option<&mut Chains>,
     ) -> Option<Waiter<'w>> {
-        let (targets, resolved) = self.table.load().resolve(message);
+        let committed = match message.copies.map(Copies::committed).unwrap_or_default() {
+            Committed::Streams(streams) => streams,
+            Committed::All => return Some(waiter),
+        };
+        let (mut targets, resolved) = self.table.load().resolve(message);
+        targets.retain(|target| committed.binary_search(&target.stream.id()).is_err());
         let refusal = resolved
             .clone()
             .err()
@@ -130,14 +135,17 @@ impl Routes {
         if unshared * message.bytes() > MAX_COPIED_BYTES {
             return self.refuse(message, waiter, Error::TooManyRequests);
         }
-        let is_retried = matches!(
-            (&waiter, message.may_be_set_aside),
-            (Waiter::Task(_), _) | (Waiter::Client(_), true)
-        );
+        let is_retried = message.is_retry
+            || matches!(
+                (&waiter, message.may_be_set_aside),
+                (Waiter::Task(_), _) | (Waiter::Client(_), true)
+            );
         let mut payload = None;
-        let ticket = self
-            .shared
-            .ticket(waiter, targets.len() + usize::from(refusal.is_some()));
+        let ticket = self.shared.ticket(
+            waiter,
+            targets.len() + usize::from(refusal.is_some()),
+            message.copies,
+        );
         if let Some(error) = refusal {
             self.fail(&ticket, "", error);
         }
@@ -156,19 +164,23 @@ impl Routes {
                         self.fail(&ticket, target.stream.name(), Error::MessageTooLarge);
                         continue;
                     }
+                    let own = message
+                        .copies
+                        .and_then(|_| copy_ticket(&ticket, target.stream.id()));
+                    let ticket = own.as_ref().map_or(&ticket[..], |own| &own[..]);
                     let overflowing = (!is_retried && target.stream.refuses_new())
-                        .then(|| self.overflow_ticket(&ticket, target, &native, &mut payload))
+                        .then(|| self.overflow_ticket(ticket, target, &native, &mut payload))
                         .flatten();
-                    let ticket = overflowing.as_ref().unwrap_or(&ticket);
-                    let link = chains
-                        .as_mut()
-                        .and_then(|chains| chains.link(message, &target.stream));
-                    let publish = Publish {
-                        conditions: Conditions {
+                    let ticket = overflowing.as_deref().unwrap_or(ticket);
+                    let conditions = match chains.as_mut() {
+                        Some(chains) => chains.conditions(message, &target.stream),
+                        None => Conditions {
                             msg_id: message.id,
-                            link,
                             ..Conditions::default()
                         },
+                    };
+                    let publish = Publish {
+                        conditions,
                         record: Record::Native(native),
                     };
                     match batch.to_pipelined(

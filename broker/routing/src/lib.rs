@@ -5,6 +5,7 @@
 
 mod backlog;
 mod capture;
+mod copies;
 mod destination;
 mod dispatch;
 mod failures;
@@ -24,6 +25,7 @@ mod undeliverable;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use capture::Admission;
+pub use copies::{Committed, Copies};
 pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
 pub use failures::{is_permanent, is_transient};
 pub use forward::{ForwardError, Forwarded, Forwarder};

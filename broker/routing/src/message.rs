@@ -4,6 +4,8 @@ use mainstem_record::Origin;
 use mainstem_streams::Pipeline;
 use mainstem_streams::command::{SourceSeq, StreamId};
 
+use crate::Copies;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Message<'a> {
     pub origin: Origin,
@@ -29,6 +31,10 @@ pub struct Message<'a> {
     pub is_placeholder: bool,
     /// Streams that must not get a copy.
     pub exclude: &'a [StreamId],
+    /// For a publisher whose retry must skip the destinations that have the message.
+    pub copies: Option<&'a Copies>,
+    /// An earlier attempt was refused, so a full queue does not dead-letter the message again.
+    pub is_retry: bool,
     /// For a publisher that resends all unacknowledged messages after a transient failure.
     pub pipeline: Option<&'a Pipeline>,
     /// The publisher [sets it aside](crate::Routes::set_aside) after a [permanent](crate::is_permanent) refusal. That outcome then
@@ -44,6 +50,7 @@ pub(crate) struct OwnedMessage {
     payload: Box<[u8]>,
     pub(crate) id: Box<[u8]>,
     exclude: Box<[StreamId]>,
+    copies: Option<Copies>,
     pipeline: Option<Pipeline>,
 }
 
@@ -63,6 +70,7 @@ impl OwnedMessage {
                 from_exchange: message.from_exchange,
                 bypasses_taps: message.bypasses_taps,
                 is_carbon_copy: message.is_carbon_copy,
+                is_retry: message.is_retry,
                 may_be_set_aside: message.may_be_set_aside,
                 ..Message::default()
             },
@@ -71,6 +79,7 @@ impl OwnedMessage {
             payload: message.payload.into(),
             id: message.id.into(),
             exclude: message.exclude.into(),
+            copies: message.copies.cloned(),
             pipeline: message.pipeline.cloned(),
         }
     }
@@ -82,6 +91,7 @@ impl OwnedMessage {
             payload: &self.payload,
             id: &self.id,
             exclude: &self.exclude,
+            copies: self.copies.as_ref(),
             pipeline: self.pipeline.as_ref(),
             ..self.scalars
         }

@@ -3,14 +3,15 @@
 use std::borrow::Cow;
 
 use foldhash::HashMap;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef};
 use tokio::sync::oneshot;
 
 use crate::backlog::Buffered;
 use crate::failures::{Reason, is_permanent};
 use crate::ingest::{Collecting, Receipt};
-use crate::lock;
 use crate::router::Shared;
+use crate::{Copies, lock};
 
 pub(crate) type Outcome = Result<Stored, Error>;
 
@@ -71,7 +72,8 @@ enum Ticket<'a> {
     Unawaited,
     /// The only copy of a message needs no state.
     Single(FrontId, &'a [u8]),
-    Joined(u64),
+    /// Names its stream if the publisher tracks [`Copies`].
+    Joined(u64, Option<StreamId>),
     Staged(u64),
     /// One of the messages of an [`Ingest::store`](crate::Ingest::store). It takes the place of a reply subject.
     Member(u64, u32),
@@ -86,7 +88,10 @@ impl<'a> Ticket<'a> {
             Self::Member(id, at) => [&[ESCAPE, 5][..], &id.to_le_bytes(), &at.to_le_bytes()].concat(),
             Self::Unawaited => vec![ESCAPE, 0],
             Self::Single(front, ticket) => [&[ESCAPE, 1, front.0][..], ticket].concat(),
-            Self::Joined(id) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
+            Self::Joined(id, None) => [&[ESCAPE, 2][..], &id.to_le_bytes()].concat(),
+            Self::Joined(id, Some(stream)) => {
+                [&[ESCAPE, 2][..], &id.to_le_bytes(), &stream.0.to_le_bytes()].concat()
+            }
             Self::Staged(id) => [&[ESCAPE, 3][..], &id.to_le_bytes()].concat(),
         }
     }
@@ -95,7 +100,11 @@ impl<'a> Ticket<'a> {
     fn decode(bytes: &'a [u8]) -> Option<Self> {
         Some(match bytes.strip_prefix(&[ESCAPE])? {
             [1, front, ticket @ ..] => Self::Single(FrontId(*front), ticket),
-            [2, id @ ..] => Self::Joined(u64::from_le_bytes(id.try_into().ok()?)),
+            [2, rest @ ..] => {
+                let (id, stream) = rest.split_first_chunk()?;
+                let stream = stream.try_into().ok().map(u64::from_le_bytes).map(StreamId);
+                Self::Joined(u64::from_le_bytes(*id), stream)
+            }
             [3, id @ ..] => Self::Staged(u64::from_le_bytes(id.try_into().ok()?)),
             [4, rest @ ..] => {
                 let (id, ticket) = rest.split_first_chunk()?;
@@ -114,6 +123,14 @@ pub(crate) fn member_ticket(id: u64, at: u32) -> Vec<u8> {
     Ticket::Member(id, at).encode()
 }
 
+/// The ticket of one of a message's several copies; `None` for its only copy.
+pub(crate) fn copy_ticket(ticket: &[u8], stream: StreamId) -> Option<Vec<u8>> {
+    match Ticket::decode(ticket)? {
+        Ticket::Joined(id, _) => Some(Ticket::Joined(id, Some(stream)).encode()),
+        _ => None,
+    }
+}
+
 /// Every ticket comes back exactly once, so the proposers' queues bound these maps.
 #[derive(Default)]
 pub(crate) struct InFlight {
@@ -128,6 +145,7 @@ struct Join {
     waiter: Waiter<'static>,
     remaining: usize,
     outcome: Outcome,
+    copies: Option<Copies>,
 }
 
 /// A JetStream publish that waits for its own stream before it goes anywhere else.
@@ -157,7 +175,7 @@ impl InFlight {
         self.collecting.remove(&id)
     }
 
-    fn join(&mut self, waiter: Waiter<'static>, copies: usize) -> u64 {
+    fn join(&mut self, waiter: Waiter<'static>, count: usize, copies: Option<Copies>) -> u64 {
         self.last_id += 1;
         let outcome = Ok(Stored {
             duplicate: true,
@@ -167,16 +185,20 @@ impl InFlight {
             self.last_id,
             Join {
                 waiter,
-                remaining: copies,
+                remaining: count,
                 outcome,
+                copies,
             },
         );
         self.last_id
     }
 
     /// Returns the join after its last copy: with the first error, or as a duplicate if all copies were.
-    fn settle(&mut self, id: u64, outcome: Outcome) -> Option<Join> {
+    fn settle(&mut self, id: u64, stream: Option<StreamId>, outcome: Outcome) -> Option<Join> {
         let join = self.joined.get_mut(&id)?;
+        if let (Some(copies), Some(stream), Ok(_)) = (&join.copies, stream, &outcome) {
+            copies.add(stream);
+        }
         let outcome = match (&join.waiter, outcome) {
             (Waiter::Task(_), Err(error))
                 if Reason::of(&error) == Reason::TooLarge || matches!(error, Error::Counter(_)) =>
@@ -204,14 +226,14 @@ impl InFlight {
 
 impl Shared {
     /// The ticket for all copies of a message.
-    pub(crate) fn ticket(&self, waiter: Waiter<'_>, copies: usize) -> Vec<u8> {
+    pub(crate) fn ticket(&self, waiter: Waiter<'_>, count: usize, copies: Option<&Copies>) -> Vec<u8> {
         match waiter {
             Waiter::None => Ticket::Unawaited.encode(),
-            Waiter::Front(front, ticket) if copies == 1 => Ticket::Single(front, &ticket).encode(),
+            Waiter::Front(front, ticket) if count == 1 => Ticket::Single(front, &ticket).encode(),
             waiter => {
                 let waiter = waiter.into_owned();
-                let id = lock(&self.in_flight).join(waiter, copies);
-                Ticket::Joined(id).encode()
+                let id = lock(&self.in_flight).join(waiter, count, copies.cloned());
+                Ticket::Joined(id, None).encode()
             }
         }
     }
@@ -278,9 +300,9 @@ impl Shared {
                 Waiter::Front(front, ticket.into()),
                 self.review(account, stream, result),
             ),
-            Ticket::Joined(id) => {
+            Ticket::Joined(id, copy) => {
                 let outcome = self.review(account, stream, result);
-                let join = lock(&self.in_flight).settle(id, outcome)?;
+                let join = lock(&self.in_flight).settle(id, copy, outcome)?;
                 self.unless_member(answer(join.waiter, join.outcome)?)
             }
             Ticket::Overflowing(id, ticket) => {
@@ -462,9 +484,9 @@ mod tests {
 
     fn joined(waiter: Waiter<'static>, [first, second]: [Outcome; 2]) -> Outcome {
         let mut in_flight = InFlight::default();
-        let id = in_flight.join(waiter, 2);
-        assert!(in_flight.settle(id, first).is_none());
-        let join = in_flight.settle(id, second).unwrap();
+        let id = in_flight.join(waiter, 2, None);
+        assert!(in_flight.settle(id, None, first).is_none());
+        let join = in_flight.settle(id, None, second).unwrap();
         assert!(in_flight.joined.is_empty());
         join.outcome
     }
@@ -474,7 +496,8 @@ mod tests {
         for ticket in [
             Ticket::Unawaited,
             Ticket::Single(FrontId::AMQP, b" x"),
-            Ticket::Joined(u64::MAX),
+            Ticket::Joined(u64::MAX, None),
+            Ticket::Joined(1, Some(StreamId(u64::MAX))),
             Ticket::Staged(7),
             Ticket::Overflowing(8, b"x"),
         ] {

@@ -160,7 +160,7 @@ impl Routes {
             }),
         };
         let (task, outcome) = oneshot::channel();
-        let ticket = self.shared.ticket(Waiter::Task(task), 1);
+        let ticket = self.shared.ticket(Waiter::Task(task), 1, None);
         // A full account must take it too: the backlog that fills the account may be waiting behind this message.
         let bytes = subject.len() + headers.len() + payload.len();
         with_batch(|batch| {

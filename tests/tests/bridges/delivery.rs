@@ -69,6 +69,28 @@ async fn a_full_destination_holds_messages_at_the_peer() -> Result<()> {
 }
 
 #[tokio::test]
+async fn retries_for_a_full_destination_do_not_repeat_qos_1_elsewhere() -> Result<()> {
+    let pair = Pair::start("", "{filter: a, direction: in, qos: 1}").await?;
+    let [here, there] = pair.sides()?;
+    let mut api = Api::open(&pair.broker.server).await?;
+    api.stream("s", json!({"subjects": ["a"], "max_msgs": 1, "discard": "new"}))
+        .await?;
+    let mut reader = subscriber(here, "a").await?;
+    send(
+        there,
+        numbered(5, 1).map(|message| message.with(id::MESSAGE_EXPIRY, 600_u32)),
+    )
+    .await?;
+    until_status(&pair.broker, "/in/stalled", true).await?;
+    api.done("STREAM.UPDATE.s", &json!({"name": "s", "subjects": ["a"]}))
+        .await?;
+    api.until_state("s", |state| state["messages"] == 6).await?;
+    send(there, [Publish::new("a", "last").qos(1)]).await?;
+    assert_eq!(reader.take_until("last").await?, ["0", "1", "2", "3", "4", "end"]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_reply_may_copy_the_properties_and_payload_of_its_request() -> Result<()> {
     let pair = Pair::start("", "{filter: \"#\"}").await?;
     let [here, there] = pair.sides()?;

@@ -19,6 +19,7 @@ mod properties;
 mod publish;
 mod redelivery;
 mod refusals;
+mod resends;
 mod retained;
 mod retention;
 mod rumqttc_v4;

@@ -24,6 +24,7 @@ use crate::consume::outbox::{self, Outbox, State};
 use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
 use crate::publish::inbound::Inbound;
+use crate::publish::resends::RESEND_WINDOW_S;
 use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
 use crate::session::persistence::{self, After, Saved};
@@ -287,16 +288,21 @@ fn enter(
     connection.local.worker.set_principal(conn, &principal);
     let user = owner_name(&principal).unwrap_or_default();
     let (shelf, known) = opened.map_or((None, None), |(shelf, known)| (Some(shelf), known));
-    if known
-        .as_ref()
-        .is_some_and(|known| !is_over(&known.record) && *known.record.user != *user)
-    {
+    if known.as_ref().is_some_and(|known| {
+        !is_over(&known.record) && !known.record.extension.has_ended && *known.record.user != *user
+    }) {
         return Err(anothers());
     }
     let seq = known.as_ref().map_or(0, |known| known.seq);
     let has_state = known
         .as_ref()
         .is_some_and(|known| known.record.expiry_s > 0 || known.record.will.is_some());
+    // Clients also resend after a clean start. `has_state` holds, so the record is replaced before the CONNACK.
+    let resends = known
+        .as_ref()
+        .map(|known| &known.record)
+        .filter(|record| *record.user == *user && is_within_resend_window(record))
+        .map(|record| record.extension.resends.clone());
     let known = known.filter(|known| !hello.clean_start && can_resume(&known.record));
     if let (Some(known), Some(embedded)) = (&known, &connection.facts.embedded)
         && embedded.keeps_expiry
@@ -340,6 +346,7 @@ fn enter(
         live: Default::default(),
         replays: Default::default(),
     };
+    client.inbound.resends = resends.unwrap_or_default();
     let mut welcome = Welcome {
         is_present: known.is_some(),
         assigned_id: hello.is_assigned.then_some(hello.id),
@@ -375,7 +382,11 @@ fn enter(
 }
 
 fn can_resume(record: &Record) -> bool {
-    record.expiry_s > 0 && !is_over(record)
+    record.expiry_s > 0 && !is_over(record) && !record.extension.has_ended
+}
+
+fn is_within_resend_window(record: &Record) -> bool {
+    now_ms().saturating_sub(record.detached_ms) < u64::from(RESEND_WINDOW_S) * 1_000
 }
 
 fn is_over(record: &Record) -> bool {

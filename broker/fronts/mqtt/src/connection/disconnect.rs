@@ -11,9 +11,11 @@ use crate::consume::message::now_ms;
 use crate::consume::{shared, subscribe};
 use crate::error::{CloseReason, ELSEWHERE};
 use crate::front::count;
+use crate::publish::resends::{RESEND_WINDOW_S, Resends};
 use crate::session::client::Client;
 use crate::session::departure::Departure;
 use crate::session::persistence;
+use crate::session::record::Record;
 
 /// The connection has ended.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
@@ -96,7 +98,12 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
         }
         return;
     };
-    if client.saved.seq == 0 && client.saved.is_settled() {
+    let mut resends = client.inbound.unacknowledged(shelf.sessions.id());
+    let can_return = !client.is_id_assigned || client.expiry_s > 0;
+    if !resends.is_empty() && (!can_return || store.streams.try_level_6().is_none()) {
+        resends = Resends::default();
+    }
+    if client.saved.seq == 0 && client.saved.is_settled() && resends.is_empty() {
         return;
     }
     let mut last = persistence::record(connection, client);
@@ -108,5 +115,16 @@ fn leave(connection: &Connection, conn: &Rc<Conn>, client: &Client, reason: &Clo
     if store.streams.try_level_5().is_some() {
         last.extension.copies = client.replays.copies();
     }
+    if !resends.is_empty() && last.expiry_s == 0 && last.will.is_none() {
+        last = Record {
+            user: last.user,
+            expiry_s: RESEND_WINDOW_S,
+            detached_ms: last.detached_ms,
+            cursor: last.cursor,
+            ..Record::default()
+        };
+        last.extension.has_ended = true;
+    }
+    last.extension.resends = resends;
     Departure::new(store, shelf, client, conn.id()).start(connection, client, last, will);
 }

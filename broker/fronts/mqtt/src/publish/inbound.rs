@@ -3,9 +3,12 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use mainstem_routing::{Committed, Copies};
 use mainstem_streams::Pipeline;
+use mainstem_streams::command::StreamId;
 use wire_mqtt::{QoS, ReasonCode, Version, encode};
 
+use crate::publish::resends::{Attempt, Resends};
 use crate::publish::retain::Deferred;
 use crate::publish::storing::Incoming;
 
@@ -35,8 +38,12 @@ pub(crate) struct Inbound {
     /// Exceeding Receive Maximum at QoS 2 ends the connection. Clients that replay a backlog often ignore the limit, and would
     /// do so again after each reconnect, so this applies only to new, temporary sessions that have resent nothing.
     pub(crate) enforces_maximum: bool,
-    /// The client resends a QoS 2 message that a full destination refused, under the same packet ID.
+    /// The client resends a message that a full destination refused, under the same packet ID.
     retries_when_full: bool,
+    /// Refused QoS 1 publishes that have not been resent yet.
+    pub(crate) resends: Resends,
+    /// A refusal is ending the connection.
+    pub(crate) is_refused: bool,
 }
 
 struct Awaited {
@@ -45,8 +52,25 @@ struct Awaited {
     /// Streams that have not said yet that they have it.
     parts: u8,
     code: ReasonCode,
-    /// Kept if it may have to be set aside, or is a retransmission.
+    /// Kept if it may have to be set aside or recognized again, or is a retransmission.
     message: Option<Arc<Incoming>>,
+    /// Set once a QoS 1 message has been routed.
+    copies: Option<Copies>,
+}
+
+impl Awaited {
+    fn attempt(&self, sessions: StreamId) -> Option<Attempt> {
+        let copies = self.copies.as_ref()?;
+        let is_stored = self.parts == 0 && !self.code.is_error();
+        Some(Attempt {
+            fingerprint: self.message.as_ref()?.fingerprint(sessions),
+            committed: if is_stored {
+                Committed::All
+            } else {
+                copies.committed()
+            },
+        })
+    }
 }
 
 impl Inbound {
@@ -67,6 +91,7 @@ impl Inbound {
             parts,
             code,
             message: None,
+            copies: None,
         });
         self.first + self.awaited.len() as u64 - 1
     }
@@ -97,6 +122,36 @@ impl Inbound {
 
     pub(crate) fn kept(&mut self, number: u64) -> Option<Arc<Incoming>> {
         self.awaited(number)?.message.clone()
+    }
+
+    /// Starts tracking the destinations of a QoS 1 message.
+    pub(crate) fn track(&mut self, number: u64, committed: Committed) -> Option<Copies> {
+        Some(self.awaited(number)?.copies.insert(committed.into()).clone())
+    }
+
+    /// Prepares for the retry of a QoS 1 message that gets a negative PUBACK, if this client makes one.
+    pub(crate) fn expect_retry(&mut self, number: u64, sessions: StreamId) {
+        if self.retries_when_full
+            && let Some(awaited) = self.awaited(number)
+            && let Some(attempt) = awaited.attempt(sessions)
+        {
+            let packet_id = awaited.id;
+            self.resends.insert(packet_id, attempt);
+        }
+    }
+
+    /// The publishes that the client will resend because of a refusal: the refused ones, and all whose PUBACKs wait behind them.
+    pub(crate) fn unacknowledged(&self, sessions: StreamId) -> Resends {
+        if !self.is_refused && !self.retries_when_full {
+            return Resends::default();
+        }
+        let mut resends = self.resends.clone();
+        for awaited in self.awaited.iter().filter(|_| self.is_refused) {
+            if let Some(attempt) = awaited.attempt(sessions) {
+                resends.insert(awaited.id, attempt);
+            }
+        }
+        resends
     }
 
     /// What the session knows of an earlier connection.

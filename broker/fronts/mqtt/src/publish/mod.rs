@@ -2,6 +2,7 @@
 
 pub(crate) mod inbound;
 pub(crate) mod outcomes;
+pub(crate) mod resends;
 pub(crate) mod retain;
 pub(crate) mod storing;
 pub(crate) mod will;
@@ -174,6 +175,11 @@ pub(crate) fn publish(
     if shelf.is_none() && packet.retain {
         return Err(CloseReason::code(ReasonCode::RETAIN_NOT_SUPPORTED));
     }
+    let earlier = (packet.qos != QoS::AtMostOnce)
+        .then(|| connection.with_client(|client| client.inbound.resends.take(packet.id)))
+        .flatten()
+        .flatten()
+        .filter(|_| packet.dup && packet.qos == QoS::AtLeastOnce);
     let again = match packet.qos {
         QoS::ExactlyOnce => connection.with_client(|client| client.inbound.take_unsure(packet.id)),
         _ => None,
@@ -230,6 +236,10 @@ pub(crate) fn publish(
         }
         return Ok(());
     }
+    let earlier = earlier.zip(shelf.as_ref()).and_then(|(attempt, shelf)| {
+        let fingerprint = resends::fingerprint(shelf.sessions.id(), &subject, &headers, packet.payload);
+        (fingerprint == attempt.fingerprint).then_some(attempt.committed)
+    });
     let is_retained_first = packet.retain && retain::goes_first(connection, &subject);
     let incoming = connection.with_client(|client| {
         let mut msg_id = connection.facts.message_id();
@@ -246,14 +256,15 @@ pub(crate) fn publish(
             payload: packet.payload.to_vec(),
             qos: packet.qos,
             needs_retaining: packet.retain && !is_retained_first,
-            is_resent: again.is_some(),
+            is_resent: again.is_some() || earlier.is_some(),
+            committed: earlier.unwrap_or_default(),
             number: match packet.qos {
                 QoS::AtMostOnce => NOBODY,
                 qos => client.inbound.expect(packet.id, qos, 1, code),
             },
             msg_id,
         });
-        if version != Version::V5 || incoming.is_resent {
+        if version != Version::V5 || incoming.is_resent || packet.qos == QoS::AtLeastOnce {
             client.inbound.keep(&incoming);
         }
         incoming
@@ -303,7 +314,7 @@ fn deny(connection: &Connection) -> ReasonCode {
     }
 }
 
-/// Authorizes a resent QoS 2 message, which does not pass through a [`Publisher`] a second time.
+/// Authorizes a resent message, which does not pass through a [`Publisher`] a second time.
 fn may_store_again(connection: &Connection, subject: &[u8]) -> bool {
     let is_permitted = connection.with_client(|client| {
         let principal = &client.principal;

@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use mainstem_core::Conn;
 use mainstem_record::Origin;
-use mainstem_routing::{Ack, Authorized, Message, Routes, Sender, Undeliverable, is_permanent, is_transient};
+use mainstem_routing::{
+    Ack, Authorized, Committed, Message, Routes, Sender, Undeliverable, is_permanent, is_transient,
+};
 use mainstem_streams::FrontId;
+use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
 use wire_mqtt::{QoS, ReasonCode, Version};
 
@@ -16,14 +19,14 @@ use crate::connection::in_process::is_inside;
 use crate::connection::{Connection, WithClient, spawn_then};
 use crate::consume::encoder;
 use crate::error::CloseReason;
-use crate::publish;
 use crate::publish::outcomes::{Kind, Ticket};
+use crate::publish::{self, API_PREFIX, resends};
 use crate::session::persistence::{self, After};
 use crate::session::store::Shelf;
 
 /// The number of a QoS 0 message, which has no acknowledgement.
 pub(crate) const NOBODY: u64 = u64::MAX;
-/// An MQTT 3 client resends a refused message as soon as it is disconnected, and the other destinations store it each time.
+/// An MQTT 3 client resends a refused message as soon as it is disconnected, so this limits its rate of attempts.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// A PUBLISH that outlives the read buffer.
@@ -33,8 +36,10 @@ pub(crate) struct Incoming {
     pub(crate) payload: Vec<u8>,
     pub(crate) qos: QoS,
     pub(crate) needs_retaining: bool,
-    /// A QoS 2 retransmission, which live subscribers have already received.
+    /// A retransmission, which live subscribers have already received.
     pub(crate) is_resent: bool,
+    /// The destinations that earlier attempts of a QoS 1 message reached.
+    pub(crate) committed: Committed,
     /// Its place among the acknowledgements.
     pub(crate) number: u64,
     /// The deduplication ID, or empty.
@@ -42,6 +47,10 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
+    pub(crate) fn fingerprint(&self, sessions: StreamId) -> u64 {
+        resends::fingerprint(sessions, &self.subject, &self.headers, &self.payload)
+    }
+
     pub(crate) fn message(&self) -> Message<'_> {
         Message {
             origin: Origin::MQTT,
@@ -78,7 +87,17 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         authorized.store(sender, &incoming.message(), None);
         return;
     }
+    // A repeated API request must reach its handler, which is a live subscriber.
+    let is_tracked = incoming.qos == QoS::AtLeastOnce && !incoming.subject.starts_with(API_PREFIX);
+    let copies = is_tracked
+        .then(|| {
+            connection.with_client(|client| client.inbound.track(incoming.number, incoming.committed.clone()))
+        })
+        .flatten()
+        .flatten();
     let message = Message {
+        copies: copies.as_ref(),
+        is_retry: incoming.is_resent,
         pipeline: pipeline.as_ref(),
         may_be_set_aside: version != Version::V5 || is_inside(connection),
         ..incoming.message()
@@ -87,8 +106,10 @@ pub(crate) fn store(connection: &Connection, conn: &Rc<Conn>, Accepted { authori
         front: FrontId::MQTT,
         ticket: &ticket(connection, conn, Kind::Inbound, incoming.number).encode(),
     };
-    // The sessions' stream is always a destination, so there is an outcome.
-    authorized.store(sender, &message, Some(ack));
+    // The sessions' stream is always a destination, so only a resend can have none left.
+    if !authorized.store(sender, &message, Some(ack)) {
+        finish(connection, conn, incoming.number, ReasonCode::SUCCESS);
+    }
 }
 
 pub(crate) fn sender<'a>(
@@ -114,6 +135,7 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
         Ok(_) => ReasonCode::SUCCESS,
         // The client resends after reconnecting.
         Err(error) if is_transient(error) => {
+            connection.with_client(|client| client.inbound.is_refused = true);
             return connection.close(CloseReason::told(
                 ReasonCode::SERVER_UNAVAILABLE,
                 error.to_string(),
@@ -139,7 +161,14 @@ pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, number: u64, result
         Err(error) if !is_inside(connection) && may_be_stored(connection, number, error) => {
             return disconnect_later(connection, error);
         }
-        Err(_) => ReasonCode::QUOTA_EXCEEDED,
+        Err(_) => {
+            connection.with_client(|client| {
+                if let Some(shelf) = &client.shelf {
+                    client.inbound.expect_retry(number, shelf.sessions.id());
+                }
+            });
+            ReasonCode::QUOTA_EXCEEDED
+        }
     };
     if code.is_error()
         && connection.with_client(|client| client.inbound.release_refused(number, code)) == Some(true)
@@ -159,7 +188,8 @@ pub(crate) fn finish(connection: &Connection, conn: &Rc<Conn>, number: u64, code
 /// Whether a retransmission was refused before deduplication, which leaves the outcome of its first attempt unknown.
 fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
     let kept = connection.with_client(|client| client.inbound.kept(number));
-    kept.flatten().is_some_and(|incoming| incoming.is_resent)
+    kept.flatten()
+        .is_some_and(|incoming| incoming.is_resent && incoming.qos == QoS::ExactlyOnce)
         && matches!(
             error,
             Error::InsufficientResources | Error::AccountResourcesExceeded | Error::AccountDisabled
@@ -168,6 +198,11 @@ fn may_be_stored(connection: &Connection, number: u64, error: &Error) -> bool {
 
 /// Asks for a retransmission. MQTT 3 has no other way to refuse a message.
 fn disconnect_later(connection: &Connection, error: &Error) {
+    connection.with_client(|client| client.inbound.is_refused = true);
+    // The session record needs format 6 for the resend, and the delay leaves time to activate it.
+    if let Some(store) = connection.local.front.store() {
+        store.streams.try_level_6();
+    }
     let reason = CloseReason::told(ReasonCode::QUOTA_EXCEEDED, error.to_string());
     connection.session.borrow_mut().step = Some(Step::new(async move {
         tokio::time::sleep(REFUSAL_DELAY).await;

@@ -256,7 +256,7 @@ fn without_subscriptions(connection: &Connection, client: &Client) -> Record {
             client_id: (client.id.len() > MAX_ID_BYTES && client.will.is_some()).then(|| client.id.clone()),
             claims: shared::unclaimed(client),
             replays: client.replays.unsent(),
-            copies: Vec::new(),
+            ..Extension::default()
         }),
         ..Record::default()
     }

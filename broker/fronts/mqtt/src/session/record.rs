@@ -3,6 +3,7 @@
 use mainstem_record::{Reader, Truncated, Writer};
 use wire_mqtt::QoS;
 
+use crate::publish::resends::Resends;
 use crate::publish::will::Will;
 use crate::session::client::Options;
 
@@ -49,6 +50,10 @@ pub(crate) struct Extension {
     pub(crate) replays: Vec<(Vec<u8>, u64, u64)>,
     /// Unacknowledged retained messages, which a newer value would remove from their stream.
     pub(crate) copies: Vec<(u64, Vec<u8>)>,
+    /// The publishes that a refusal left unacknowledged. Empty until format 6 is active.
+    pub(crate) resends: Resends,
+    /// The session has ended, and the record remains only for `resends`.
+    pub(crate) has_ended: bool,
 }
 
 impl Extension {
@@ -70,6 +75,10 @@ impl Extension {
             out.put_u64(*seq);
             out.put_bytes(copy);
         }
+        if !self.resends.is_empty() || self.has_ended {
+            out.put_u8(self.has_ended.into());
+            self.resends.encode(out);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
@@ -87,6 +96,10 @@ impl Extension {
         }
         for _ in 0..reader.varint()? {
             extension.copies.push((reader.u64()?, reader.bytes()?.into()));
+        }
+        if !reader.is_empty() {
+            extension.has_ended = reader.u8()? != 0;
+            extension.resends = Resends::read(reader)?;
         }
         Ok(extension)
     }
@@ -240,6 +253,7 @@ mod tests {
                     claims: vec![(id, name.into())],
                     replays: vec![(bytes.clone(), first, last)],
                     copies: vec![(last, bytes)],
+                    ..Extension::default()
                 }),
                 will: will.map(|(topic, payload, delay_s, retain)| Will {
                     topic: topic.into(),

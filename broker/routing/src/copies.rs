@@ -1,0 +1,47 @@
+//! The destinations that already have a message, so that a publisher's retry reaches only the others.
+
+use std::sync::{Arc, Mutex};
+
+use mainstem_streams::command::StreamId;
+
+use crate::lock;
+
+/// The destinations that have committed a message.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Committed {
+    /// Sorted when it comes from [`Copies::committed`].
+    Streams(Vec<StreamId>),
+    All,
+}
+
+impl Default for Committed {
+    fn default() -> Self {
+        Self::Streams(Vec::new())
+    }
+}
+
+/// Shared by the attempts to publish one message. Each attempt skips the destinations in it, and adds those that commit.
+#[derive(Clone, Debug, Default)]
+pub struct Copies(Arc<Mutex<Committed>>);
+
+impl From<Committed> for Copies {
+    fn from(committed: Committed) -> Self {
+        Self(Arc::new(Mutex::new(committed)))
+    }
+}
+
+impl Copies {
+    pub fn committed(&self) -> Committed {
+        let mut committed = lock(&self.0).clone();
+        if let Committed::Streams(streams) = &mut committed {
+            streams.sort_unstable();
+        }
+        committed
+    }
+
+    pub(crate) fn add(&self, stream: StreamId) {
+        if let Committed::Streams(streams) = &mut *lock(&self.0) {
+            streams.push(stream);
+        }
+    }
+}
