@@ -1,6 +1,7 @@
 //! `mainstem migrate nats`. The origin is the nats-server that `MIGRATE_FROM` names, or else this broker.
 
 use std::process::{Command, Output};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use mainstem_tests::binaries;
@@ -23,6 +24,38 @@ fn migrate(from: &Server, to: &Server, options: &[&str]) -> Result<Output> {
         .args(["migrate", "nats", &from, "--server", &to])
         .args(options)
         .output()?)
+}
+
+/// Returns what a successful run has printed.
+fn succeed(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
+    let output = migrate(from, to, options)?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+}
+
+/// Returns the standard error of a failed run.
+fn fail(from: &Server, to: &Server, options: &[&str]) -> Result<String> {
+    let output = migrate(from, to, options)?;
+    ensure!(output.status.code() == Some(1), "{output:?}");
+    Ok(String::from_utf8(output.stderr)?)
+}
+
+async fn worker(api: &mut Api, stream: &str, name: &str) -> Result<Value> {
+    api.consumer(
+        stream,
+        name,
+        json!({"durable_name": name, "ack_policy": "explicit"}),
+    )
+    .await
+}
+
+/// Imports the payload `x` at a sequence.
+async fn import(api: &mut Api, stream: &str, seq: u64, subject: &str) -> Result<()> {
+    let item = json!({"seq": seq, "time": "2020-01-01T00:00:00Z", "sizes": [subject.len(), 0, 1]});
+    let route = format!("$JS.API.STREAM.IMPORT.{stream}");
+    let response = api.put(&route, &[], format!("{{}}\n{item}\n{subject}x")).await?;
+    ensure!(response["error"].is_null(), "{response}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,5 +167,243 @@ async fn only_an_incomplete_copy_takes_imports_and_only_valid_ones() -> Result<(
         .await?;
     assert_eq!(new.state("a").await?["last_seq"], 0);
     assert_eq!(new.state("b").await?["last_seq"], 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn sources_neither_repeat_nor_skip_messages() -> Result<()> {
+    let origin = origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    old.stream("o", json!({})).await?;
+    old.fill("o.job", 5).await?;
+    old.stored("o.key", "old").await?;
+    let renamed = json!([{"name": "o", "subject_transforms": [{"src": "o.key", "dest": "bucket.key"}]}]);
+    let jobs = json!([{"name": "o", "filter_subject": "o.job"}]);
+    for (name, config, count) in [
+        (
+            "bucket",
+            json!({"sources": renamed, "subjects": ["bucket.*"], "max_msgs_per_subject": 1, "discard": "new"}),
+            1,
+        ),
+        (
+            "jobs",
+            json!({"sources": jobs, "retention": "workqueue", "max_msgs": 9, "discard": "new"}),
+            5,
+        ),
+        (
+            "full",
+            json!({"sources": jobs, "max_msgs": 4, "discard": "new"}),
+            4,
+        ),
+    ] {
+        configure(old, "CREATE", name, config).await?;
+        until(old, name, "/state/messages", count).await?;
+    }
+    old.stored("bucket.key", "newer").await?;
+    worker(old, "jobs", "c").await?;
+    old.consume("jobs", "c", 5).await?;
+    until(old, "jobs", "/state/messages", 0).await?;
+
+    // The positions must not depend on the origin being part of the same run.
+    succeed(&origin, &target, &["--stream=o"])?;
+    let printed = succeed(&origin, &target, &[])?;
+    assert!(
+        printed.contains(r#"full: source "o" has 1 messages left"#),
+        "{printed}"
+    );
+
+    new.stored("o.job", "6").await?;
+    assert_eq!(new.consume("jobs", "c", 1).await?, ["6"]);
+    new.stored("o.key", "newest").await?;
+    until(new, "bucket", "/state/first_seq", 3).await?;
+    assert_eq!(
+        get(new, "bucket", 3).await?["data"],
+        get(new, "o", 8).await?["data"]
+    );
+    configure(new, "UPDATE", "full", json!({"sources": jobs})).await?;
+    worker(new, "full", "c").await?;
+    assert_eq!(new.consume("full", "c", 6).await?, numbers(1..=6));
+    Ok(())
+}
+
+/// nats-server acknowledges for a source only now and then. This broker does so at once, so the test imports that state itself.
+#[tokio::test]
+async fn an_imported_hold_releases_only_what_was_copied() -> Result<()> {
+    let target = jetstream::start("")?;
+    let new = &mut Api::open(&target).await?;
+    let importing = json!({"mainstem.importing": "test"});
+    let mut queue = json!({"subjects": ["q"], "retention": "workqueue", "metadata": importing});
+    let mut copy = json!({"sources": [{"name": "q"}], "metadata": importing});
+    configure(new, "CREATE", "q", queue.clone()).await?;
+    configure(new, "CREATE", "copy", copy.clone()).await?;
+    for seq in 1..=4 {
+        import(new, "q", seq, "q").await?;
+    }
+    let time = "2020-01-01T00:00:00Z";
+    let hold = |stream: &str, floor: u64| {
+        let consumer = json!({"config": {}, "created": time, "stream_seq": floor, "consumer_seq": 0});
+        json!({"hold": {"stream": stream, "consumer": consumer}})
+    };
+    new.refused(10059, "STREAM.IMPORT.q", &hold("absent", 1)).await?;
+    new.refused(10052, "STREAM.IMPORT.q", &hold("copy", 5)).await?;
+    // The source has started after message 1, and has copied 2 and 3.
+    new.done("STREAM.IMPORT.q", &hold("copy", 1)).await?;
+    new.done(
+        "STREAM.IMPORT.copy",
+        &json!({"sources": [{"index": 0, "seq": 3, "time": time}]}),
+    )
+    .await?;
+    for (name, config) in [("q", &mut queue), ("copy", &mut copy)] {
+        config["metadata"] = json!({});
+        configure(new, "UPDATE", name, config.clone()).await?;
+    }
+    until(new, "q", "/state/messages", 1).await?;
+    assert_eq!(new.state("q").await?["first_seq"], 1);
+    assert_eq!(new.state("copy").await?["messages"], 1);
+    new.refused(10052, "STREAM.IMPORT.q", &hold("copy", 1)).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_schedule_continues_at_its_next_deadline() -> Result<()> {
+    let origin = origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    old.stream("s", json!({"allow_msg_schedules": true})).await?;
+    let schedule = |pattern, target| [("Nats-Schedule", pattern), ("Nats-Schedule-Target", target)];
+    // Due in three seconds, and then tomorrow.
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let daily = format!(
+        "{} {} {} * * *",
+        (now + 3) % 60,
+        (now + 3) / 60 % 60,
+        (now + 3) / 3600 % 24
+    );
+    old.put("s.plan.daily", &schedule(daily.as_str(), "s.daily"), "1")
+        .await?;
+    old.put("s.plan.often", &schedule("@every 1s", "s.often"), "1")
+        .await?;
+    succeed(&origin, &target, &["--keep-open"])?;
+    let last_daily = json!({"last_by_subj": "s.daily"});
+    let fired = support::request(old, "STREAM.MSG.GET.s", &last_daily).await?;
+    // As a worker's acknowledgement would.
+    old.done("STREAM.MSG.DELETE.s", &json!({"seq": fired["message"]["seq"]}))
+        .await?;
+
+    succeed(&origin, &target, &[])?;
+    let end = new.state("s").await?["last_seq"].as_u64().unwrap_or(0);
+    assert_eq!(get(new, "s", end + 1).await?["subject"], "s.often");
+    new.refused(10037, "STREAM.MSG.GET.s", &last_daily).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_named_consumer_is_copied_and_keeps_the_messages_of_an_interest_stream() -> Result<()> {
+    let origin = origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    old.stream("s", json!({"retention": "interest"})).await?;
+    worker(old, "s", "replaced").await?;
+    old.fill("s.a", 3).await?;
+    succeed(&origin, &target, &["--keep-open"])?;
+    let named =
+        json!({"name": "named", "ack_policy": "explicit", "inactive_threshold": 3_600_000_000_000_u64});
+    old.done(
+        "CONSUMER.CREATE.s.named",
+        &json!({"stream_name": "s", "config": named}),
+    )
+    .await?;
+    old.consume("s", "named", 1).await?;
+    old.done("CONSUMER.DELETE.s.replaced", &Value::Null).await?;
+    succeed(&origin, &target, &[])?;
+    new.stored("s.a", "4").await?;
+    assert_eq!(new.consume("s", "named", 3).await?, numbers(2..=4));
+    assert_eq!(new.state("s").await?["consumer_count"], 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stream_of_advisories_and_its_mirror_are_completed() -> Result<()> {
+    let origin = origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    configure(
+        old,
+        "CREATE",
+        "audit",
+        json!({"subjects": ["$JS.EVENT.ADVISORY.API"]}),
+    )
+    .await?;
+    configure(old, "CREATE", "mirror", json!({"mirror": {"name": "audit"}})).await?;
+    get(old, "mirror", 1).await?;
+    let printed = succeed(&origin, &target, &[])?;
+    assert!(
+        printed.contains("audit: complete") && printed.contains("mirror: complete"),
+        "{printed}"
+    );
+    let printed = succeed(&origin, &target, &[])?;
+    assert_eq!(printed.matches("already complete").count(), 2, "{printed}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn ten_million_deleted_sequences_do_not_stop_a_later_run() -> Result<()> {
+    // Only an import makes such a gap quickly.
+    let origin = jetstream::start("")?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    old.stream("s", json!({"metadata": {"mainstem.importing": "test"}}))
+        .await?;
+    for seq in [1, 2, 10_000_000] {
+        import(old, "s", seq, "s.a").await?;
+    }
+    old.done("STREAM.UPDATE.s", &jetstream::stream_config("s", json!({})))
+        .await?;
+    succeed(&origin, &target, &["--keep-open"])?;
+    old.done("STREAM.MSG.DELETE.s", &json!({"seq": 2})).await?;
+    succeed(&origin, &target, &["--compare-new"])?;
+    assert_eq!(new.state("s").await?["messages"], 2);
+    assert_eq!(new.stored("s.a", "next").await?, 10_000_001);
+    Ok(())
+}
+
+#[tokio::test]
+async fn missing_or_different_messages_fail_a_run() -> Result<()> {
+    let origin = origin()?;
+    let target = jetstream::start("")?;
+    let old = &mut Api::open(&origin).await?;
+    let new = &mut Api::open(&target).await?;
+    for name in ["missing", "different", "intact"] {
+        old.stream(name, json!({})).await?;
+        old.fill(&format!("{name}.a"), 3).await?;
+    }
+    // This broker tags the properties of other protocols by padding.
+    old.put("intact.a", &[("Padded", " a"), ("More", "   b")], "4")
+        .await?;
+    succeed(&origin, &target, &["--keep-open"])?;
+    new.done("STREAM.MSG.DELETE.missing", &json!({"seq": 2})).await?;
+    old.stored("different.a", "y").await?;
+    import(new, "different", 4, "different.a").await?;
+    for options in [&["--keep-open"][..], &[]] {
+        let errors = fail(&origin, &target, options)?;
+        for error in [
+            "message 2 is missing",
+            "message 4 has another payload",
+            "2 of 3 streams",
+        ] {
+            assert!(errors.contains(error), "{errors}");
+        }
+    }
+    let refusal = new.put("missing.a", &[], "early").await?;
+    assert_eq!(refusal["error"]["description"], "stream is being migrated");
+    assert_eq!(get(new, "intact", 4).await?, get(old, "intact", 4).await?);
+    new.done("STREAM.MSG.DELETE.intact", &json!({"seq": 2})).await?;
+    let errors = fail(&origin, &target, &["--stream=intact"])?;
+    assert!(errors.contains("message 2 is missing"), "{errors}");
     Ok(())
 }

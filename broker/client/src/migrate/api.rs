@@ -53,6 +53,26 @@ pub(super) async fn call(server: &Server, subject: &str, body: &Value) -> Result
     send(server, subject, body.to_string().into_bytes()).await
 }
 
+pub(super) async fn info(server: &Server, stream: &str) -> Result<Value> {
+    call(server, &format!("STREAM.INFO.{stream}"), &json!({})).await
+}
+
+/// `None` if there is no such stream.
+pub(super) async fn find(server: &Server, stream: &str) -> Result<Option<Value>> {
+    match info(server, stream).await {
+        Err(error) if code(&error) == Some(STREAM_NOT_FOUND) => Ok(None),
+        info => info.map(Some),
+    }
+}
+
+/// An import request without messages.
+pub(super) async fn import(server: &Server, stream: &str, head: &Value) -> Result<()> {
+    let body = format!("{head}\n").into_bytes();
+    send(server, &format!("STREAM.IMPORT.{stream}"), body)
+        .await
+        .map(drop)
+}
+
 /// All pages of a list.
 pub(super) async fn list(server: &Server, subject: &str, field: &str) -> Result<Vec<Value>> {
     let mut all = Vec::new();
@@ -76,4 +96,15 @@ pub(super) fn items(value: &Value) -> &[Value] {
 
 pub(super) fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Nanoseconds since the Unix epoch; 0 for a time that is unset or invalid.
+pub(super) fn nanos(time: &str) -> u64 {
+    let time = time.parse::<jiff::Timestamp>().ok();
+    time.and_then(|time| time.as_nanosecond().try_into().ok())
+        .unwrap_or(0)
 }

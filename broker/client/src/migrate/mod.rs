@@ -1,9 +1,16 @@
 //! `mainstem migrate nats`: copies streams and consumer positions from a running nats-server, which it only reads.
 //!
 //! A copy is marked as importing until it is complete. All progress is in the copy itself, so a later run resumes there.
+//! A run first copies the messages of all streams. Then it copies each stream's consumers, compares both sides and completes the copy.
 
 mod api;
+mod compare;
+mod consumers;
+mod growth;
 mod messages;
+mod reader;
+mod schedules;
+mod sources;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -14,7 +21,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use self::api::{items, list};
-use self::stream::Migration;
+use self::stream::{Migration, Task};
 use crate::args::Client;
 use crate::{Server, connect, describe, secret};
 
@@ -44,6 +51,9 @@ pub struct Nats {
     /// Leave the copies read-only, so that a later run can add what has changed
     #[arg(long)]
     keep_open: bool,
+    /// Compare only the messages that this run copies, in streams that have as many messages as their original
+    #[arg(long)]
+    compare_new: bool,
     /// Replicas of the copies, instead of the original number
     #[arg(long, value_name = "count", value_parser = clap::value_parser!(u8).range(1..=5))]
     replicas: Option<u8>,
@@ -104,21 +114,38 @@ impl Server {
             "the origin is also the target: name the Mainstem broker with --server"
         );
         let mut migration = Migration {
-            origin: &origin,
-            target: self,
             args: &args,
-            copied: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
         };
-        let (names, mut failures) = (plan(&origin, &args.stream).await?, 0);
+        let names = plan(&origin, &args.stream).await?;
+        let mut failures = 0;
+        let mut fail = |task: &Task<'_>, error: &anyhow::Error| {
+            failures += 1;
+            task.print(&describe(error));
+        };
+        let mut copied = Vec::new();
         for (number, name) in (1..).zip(&names) {
             let label = format!("[{number}/{}] {}", names.len(), name.escape_debug());
-            match migration.copy(name, &label).await {
-                Ok(summary) if self.as_json => println!("{}", json!(summary)),
-                Ok(summary) => println!("{summary}"),
-                Err(error) => {
-                    failures += 1;
-                    eprintln!("{label}: {}", describe(&error).replace(char::is_control, " "));
+            let mut task = Task::new(&origin, self, name, label);
+            match task.retry(async |task| migration.copy(task).await).await {
+                Ok(staged) => copied.push((task, staged)),
+                Err(error) => fail(&task, &error),
+            }
+        }
+        for (mut task, staged) in copied {
+            match task
+                .retry(async |task| migration.finish(task, &staged).await)
+                .await
+            {
+                Ok(summary) => {
+                    summary.notes.iter().for_each(|note| task.print(note));
+                    if self.as_json {
+                        println!("{}", json!(summary));
+                    } else {
+                        println!("{summary}");
+                    }
                 }
+                Err(error) => fail(&task, &error),
             }
         }
         ensure!(
@@ -133,12 +160,12 @@ impl Server {
     }
 }
 
-/// The streams to copy, each after those that it mirrors or sources.
+/// The streams to copy, each before those that it mirrors or sources, so that no copy is ahead of its origin's copy.
 async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
     let mut waiting = BTreeMap::new();
     let mut infos = Vec::new();
     for name in wanted {
-        let info = api::call(origin, &format!("STREAM.INFO.{name}"), &json!({})).await;
+        let info = api::info(origin, name).await;
         infos.push(info.with_context(|| format!("cannot read stream {name:?} of the origin"))?);
     }
     if wanted.is_empty() {
@@ -162,13 +189,14 @@ async fn plan(origin: &Server, wanted: &[String]) -> Result<Vec<String>> {
     }
     let mut names = Vec::new();
     // Streams may source each other under different filters. Then any of them goes first.
-    while let Some(&first) = waiting.keys().next() {
+    while let Some(&first) = waiting.keys().next_back() {
         let ready = waiting
             .iter()
-            .find(|(_, origins)| !origins.iter().any(|name| waiting.contains_key(name)));
+            .rfind(|(_, origins)| !origins.iter().any(|name| waiting.contains_key(name)));
         let name = ready.map_or(first, |(name, _)| *name);
         waiting.remove(name);
         names.push(name.to_owned());
     }
+    names.reverse();
     Ok(names)
 }

@@ -1,16 +1,19 @@
-//! Migrating one stream: its configuration, messages, deletions and consumers.
+//! The steps of migrating one stream.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
-use super::Nats;
-use super::api::{self, STREAM_NOT_FOUND, call, items, list, number};
-use super::messages::Transfer;
+use super::api::{self, call, number};
+use super::reader::Reader;
+use super::schedules::Schedules;
+use super::sources::Sources;
+use super::{Nats, compare, consumers, growth, messages};
 use crate::Server;
 
 /// Marks an incomplete copy. Its value is the creation time of the original.
@@ -18,9 +21,7 @@ const IMPORTING: &str = "mainstem.importing";
 const ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_WINDOW: usize = 256;
-const RANGES_PER_REQUEST: usize = 1024;
-/// A source that works hears from its origin every second.
-const ACTIVE_NS: u64 = 3_000_000_000;
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Serialize)]
 pub(super) struct Summary {
@@ -29,10 +30,12 @@ pub(super) struct Summary {
     messages: u64,
     last_seq: u64,
     consumers: u64,
+    /// What is not copied, or is not known exactly.
+    pub(super) notes: Vec<String>,
 }
 
 impl Summary {
-    fn new(stream: &str, status: &'static str, info: &Value) -> Self {
+    fn new(stream: &str, status: &'static str, info: &Value, notes: Vec<String>) -> Self {
         let [messages, last_seq, consumers] =
             ["messages", "last_seq", "consumer_count"].map(|field| number(&info["state"][field]));
         Self {
@@ -41,6 +44,7 @@ impl Summary {
             messages,
             last_seq,
             consumers,
+            notes,
         }
     }
 }
@@ -53,6 +57,7 @@ impl fmt::Display for Summary {
             messages,
             last_seq,
             consumers,
+            ..
         } = self;
         write!(
             out,
@@ -62,124 +67,239 @@ impl fmt::Display for Summary {
     }
 }
 
-pub(super) struct Migration<'a> {
+/// One stream, on both servers.
+pub(super) struct Task<'a> {
     pub(super) origin: &'a Server,
     pub(super) target: &'a Server,
+    pub(super) stream: &'a str,
+    /// Gets in flight.
+    pub(super) max_window: usize,
+    label: String,
+}
+
+impl<'a> Task<'a> {
+    pub(super) fn new(origin: &'a Server, target: &'a Server, stream: &'a str, label: String) -> Self {
+        Self {
+            origin,
+            target,
+            stream,
+            max_window: MAX_WINDOW,
+            label,
+        }
+    }
+
+    /// Repeats a step after a leader change or a lost connection.
+    pub(super) async fn retry<T>(&mut self, mut step: impl AsyncFnMut(&Task<'a>) -> Result<T>) -> Result<T> {
+        for _ in 1..ATTEMPTS {
+            match step(self).await {
+                Err(error) if api::is_transient(&error) => self.print("no response; retrying"),
+                result => return result,
+            }
+            // Too many large responses at once may be what broke the connection.
+            self.max_window = self.max_window.div_ceil(2);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        step(self).await
+    }
+
+    pub(super) fn print(&self, text: &str) {
+        eprintln!("{}: {}", self.label, text.replace(char::is_control, " "));
+    }
+
+    pub(super) fn read(&self, server: &'a Server, after: u64, last_seq: u64) -> Reader<'a> {
+        Reader::new(server, self.stream, after, last_seq, self.max_window)
+    }
+
+    pub(super) async fn import(&self, head: &Value) -> Result<()> {
+        api::import(self.target, self.stream, head).await
+    }
+}
+
+/// An original's info when its turn came. The run copies it up to that last sequence.
+#[derive(Clone)]
+pub(super) struct Snapshot {
+    pub(super) info: Value,
+    pub(super) taken: Instant,
+}
+
+impl Snapshot {
+    fn new(info: Value) -> Self {
+        Self {
+            info,
+            taken: Instant::now(),
+        }
+    }
+}
+
+/// A stream whose messages are copied.
+pub(super) struct Staged {
+    snapshot: Snapshot,
+    /// The configuration of the complete copy.
+    config: Value,
+    /// The last sequence that the copy had before.
+    resumed_after: u64,
+    notes: Vec<String>,
+}
+
+pub(super) struct Migration<'a> {
     pub(super) args: &'a Nats,
-    /// The state of each original when its turn came.
-    pub(super) copied: BTreeMap<String, Value>,
+    pub(super) snapshots: BTreeMap<String, Snapshot>,
+}
+
+pub(super) fn is_complete(copy: &Value) -> bool {
+    copy["config"]["metadata"][IMPORTING].is_null()
 }
 
 impl Migration<'_> {
-    pub(super) async fn copy(&mut self, name: &str, label: &str) -> Result<Summary> {
-        let mut attempts = 0;
-        loop {
-            // Too many large responses at once may be what broke the connection.
-            let result = self.attempt(name, label, MAX_WINDOW >> attempts).await;
-            attempts += 1;
-            match result {
-                Err(error) if api::is_transient(&error) && attempts < ATTEMPTS => {
-                    eprintln!("{label}: no response; retrying")
-                }
-                result => return result,
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
+    /// This run's snapshot of an original, or else its state now. `None` if it does not exist.
+    pub(super) async fn snapshot(&self, origin: &Server, stream: &str) -> Result<Option<Snapshot>> {
+        match self.snapshots.get(stream) {
+            Some(snapshot) => Ok(Some(snapshot.clone())),
+            None => Ok(api::find(origin, stream).await?.map(Snapshot::new)),
         }
     }
 
-    async fn attempt(&mut self, name: &str, label: &str, max_window: usize) -> Result<Summary> {
-        let (origin, target) = (self.origin, self.target);
-        // Positions are read first, so that none is ahead of the copied messages.
-        let consumers = list(origin, &format!("CONSUMER.LIST.{name}"), "consumers").await?;
-        let original = info(origin, name).await?;
-        let (state, config) = (&original["state"], self.config(&original, label)?);
-        self.copied.insert(name.to_owned(), state.clone());
-        let mut staged = config.clone();
-        staged["sealed"] = false.into();
-        staged["deny_delete"] = false.into();
-        staged["metadata"][IMPORTING] = original["created"].clone();
-        let verb = match info(target, name).await {
-            Err(error) if api::code(&error) == Some(STREAM_NOT_FOUND) => "CREATE",
-            Err(error) => return Err(error),
-            Ok(copy) if copy["config"]["metadata"][IMPORTING].is_null() => {
-                let is_same = |field: &str| copy["state"][field] == state[field];
-                ensure!(
-                    is_same("last_seq") && (state["messages"] == 0 || is_same("last_ts")),
-                    "the target has a different stream of this name, or one of the two has grown since the migration; nothing was changed"
-                );
-                return Ok(Summary::new(name, "already complete", &copy));
+    /// Creates or updates the incomplete copy, and appends the messages that it lacks.
+    pub(super) async fn copy(&mut self, task: &Task<'_>) -> Result<Staged> {
+        let snapshot = Snapshot::new(api::info(task.origin, task.stream).await?);
+        self.snapshots.insert(task.stream.to_owned(), snapshot.clone());
+        let mut notes = Vec::new();
+        let config = self.config(&snapshot.info, &mut notes)?;
+        let existing = api::find(task.target, task.stream).await?;
+        let mut resumed_after = 0;
+        if !existing.as_ref().is_some_and(is_complete) {
+            let copy = stage(task, &snapshot.info, &config, existing.as_ref()).await?;
+            resumed_after = number(&copy["state"]["last_seq"]);
+            if number(&copy["state"]["messages"]) > 0 {
+                task.print(&format!("resuming after sequence {resumed_after}"));
+                make_room(task, &snapshot.info, &copy["state"]).await?;
             }
-            Ok(copy) => {
-                let is_prefix = copy["config"]["metadata"][IMPORTING] == original["created"]
-                    && number(&copy["state"]["last_seq"]) <= number(&state["last_seq"]);
-                ensure!(
-                    is_prefix,
-                    "the incomplete copy is of another stream of this name: delete it from the target"
-                );
-                "UPDATE"
-            }
-        };
-        let copy = call(target, &format!("STREAM.{verb}.{name}"), &staged)
-            .await
-            .context("the target refuses the configuration")?;
-        let (after, last_seq) = (number(&copy["state"]["last_seq"]), number(&state["last_seq"]));
-        if number(&copy["state"]["messages"]) > 0 {
-            eprintln!("{label}: resuming after sequence {after}");
-            // Before new messages arrive, or these would count towards the limits.
-            self.copy_deletions(name, after).await?;
+            messages::transfer(task, resumed_after, &snapshot.info["state"]).await?;
         }
-        let last_time = state["last_ts"].as_str().unwrap_or_default();
-        Transfer {
-            origin,
-            target,
-            stream: name,
-            label,
-            after,
-            last_seq,
-            last_time,
-            max_window,
+        Ok(Staged {
+            snapshot,
+            config,
+            resumed_after,
+            notes,
+        })
+    }
+
+    /// Copies the consumers, compares the messages and, in the last run, completes the copy.
+    pub(super) async fn finish(&self, task: &Task<'_>, staged: &Staged) -> Result<Summary> {
+        let Staged { snapshot, config, .. } = staged;
+        let name = task.stream;
+        let copy = api::info(task.target, name).await?;
+        if is_complete(&copy) {
+            let notes = compare::check_complete(task, &snapshot.info, &copy).await?;
+            return Ok(Summary::new(name, "already complete", &copy, notes));
         }
-        .run()
-        .await?;
-        self.copy_consumers(name, label, &consumers, last_seq).await?;
-        if self.args.keep_open {
-            return Ok(Summary::new(name, "open", &info(target, name).await?));
-        }
-        let grown = number(&info(origin, name).await?["state"]["last_seq"]).saturating_sub(last_seq);
-        ensure!(
-            grown == 0,
-            "{grown} messages arrived during the copy: stop the publishers, or use --keep-open"
+        let last_seq = number(&snapshot.info["state"]["last_seq"]);
+        let mut notes = staged.notes.clone();
+        // Before the comparison, which then removes whatever these consumers have acknowledged.
+        let consumers = consumers::list(task.origin, name).await?;
+        let consumer_notes = consumers::copy(task, config, &consumers, last_seq).await?;
+        let mut schedules = Schedules::default();
+        let mut sources = Sources::new(config);
+        notes.extend(
+            self.compare(task, staged, &copy, &mut schedules, &mut sources)
+                .await?,
         );
-        self.import(
-            name,
-            &json!({"sources": self.source_positions(&original, &config)}),
-        )
+        if self.args.keep_open {
+            return Ok(Summary::new(
+                name,
+                "open",
+                &api::info(task.target, name).await?,
+                notes,
+            ));
+        }
+        notes.extend(consumer_notes);
+        consumers::copy_holds_in_origins(task, config).await?;
+        let positions = sources.positions(self, task, snapshot, &mut notes).await?;
+        schedules.await_firings(snapshot).await;
+        // Catching up once is enough: the copy's own timers take over from there.
+        if let Some(growth) = growth::examine(task, config, last_seq).await? {
+            let end = number(&growth.state["last_seq"]);
+            messages::transfer(task, last_seq, &growth.state).await?;
+            compare::reconcile(task, config, last_seq, end, |message| schedules.observe(message)).await?;
+            if growth.has_advisories {
+                notes.push(format!(
+                    "advisories after sequence {end} are not copied; the migration itself causes some"
+                ));
+            }
+        }
+        consumers::check_stopped(task, &consumers, last_seq).await?;
+        schedules.import(task, snapshot).await?;
+        task.import(&json!({"sources": positions})).await?;
+        let copy = call(task.target, &format!("STREAM.UPDATE.{name}"), config).await?;
+        Ok(Summary::new(name, "complete", &copy, notes))
+    }
+
+    /// Compares the incomplete copy, and shows its messages to `schedules` and `sources`. Returns a note if some are unreadable.
+    async fn compare(
+        &self,
+        task: &Task<'_>,
+        staged: &Staged,
+        copy: &Value,
+        schedules: &mut Schedules,
+        sources: &mut Sources<'_>,
+    ) -> Result<Option<String>> {
+        let config = &staged.config;
+        let state = &staged.snapshot.info["state"];
+        let last_seq = number(&state["last_seq"]);
+        let has_schedules = config["allow_msg_schedules"] == true;
+        let has_sources = !sources.is_empty();
+        if self.args.compare_new && !has_schedules && !has_sources {
+            let now = api::info(task.origin, task.stream).await?;
+            if now["state"]["last_seq"] == last_seq && now["state"]["messages"] == copy["state"]["messages"] {
+                compare::reconcile(task, config, staged.resumed_after, last_seq, |_| Ok(())).await?;
+                return Ok(None);
+            }
+        }
+        let compared = compare::reconcile(task, config, 0, last_seq, |message| {
+            if has_schedules {
+                schedules.observe(message)?;
+            }
+            if has_sources {
+                sources.observe(message)?;
+            }
+            Ok(())
+        })
         .await?;
-        let copy = call(target, &format!("STREAM.UPDATE.{name}"), &config).await?;
-        Ok(Summary::new(name, "complete", &copy))
+        // nats-server answers a get for a damaged message as for a deleted one.
+        let now = api::info(task.origin, task.stream).await?["state"].take();
+        let added = number(&now["last_seq"]).saturating_sub(last_seq);
+        let unread = number(&now["messages"]).saturating_sub(compared + added);
+        Ok((unread > 0).then(|| {
+            format!("the origin counts {unread} messages that it did not return, or that have expired")
+        }))
     }
 
     /// The configuration without what refers to the origin's cluster.
-    fn config(&self, original: &Value, label: &str) -> Result<Value> {
+    fn config(&self, original: &Value, notes: &mut Vec<String>) -> Result<Value> {
         let mut config = original["config"]
             .as_object()
             .context("the stream has no configuration")?
             .clone();
-        config.remove("placement");
+        if config
+            .remove("placement")
+            .is_some_and(|placement| placement.is_object())
+        {
+            notes.push("its placement is not copied".to_owned());
+        }
         config.retain(|field, value| field != "metadata" || value.is_object());
         if let Some(replicas) = self.args.replicas {
             config.insert("num_replicas".to_owned(), replicas.into());
         }
-        let is_local = |source: &Value| {
+        let mut is_local = |source: &Value| {
             if !source["external"].is_null() {
-                eprintln!(
-                    "{label}: the copy will not follow {}, which is in another account or domain",
+                notes.push(format!(
+                    "the copy will not follow {}, which is in another account or domain",
                     source["name"]
-                );
+                ));
             }
             source["external"].is_null()
         };
-        if !config.get("mirror").is_some_and(is_local) {
+        if !config.get("mirror").is_some_and(&mut is_local) {
             config.retain(|field, _| !field.starts_with("mirror"));
         }
         if let Some(Value::Array(sources)) = config.get_mut("sources") {
@@ -187,134 +307,44 @@ impl Migration<'_> {
         }
         Ok(config.into())
     }
-
-    async fn import(&self, name: &str, head: &Value) -> Result<()> {
-        api::send(
-            self.target,
-            &format!("STREAM.IMPORT.{name}"),
-            format!("{head}\n").into_bytes(),
-        )
-        .await
-        .map(drop)
-    }
-
-    /// Removes what the original has lost since an earlier run, such as the acknowledged messages of a work queue.
-    async fn copy_deletions(&self, name: &str, up_to: u64) -> Result<()> {
-        #[derive(Deserialize)]
-        struct Details {
-            state: State,
-        }
-        #[derive(Deserialize)]
-        struct State {
-            first_seq: u64,
-            #[serde(default)]
-            deleted: Vec<u64>,
-        }
-        let response = api::request(
-            self.origin,
-            &format!("STREAM.INFO.{name}"),
-            br#"{"deleted_details":true}"#.to_vec(),
-        )
-        .await?;
-        let Details { mut state } =
-            serde_json::from_slice(&response.payload).context("cannot list deleted messages")?;
-        state.deleted.retain(|seq| *seq <= up_to);
-        let inside = state
-            .deleted
-            .chunk_by(|one, next| one + 1 == *next)
-            .map(|run| (run[0], run[run.len() - 1]));
-        let ranges: Vec<_> = [(0, state.first_seq.saturating_sub(1))]
-            .into_iter()
-            .chain(inside)
-            .collect();
-        for deleted in ranges.chunks(RANGES_PER_REQUEST) {
-            self.import(name, &json!({"deleted": deleted})).await?;
-        }
-        Ok(())
-    }
-
-    async fn copy_consumers(
-        &self,
-        stream: &str,
-        label: &str,
-        consumers: &[Value],
-        last_seq: u64,
-    ) -> Result<()> {
-        // The target makes its own consumers for mirrors and sources.
-        let is_wanted = |consumer: &&Value| {
-            let config = &consumer["config"];
-            config["durable_name"].is_string()
-                && config["sourcing"] != true
-                && config["metadata"]["mainstem.held_for"].is_null()
-        };
-        let consumers: Vec<_> = consumers.iter().filter(is_wanted).collect();
-        for old in list(self.target, &format!("CONSUMER.LIST.{stream}"), "consumers")
-            .await?
-            .iter()
-            .filter(is_wanted)
-        {
-            if let Some(name) = old["name"]
-                .as_str()
-                .filter(|name| consumers.iter().all(|new| new["name"] != *name))
-            {
-                api::send(
-                    self.target,
-                    &format!("CONSUMER.DELETE.{stream}.{name}"),
-                    Vec::new(),
-                )
-                .await?;
-            }
-        }
-        for consumer in consumers {
-            let (name, mut config) = (&consumer["name"], consumer["config"].clone());
-            config["num_replicas"] = 0.into();
-            let unacknowledged = number(&consumer["num_ack_pending"]);
-            let position = &consumer[if unacknowledged == 0 {
-                "delivered"
-            } else {
-                "ack_floor"
-            }];
-            let stream_seq = number(&position["stream_seq"]).min(last_seq);
-            if unacknowledged > 0 && !self.args.keep_open {
-                eprintln!(
-                    "{label}: consumer {name} has {unacknowledged} unacknowledged messages, and gets everything after its ack floor ({stream_seq}) again"
-                );
-            }
-            let consumer = json!({"config": config, "created": consumer["created"], "stream_seq": stream_seq, "consumer_seq": position["consumer_seq"]});
-            self.import(stream, &json!({"consumer": consumer}))
-                .await
-                .with_context(|| format!("consumer {name}"))?;
-        }
-        Ok(())
-    }
-
-    /// The positions of the sources that have caught up. The target takes the others from the headers of the messages, which a work
-    /// queue may no longer have.
-    fn source_positions(&self, original: &Value, config: &Value) -> Vec<Value> {
-        // nats-server can report no lag while a full stream refuses the last messages.
-        let may_be_full = config["discard"] == "new" && original["state"]["messages"] != 0;
-        let is_current = |info: &Value| {
-            info["lag"] == 0
-                && info["error"].is_null()
-                && info["active"].as_u64().is_some_and(|ns| ns < ACTIVE_NS)
-        };
-        let position = |(index, source): (usize, &Value)| {
-            let state = self.copied.get(source["name"].as_str()?)?;
-            let mut infos = items(&original["sources"])
-                .iter()
-                .filter(|info| info["name"] == source["name"])
-                .peekable();
-            (!may_be_full && infos.peek().is_some() && infos.all(is_current))
-                .then(|| json!({"index": index, "seq": state["last_seq"], "time": state["last_ts"]}))
-        };
-        items(&config["sources"])
-            .iter()
-            .enumerate()
-            .filter_map(position)
-            .collect()
-    }
 }
 
-async fn info(server: &Server, name: &str) -> Result<Value> {
-    call(server, &format!("STREAM.INFO.{name}"), &json!({})).await
+/// Creates the incomplete copy, or updates the one that exists. Returns its info.
+async fn stage(task: &Task<'_>, original: &Value, config: &Value, existing: Option<&Value>) -> Result<Value> {
+    if let Some(copy) = existing {
+        ensure!(
+            copy["config"]["metadata"][IMPORTING] == original["created"]
+                && number(&copy["state"]["last_seq"]) <= number(&original["state"]["last_seq"]),
+            "the incomplete copy is of another stream of this name: delete it from the target"
+        );
+    }
+    let mut staged = config.clone();
+    staged["sealed"] = false.into();
+    staged["deny_delete"] = false.into();
+    staged["metadata"][IMPORTING] = original["created"].clone();
+    let verb = if existing.is_some() { "UPDATE" } else { "CREATE" };
+    call(task.target, &format!("STREAM.{verb}.{}", task.stream), &staged)
+        .await
+        .context("the target refuses the configuration")
+}
+
+/// Removes what the original has lost since an earlier run, if new messages could otherwise make the copy's limits evict others.
+async fn make_room(task: &Task<'_>, original: &Value, copy_state: &Value) -> Result<()> {
+    let config = &original["config"];
+    let state = &original["state"];
+    let before_first = number(&state["first_seq"]).saturating_sub(1);
+    task.import(&json!({"deleted": [[0, before_first]]})).await?;
+    let may_exceed = |amount: &str, limit: &str| {
+        (1..number(&copy_state[amount]) + number(&state[amount])).contains(&number(&config[limit]))
+    };
+    // Acknowledged messages also count towards the account's limits.
+    let is_tight = config["retention"] != "limits"
+        || may_exceed("messages", "max_msgs")
+        || may_exceed("bytes", "max_bytes")
+        || number(&config["max_msgs_per_subject"]) > 1;
+    let after = number(&copy_state["last_seq"]);
+    if is_tight && number(&state["num_deleted"]) > 0 && after < number(&state["last_seq"]) {
+        compare::reconcile(task, config, before_first, after, |_| Ok(())).await?;
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use mainstem_record::{Reader, Record, Writer};
 
-use super::{InvalidCommand, StreamId, TIMED, begin};
+use super::{InvalidCommand, Storable, StreamId, TIMED, begin};
 
 /// Acts on the message `seq`. Proposing it again has no further effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +24,12 @@ pub enum TimedAction {
     },
     /// Indexes some of the messages that were stored before deadlines were enabled, starting with this one.
     Index,
+}
+
+impl Storable for Timed<'_> {
+    fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
+        self.encode(stream, out);
+    }
 }
 
 impl<'a> Timed<'a> {

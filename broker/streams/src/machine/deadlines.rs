@@ -204,6 +204,12 @@ impl StreamState {
 }
 
 impl View {
+    /// When a schedule fires next, or 0 if the message is none.
+    pub(crate) fn firing_ns(&self, id: StreamId, seq: u64) -> Result<u64, StorageError> {
+        self.stream(id)
+            .map_or(Ok(0), |stream| stream.firing_ns(&self.cx.rows, seq))
+    }
+
     pub(crate) fn due(&mut self, id: StreamId, now_ns: u64) -> Result<Due, StorageError> {
         let Some((stream, cx)) = self
             .parts(id)

@@ -14,21 +14,21 @@ use mainstem_record::{Reader, Writer as _, headers};
 pub use self::admit::{Prepared, prepare};
 pub(crate) use self::admit::{invalid_scheduler, is_subject};
 pub(crate) use self::generated::{fired_headers, is_marker, marker_headers};
-pub(crate) use self::pattern::Pattern;
+pub(crate) use self::pattern::{Pattern, invalid_pattern};
 use crate::config::StreamConfig;
 
 pub const SCHEDULE: &str = "Nats-Schedule";
 /// Names the publisher of a message that another node has forwarded.
 pub const USER: &str = "Mainstem-User";
-pub(crate) const SCHEDULER: &str = "Nats-Scheduler";
+pub const SCHEDULER: &str = "Nats-Scheduler";
 pub(crate) const TARGET: &str = "Nats-Schedule-Target";
 pub(crate) const SOURCE: &str = "Nats-Schedule-Source";
 pub(crate) const SCHEDULE_ROLLUP: &str = "Nats-Schedule-Rollup";
 const SCHEDULE_TTL: &str = "Nats-Schedule-TTL";
 const TIME_ZONE: &str = "Nats-Schedule-Time-Zone";
-const NEXT: &str = "Nats-Schedule-Next";
+pub const NEXT: &str = "Nats-Schedule-Next";
 const TTL: &str = "Nats-TTL";
-const ROLLUP: &str = "Nats-Rollup";
+pub const ROLLUP: &str = "Nats-Rollup";
 
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 /// A TTL or a deadline that is never reached.

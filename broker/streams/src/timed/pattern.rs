@@ -15,7 +15,7 @@ pub(crate) enum Pattern {
     Cron(Cron, TimeZone),
 }
 
-pub(super) fn invalid_pattern() -> Error {
+pub(crate) fn invalid_pattern() -> Error {
     Error::api(400, 10189, "message schedules pattern is invalid")
 }
 
@@ -56,6 +56,25 @@ impl Pattern {
                 .after((time_ns / SECOND_NS) as i64, zone)?
                 .unsigned_abs()
                 .checked_mul(SECOND_NS),
+        }
+    }
+
+    /// The next firing of a schedule that comes from another server. `announced_ns` is the time that its latest stored copy names.
+    /// Firings up to `fired_until_ns` have happened, even if their copies were removed since.
+    pub(crate) fn resume(
+        &self,
+        stored_ns: u64,
+        announced_ns: Option<u64>,
+        fired_until_ns: u64,
+    ) -> Option<u64> {
+        let known_ns = announced_ns.or_else(|| self.after(stored_ns))?;
+        match self {
+            Self::At(at_ns) => Some(*at_ns),
+            _ if known_ns > fired_until_ns => Some(known_ns),
+            Self::Every(interval_ns) => {
+                (fired_until_ns - (fired_until_ns - known_ns) % interval_ns).checked_add(*interval_ns)
+            }
+            Self::Cron(..) => self.after(fired_until_ns),
         }
     }
 
@@ -147,6 +166,29 @@ mod tests {
                 parse_rfc3339(due).unwrap(),
             );
             assert_eq!(parsed.repeat(due_ns, due_ns).unwrap().1, next, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_migrated_schedule_neither_repeats_nor_skips_a_firing() {
+        for (pattern, announced_s, fired_until_s, next_s) in [
+            ("@every 10s", None, 3, 13),
+            ("@every 10s", None, 13, 23),
+            ("@every 10s", None, 95, 103),
+            ("@every 10s", Some(47), 37, 47),
+            ("@every 10s", Some(47), 58, 67),
+            ("0 * * * * *", None, 59, 60),
+            ("0 * * * * *", None, 180, 240),
+            ("0 * * * * *", Some(240), 70, 240),
+            ("@at 1970-01-01T00:00:20Z", None, 50, 20),
+        ] {
+            let parsed = Pattern::parse(pattern.as_bytes(), None).unwrap();
+            let announced_ns = announced_s.map(|seconds| seconds * SECOND_NS);
+            assert_eq!(
+                parsed.resume(3 * SECOND_NS, announced_ns, fired_until_s * SECOND_NS),
+                Some(next_s * SECOND_NS),
+                "{pattern} {announced_s:?} {fired_until_s}"
+            );
         }
     }
 

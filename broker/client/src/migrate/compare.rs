@@ -1,0 +1,228 @@
+//! Comparing a copy with its original, message by message.
+
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+use futures_util::future::try_join;
+use serde_json::{Value, json};
+
+use super::api::{self, nanos, number, text};
+use super::growth::{captures_audit, is_generated};
+use super::reader::{self, Message, Reader};
+use super::stream::{PROGRESS_INTERVAL, Task};
+
+const RANGES_PER_REQUEST: usize = 1024;
+const NOT_A_COPY: &str = "the target has a different stream of this name, or one of the two has changed since the migration; nothing was changed";
+
+enum Pair {
+    Same(Message),
+    /// The original's message, and what is wrong with the copy's.
+    Different(Message, &'static str),
+    Missing(Message),
+    /// The sequence of a message that only the copy has.
+    Extra(u64),
+}
+
+struct Pairs<'a> {
+    task: &'a Task<'a>,
+    original: Reader<'a>,
+    copy: Reader<'a>,
+    last_seq: u64,
+    max_age_ns: u64,
+    /// The target's clock, as last seen.
+    target_ns: u64,
+    shown: Instant,
+}
+
+impl<'a> Pairs<'a> {
+    fn new(task: &'a Task<'a>, config: &Value, after: u64, last_seq: u64) -> Self {
+        Self {
+            task,
+            original: task.read(task.origin, after, last_seq),
+            copy: task.read(task.target, after, last_seq),
+            last_seq,
+            max_age_ns: number(&config["max_age"]),
+            target_ns: 0,
+            shown: Instant::now(),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<Pair>> {
+        loop {
+            let (in_original, in_copy) = try_join(self.original.peek(), self.copy.peek()).await?;
+            let Some(seq) = in_original.into_iter().chain(in_copy).min() else {
+                return Ok(None);
+            };
+            if self.shown.elapsed() >= PROGRESS_INTERVAL {
+                self.shown = Instant::now();
+                self.task
+                    .print(&format!("comparing sequence {seq} of {}", self.last_seq));
+            }
+            let original = if in_original == Some(seq) {
+                self.original.next().await?
+            } else {
+                None
+            };
+            let copy = if in_copy == Some(seq) {
+                self.copy.next().await?
+            } else {
+                None
+            };
+            return Ok(Some(match (original, copy) {
+                (None, _) => Pair::Extra(seq),
+                (Some(original), None) if self.has_left(&original).await? => continue,
+                (Some(original), None) => Pair::Missing(original),
+                (Some(original), Some(copy)) => match difference(&original, &copy) {
+                    Some(what) => Pair::Different(original, what),
+                    None => Pair::Same(original),
+                },
+            }));
+        }
+    }
+
+    /// Whether the message has reached `max_age` on the target, or has left the original since it was read.
+    async fn has_left(&mut self, message: &Message) -> Result<bool> {
+        let task = self.task;
+        if self.max_age_ns > 0 {
+            let expiry_ns = message.time_ns().saturating_add(self.max_age_ns);
+            if expiry_ns > self.target_ns {
+                self.target_ns = nanos(text(&api::info(task.target, task.stream).await?["ts"]));
+            }
+            if expiry_ns <= self.target_ns {
+                return Ok(true);
+            }
+        }
+        Ok(reader::get(task.origin, task.stream, message.seq, false)
+            .await?
+            .is_none())
+    }
+}
+
+fn difference(original: &Message, copy: &Message) -> Option<&'static str> {
+    let is_same_time = original.time == copy.time || original.time_ns() == copy.time_ns();
+    [
+        (original.subject == copy.subject, "another subject"),
+        (original.data == copy.data, "another payload"),
+        (original.hdrs == copy.hdrs, "other headers"),
+        (is_same_time, "another time"),
+    ]
+    .into_iter()
+    .find_map(|(is_same, what)| (!is_same).then_some(what))
+}
+
+/// Compares the messages of an incomplete copy after `after`, and removes those that the original has lost, such as the acknowledged
+/// jobs of a work queue. Passes the others to `visit` in order, and returns their number.
+pub(super) async fn reconcile(
+    task: &Task<'_>,
+    config: &Value,
+    after: u64,
+    last_seq: u64,
+    mut visit: impl FnMut(&Message) -> Result<()>,
+) -> Result<u64> {
+    const REMEDY: &str = "delete the incomplete copy from the target to start it again";
+    let mut pairs = Pairs::new(task, config, after, last_seq);
+    let mut deleted: Vec<(u64, u64)> = Vec::new();
+    let mut last_kept = after;
+    let mut kept = 0;
+    while let Some(pair) = pairs.next().await? {
+        match pair {
+            Pair::Same(message) => {
+                visit(&message)?;
+                last_kept = message.seq;
+                kept += 1;
+            }
+            Pair::Different(Message { seq, .. }, what) => {
+                bail!("message {seq} has {what} in the copy; {REMEDY}")
+            }
+            Pair::Missing(Message { seq, .. }) => bail!("message {seq} is missing from the copy; {REMEDY}"),
+            Pair::Extra(seq) => match deleted.last_mut() {
+                Some((_, last)) if *last > last_kept => *last = seq,
+                _ => deleted.push((seq, seq)),
+            },
+        }
+        if deleted.len() == RANGES_PER_REQUEST {
+            task.import(&json!({"deleted": std::mem::take(&mut deleted)}))
+                .await?;
+        }
+    }
+    if !deleted.is_empty() {
+        task.import(&json!({"deleted": deleted})).await?;
+    }
+    Ok(kept)
+}
+
+/// Checks that a stream of the target is a complete copy of `original`, without changing it. Returns notes on what has happened since.
+pub(super) async fn check_complete(task: &Task<'_>, original: &Value, copy: &Value) -> Result<Vec<String>> {
+    let config = &original["config"];
+    let state = &original["state"];
+    let last_seq = number(&state["last_seq"]);
+    let is_same = |field: &str| copy["state"][field] == state[field];
+    let is_same_end = is_same("last_seq") && (state["messages"] == 0 || is_same("last_ts"));
+    let may_be_consumed = is_same_end && config["retention"] != "limits";
+    let [mut same, mut consumed, mut generated, mut extra] = [0_u64; 4];
+    // Since the migration, each server may have added messages of its own. No copied message follows those.
+    let mut first_generated = None;
+    let mut pairs = Pairs::new(task, config, 0, last_seq);
+    while let Some(pair) = pairs.next().await? {
+        match pair {
+            Pair::Same(_) => {
+                if let Some(seq) = first_generated {
+                    bail!("message {seq} is missing or different on the target: {NOT_A_COPY}");
+                }
+                same += 1;
+            }
+            Pair::Extra(_) => extra += 1,
+            Pair::Missing(_) if may_be_consumed => consumed += 1,
+            Pair::Missing(message) | Pair::Different(message, _) if is_generated(&message)? => {
+                // The copy's limits may have evicted those before the first common message.
+                first_generated = first_generated.or((same > 0).then_some(message.seq));
+                generated += 1;
+            }
+            Pair::Missing(Message { seq, .. }) => {
+                bail!("message {seq} is missing from the target: {NOT_A_COPY}")
+            }
+            Pair::Different(Message { seq, .. }, what) => {
+                bail!("message {seq} has {what} on the target: {NOT_A_COPY}")
+            }
+        }
+    }
+    let has_only_grown = same > 0 && (generated > 0 || number(&copy["state"]["last_seq"]) > last_seq);
+    let is_empty_audit = state["messages"] == 0 && captures_audit(config);
+    ensure!(is_same_end || has_only_grown || is_empty_audit, NOT_A_COPY);
+    let notes = [
+        (consumed, "messages have left the copy, as acknowledged ones do"),
+        (extra, "messages of the copy have left the original"),
+        (
+            generated,
+            "advisories, scheduled messages or delete markers are not in the copy",
+        ),
+    ];
+    let notes = notes.into_iter().filter(|(count, _)| *count > 0);
+    Ok(notes.map(|(count, what)| format!("{count} {what}")).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_part_of_a_message_is_compared() {
+        let message = |[subject, hdrs, data, time]: [&str; 4]| Message {
+            seq: 1,
+            subject: subject.into(),
+            hdrs: hdrs.into(),
+            data: data.into(),
+            time: format!("2020-01-01T00:00:{time}Z"),
+        };
+        let original = message(["a", "", "", "01.5"]);
+        for (copy, what) in [
+            (["a", "", "", "01.500"], None),
+            (["b", "", "", "01.5"], Some("another subject")),
+            (["a", "YQ==", "", "01.5"], Some("other headers")),
+            (["a", "", "YQ==", "01.5"], Some("another payload")),
+            (["a", "", "", "01.500000001"], Some("another time")),
+        ] {
+            assert_eq!(difference(&original, &message(copy)), what);
+        }
+    }
+}

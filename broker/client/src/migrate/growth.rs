@@ -1,0 +1,91 @@
+//! What reaches an original during the last run. Publishers must have stopped, but the server also writes to streams itself.
+
+use anyhow::{Result, ensure};
+use mainstem_record::headers::value;
+use mainstem_streams::matching::{has_wildcard, overlap};
+use mainstem_streams::timed::{NEXT, ROLLUP, SCHEDULER};
+use serde_json::{Value, json};
+
+use super::api::{self, items, number, text};
+use super::reader::Message;
+use super::stream::Task;
+
+/// The subject on which the server records API requests, including those of the migration.
+const AUDIT_SUBJECT: &str = "$JS.EVENT.ADVISORY.API";
+
+/// Messages that the server has written.
+pub(super) struct Growth {
+    /// The original's state with them.
+    pub(super) state: Value,
+    /// More of these are certain to follow, so the copy cannot catch up.
+    pub(super) has_advisories: bool,
+}
+
+pub(super) fn captures_audit(config: &Value) -> bool {
+    let mut filters = items(&config["subjects"]).iter();
+    filters.any(|filter| overlap(text(filter), AUDIT_SUBJECT))
+}
+
+/// Whether the message is an advisory or an API request. An advisory's payload tells even after a subject transform.
+fn is_advisory(message: &Message) -> Result<bool> {
+    let body: Value = serde_json::from_slice(&message.payload()?).unwrap_or_default();
+    Ok(message.subject.starts_with("$JS.API.") || text(&body["type"]).starts_with("io.nats."))
+}
+
+/// Whether the headers are those of a schedule's copy or a delete marker.
+fn is_timed(headers: &[u8]) -> bool {
+    value(headers, SCHEDULER).is_some() || value(headers, "Nats-Marker-Reason").is_some()
+}
+
+/// Whether a server stores such a message although no application runs.
+pub(super) fn is_generated(message: &Message) -> Result<bool> {
+    Ok(is_timed(&message.headers()?) || is_advisory(message)?)
+}
+
+/// Examines what the original has stored after `last_seq`, and removes from the copy what those messages have replaced.
+pub(super) async fn examine(task: &Task<'_>, config: &Value, last_seq: u64) -> Result<Option<Growth>> {
+    let state = api::info(task.origin, task.stream).await?["state"].take();
+    let end = number(&state["last_seq"]);
+    ensure!(end >= last_seq, "the original was replaced during the copy");
+    if end == last_seq {
+        return Ok(None);
+    }
+    let arrived = format!(
+        "{} messages arrived during the copy: stop the publishers, or use --keep-open",
+        end - last_seq
+    );
+    let has_schedules = config["allow_msg_schedules"] == true;
+    let mut has_advisories = captures_audit(config);
+    // An interest stream can grow without keeping a message.
+    let mut is_explained = has_schedules || has_advisories;
+    let mut reader = task.read(task.origin, last_seq, end);
+    while let Some(message) = reader.next().await? {
+        ensure!(is_generated(&message)?, arrived);
+        let headers = message.headers()?;
+        is_explained = true;
+        has_advisories |= !is_timed(&headers);
+        let Some(schedule) = value(&headers, SCHEDULER) else {
+            continue;
+        };
+        if has_schedules && value(&headers, NEXT) == Some(b"purge") {
+            purge(task, &String::from_utf8_lossy(schedule), message.seq).await?;
+        }
+        if config["allow_rollup_hdrs"] == true && value(&headers, ROLLUP) == Some(b"sub") {
+            purge(task, &message.subject, message.seq).await?;
+        }
+    }
+    ensure!(is_explained, arrived);
+    Ok(Some(Growth {
+        state,
+        has_advisories,
+    }))
+}
+
+/// Removes the copy's messages on one subject below a sequence.
+async fn purge(task: &Task<'_>, subject: &str, below_seq: u64) -> Result<()> {
+    if !has_wildcard(subject) {
+        let request = json!({"filter": subject, "seq": below_seq});
+        api::call(task.target, &format!("STREAM.PURGE.{}", task.stream), &request).await?;
+    }
+    Ok(())
+}

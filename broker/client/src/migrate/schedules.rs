@@ -1,0 +1,57 @@
+//! The deadlines of repeating schedules. nats-server does not report them, but each copy of a schedule names the next one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use mainstem_record::headers::value;
+use mainstem_streams::timed::{NEXT, SCHEDULE, SCHEDULER};
+use serde_json::json;
+
+use super::api::nanos;
+use super::reader::Message;
+use super::stream::{Snapshot, Task};
+
+const SCHEDULES_PER_REQUEST: usize = 256;
+/// nats-server stores a firing up to 250 ms after its deadline.
+const FIRING_DELAY: Duration = Duration::from_secs(1);
+
+/// By subject: the schedule's sequence, and the time that its latest copy names.
+#[derive(Default)]
+pub(super) struct Schedules(BTreeMap<Vec<u8>, (u64, Option<String>)>);
+
+impl Schedules {
+    /// Takes the stream's messages in order.
+    pub(super) fn observe(&mut self, message: &Message) -> Result<()> {
+        let headers = message.headers()?;
+        // The deadline of a single firing is in its header.
+        if value(&headers, SCHEDULE).is_some_and(|pattern| !pattern.starts_with(b"@at ")) {
+            self.0.insert(message.subject.clone().into(), (message.seq, None));
+        } else if let Some((_, next)) = value(&headers, SCHEDULER).and_then(|subject| self.0.get_mut(subject))
+            && let Some(time) = value(&headers, NEXT).map(String::from_utf8_lossy)
+            && nanos(&time) > 0
+        {
+            *next = Some(time.into_owned());
+        }
+        Ok(())
+    }
+
+    /// Waits until the firings that were due at the snapshot are stored, because [`import`](Self::import) counts them as done.
+    pub(super) async fn await_firings(&self, snapshot: &Snapshot) {
+        if !self.0.is_empty() {
+            tokio::time::sleep_until(snapshot.taken + FIRING_DELAY).await;
+        }
+    }
+
+    pub(super) async fn import(&self, task: &Task<'_>, snapshot: &Snapshot) -> Result<()> {
+        // No firing is later than the last message, whether or not that is still stored.
+        let fired_until = &snapshot.info["state"]["last_ts"];
+        let schedules: Vec<_> = self.0.values().collect();
+        for next in schedules.chunks(SCHEDULES_PER_REQUEST) {
+            task.import(&json!({"schedules": {"fired_until": fired_until, "next": next}}))
+                .await
+                .context("cannot set the deadlines of the schedules")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,352 @@
+//! The positions of a stream's sources. nats-server does not report them, so they are derived from three things:
+//!
+//! - The header of a source's last stored message. Its position is at least that.
+//! - The sequences that were deleted after that message. It has copied at most as many further messages.
+//! - Its lag, which tells how many messages it has not copied.
+//!
+//! Where these leave doubt, a message is copied again rather than skipped, and a note says so.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use mainstem_record::headers::value;
+use mainstem_streams::config::SubjectTransform;
+use mainstem_streams::matching::Filters;
+use serde_json::{Value, json};
+
+use super::api::{self, items, nanos, number, text};
+use super::consumers;
+use super::reader::{Message, Reader};
+use super::stream::{Migration, Snapshot, Task};
+
+/// A source whose message was refused tries again after about 2 s, and only then updates its lag.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
+/// A source that works hears from its origin every second.
+const ACTIVE_NS: u64 = 3_000_000_000;
+/// The lag of nats-server leaves out the message that was refused, and one more.
+const UNREPORTED_LAG: u64 = 2;
+/// How far the clocks of the origin's nodes may differ.
+const SKEW_NS: u64 = 1_000_000_000;
+/// At least what a stream counts for a message and its source header, besides the names in it.
+const MESSAGE_OVERHEAD: usize = 96;
+
+/// A source's last stored message.
+#[derive(Clone, Copy, Default)]
+struct Stored {
+    /// Its sequence in the source.
+    source_seq: u64,
+    time_ns: u64,
+    /// The stream's deleted sequences before it.
+    deleted_before: u64,
+}
+
+struct Source<'a> {
+    config: &'a Value,
+    /// Its filters and their destinations, as its header shows them.
+    selection: String,
+    stored: Stored,
+}
+
+pub(super) struct Sources<'a> {
+    sources: Vec<Source<'a>>,
+    messages: u64,
+}
+
+fn filters(source: &Value) -> Vec<&str> {
+    let transforms = items(&source["subject_transforms"])
+        .iter()
+        .map(|transform| &transform["src"]);
+    transforms
+        .chain([&source["filter_subject"]])
+        .map(text)
+        .filter(|filter| !filter.is_empty())
+        .collect()
+}
+
+fn selection(source: &Value) -> String {
+    let or_all = |part: &str| if part.is_empty() { ">" } else { part }.to_owned();
+    let transforms = items(&source["subject_transforms"]).iter();
+    let destinations: Vec<_> = transforms
+        .map(|transform| or_all(text(&transform["dest"])))
+        .collect();
+    format!(
+        "{} {}",
+        or_all(&filters(source).join("\x0c")),
+        or_all(&destinations.join("\x0c"))
+    )
+}
+
+impl<'a> Sources<'a> {
+    pub(super) fn new(config: &'a Value) -> Self {
+        let source = |config| Source {
+            config,
+            selection: selection(config),
+            stored: Stored::default(),
+        };
+        Self {
+            sources: items(&config["sources"]).iter().map(source).collect(),
+            messages: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// Takes all of the stream's messages in order.
+    pub(super) fn observe(&mut self, message: &Message) -> Result<()> {
+        self.messages += 1;
+        let headers = message.headers()?;
+        let header = String::from_utf8_lossy(value(&headers, "Nats-Stream-Source").unwrap_or_default());
+        let mut fields = header.split(' ');
+        let name = fields.next().and_then(|name| name.split(":C=").next());
+        let Some(source_seq) = fields.next().and_then(|seq| seq.parse().ok()) else {
+            return Ok(());
+        };
+        // Before version 2.10, the header ended here.
+        let selection = fields.take(2).collect::<Vec<_>>().join(" ");
+        let mut matching = self.sources.iter_mut().filter(|source| {
+            source.config["name"].as_str() == name && (selection.is_empty() || selection == source.selection)
+        });
+        if let (Some(source), None) = (matching.next(), matching.next()) {
+            source.stored = Stored {
+                source_seq,
+                time_ns: message.time_ns(),
+                deleted_before: message.seq - self.messages,
+            };
+        }
+        Ok(())
+    }
+
+    /// The positions as `STREAM.IMPORT` takes them. They are valid only if the stream does not grow until they are known.
+    pub(super) async fn positions(
+        &self,
+        migration: &Migration<'_>,
+        task: &Task<'_>,
+        snapshot: &Snapshot,
+        notes: &mut Vec<String>,
+    ) -> Result<Vec<Value>> {
+        let deleted = number(&snapshot.info["state"]["last_seq"]) - self.messages;
+        let mut positions = Vec::new();
+        for (index, source) in self.sources.iter().enumerate() {
+            let Some(origin) = migration
+                .snapshot(task.origin, text(&source.config["name"]))
+                .await?
+            else {
+                continue;
+            };
+            let search = Search {
+                task,
+                source,
+                destination: snapshot,
+                origin: &origin,
+                deleted: deleted - source.stored.deleted_before,
+            };
+            if let Some((seq, time)) = search.run(notes).await? {
+                positions.push(json!({"index": index, "seq": seq, "time": time}));
+            }
+        }
+        Ok(positions)
+    }
+}
+
+/// The messages of an origin that a source selects, after its last stored one.
+struct Candidates<'a> {
+    reader: Reader<'a>,
+    filters: Filters,
+    stored: Stored,
+    start_ns: u64,
+}
+
+impl Candidates<'_> {
+    async fn next(&mut self) -> Result<Option<Message>> {
+        while let Some(message) = self.reader.next().await? {
+            let time_ns = message.time_ns();
+            let is_covered = message.seq <= self.stored.source_seq && time_ns <= self.stored.time_ns;
+            if !is_covered && time_ns >= self.start_ns && self.filters.matches(message.subject.as_bytes()) {
+                return Ok(Some(message));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Finds the last message that one source has copied.
+struct Search<'a> {
+    task: &'a Task<'a>,
+    source: &'a Source<'a>,
+    destination: &'a Snapshot,
+    origin: &'a Snapshot,
+    /// The destination's deleted sequences after the source's last stored message.
+    deleted: u64,
+}
+
+impl Search<'_> {
+    /// The message's sequence and time. `None` leaves the position that the target has taken from the headers.
+    async fn run(&self, notes: &mut Vec<String>) -> Result<Option<(u64, String)>> {
+        let mut left = 0_u64;
+        let mut candidates = self.candidates().await?;
+        while candidates.next().await?.is_some() {
+            left += 1;
+        }
+        let mut copied = None;
+        let mut deleted = self.deleted;
+        let lag = if left > 0 { self.lag().await? } else { None };
+        if let Some(lag) = lag {
+            let mut candidates = self.candidates().await?;
+            while let Some(message) = candidates.next().await?
+                && self.was_copied(&message, lag, left, deleted).await?
+            {
+                left = left.saturating_sub(1);
+                deleted = deleted.saturating_sub(1);
+                copied = Some((message.seq, message.time));
+            }
+        }
+        if left > 0 {
+            let mut note = format!(
+                "source {} has {left} messages left to copy",
+                self.source.config["name"]
+            );
+            if deleted > 0 {
+                note += &format!(
+                    "; its position is not reported, so up to {} of them may be repeats",
+                    left.min(deleted)
+                );
+            }
+            notes.push(note);
+        }
+        // The header has the time of the destination's node, which may be before that of the origin's.
+        let is_header_last =
+            self.source.stored.source_seq > 0 && !self.is_recreated() && (left == 0 || deleted == 0);
+        let last_time = text(&self.origin.info["state"]["last_ts"]);
+        Ok(copied.or_else(|| is_header_last.then(|| (self.source.stored.source_seq, last_time.to_owned()))))
+    }
+
+    /// Whether the origin may have reused the sequences that the source has copied.
+    fn is_recreated(&self) -> bool {
+        nanos(text(&self.origin.info["created"])) > self.source.stored.time_ns
+    }
+
+    async fn candidates(&self) -> Result<Candidates<'_>> {
+        let Source { config, stored, .. } = *self.source;
+        let name = text(&config["name"]);
+        let mut after = if self.is_recreated() { 0 } else { stored.source_seq };
+        let mut start_ns = 0;
+        if stored.source_seq == 0 {
+            after = number(&config["opt_start_seq"]).saturating_sub(1);
+            start_ns = nanos(text(&config["opt_start_time"]));
+        }
+        let mut filters = Filters::new(filters(config));
+        if let Some(named) = config["consumer"]["name"].as_str() {
+            let consumers = consumers::list(self.task.origin, name).await?;
+            if let Some(consumer) = consumers.iter().find(|consumer| consumer["name"] == named) {
+                let config = &consumer["config"];
+                let subjects = items(&config["filter_subjects"])
+                    .iter()
+                    .chain([&config["filter_subject"]]);
+                filters = Filters::new(subjects.map(text).filter(|filter| !filter.is_empty()));
+                after = after.max(consumers::floor_seq(consumer));
+            }
+        }
+        let last_seq = number(&self.origin.info["state"]["last_seq"]);
+        Ok(Candidates {
+            reader: Reader::new(self.task.origin, name, after, last_seq, self.task.max_window),
+            filters,
+            stored,
+            start_ns,
+        })
+    }
+
+    /// The lag once the source has had time to act on both snapshots. `None` if it is not working.
+    async fn lag(&self) -> Result<Option<u64>> {
+        tokio::time::sleep_until(self.destination.taken.max(self.origin.taken) + SETTLE_TIME).await;
+        let config = self.source.config;
+        let info = api::info(self.task.origin, self.task.stream).await?;
+        let statuses = items(&info["sources"]).iter().filter(|status| {
+            status["name"] == config["name"]
+                && status["external"].is_null()
+                && filters(status) == filters(config)
+        });
+        let lag = |status: &Value| {
+            let is_active = status["active"].as_u64().is_some_and(|ns| ns < ACTIVE_NS);
+            (is_active && status["error"].is_null()).then(|| number(&status["lag"]))
+        };
+        let lags: Option<Vec<_>> = statuses.map(lag).collect();
+        Ok(lags.and_then(|lags| lags.into_iter().max()))
+    }
+
+    /// `left` counts the candidates from this one on, and `deleted` the destination's sequences that they may have had.
+    async fn was_copied(&self, message: &Message, lag: u64, left: u64, deleted: u64) -> Result<bool> {
+        let last_stored_ns = nanos(text(&self.destination.info["state"]["last_ts"]));
+        if message.time_ns() > last_stored_ns.saturating_add(SKEW_NS) {
+            return Ok(false);
+        }
+        let may_be_waiting = left <= lag.saturating_add(UNREPORTED_LAG);
+        if deleted > 0 && !may_be_waiting {
+            return Ok(true);
+        }
+        // A duplicate is skipped without taking a sequence.
+        let is_explained = deleted > 0 || value(&message.headers()?, "Nats-Msg-Id").is_some();
+        // Without a lag, only a refusal can have kept the message out.
+        Ok(is_explained && lag == 0 && !self.may_be_refused(message).await?)
+    }
+
+    /// Whether the destination's limits, as of its snapshot, may have no room for the message.
+    async fn may_be_refused(&self, message: &Message) -> Result<bool> {
+        let config = &self.destination.info["config"];
+        let state = &self.destination.info["state"];
+        let exceeds = |amount: u64, limit: &str| (1..amount).contains(&number(&config[limit]));
+        let subject = self.stored_subject(&message.subject);
+        let names = [
+            text(&self.source.config["name"]),
+            &self.source.selection,
+            &message.subject,
+            &subject,
+        ]
+        .concat();
+        let size =
+            (message.headers()?.len() + message.payload()?.len() + names.len() + MESSAGE_OVERHEAD) as u64;
+        if exceeds(size, "max_msg_size") || exceeds(size, "max_bytes") {
+            return Ok(true);
+        }
+        if config["discard"] != "new" {
+            return Ok(false);
+        }
+        if exceeds(number(&state["messages"]) + 1, "max_msgs")
+            || exceeds(number(&state["bytes"]) + size, "max_bytes")
+        {
+            return Ok(true);
+        }
+        if config["discard_new_per_subject"] != true {
+            return Ok(false);
+        }
+        let request = json!({"subjects_filter": subject});
+        let info = api::call(
+            self.task.origin,
+            &format!("STREAM.INFO.{}", self.task.stream),
+            &request,
+        )
+        .await?;
+        // A message that was removed since the snapshot may have made room only now.
+        let has_changed = info["state"]["messages"] != state["messages"];
+        Ok(has_changed
+            || exceeds(
+                number(&info["state"]["subjects"][&subject]) + 1,
+                "max_msgs_per_subject",
+            ))
+    }
+
+    /// The subject after the source's first matching transform, and then the destination's own.
+    fn stored_subject(&self, subject: &str) -> String {
+        let apply = |transform: &Value, subject: &str| {
+            let transformed = SubjectTransform::new(text(&transform["src"]), text(&transform["dest"]))
+                .apply(subject.as_bytes());
+            transformed.and_then(|subject| String::from_utf8(subject).ok())
+        };
+        let mut transforms = items(&self.source.config["subject_transforms"]).iter();
+        let subject = transforms
+            .find_map(|transform| apply(transform, subject))
+            .unwrap_or_else(|| subject.to_owned());
+        apply(&self.destination.info["config"]["subject_transform"], &subject).unwrap_or(subject)
+    }
+}
