@@ -1,5 +1,7 @@
 //! The HTTP gateway, the REST proxy and the schema registry.
 
+mod availability;
+mod budget;
 mod connections;
 mod gateway;
 mod registry;

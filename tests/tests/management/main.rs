@@ -1,9 +1,16 @@
 //! The administration service: the admin API, its roles, and RabbitMQ's management API.
 
 mod access;
+mod audit;
+mod budget;
 mod clients;
 mod cluster;
+mod command_output;
+mod commands;
 mod data;
+mod definitions;
+mod internal_streams;
+mod queue_peek;
 mod rabbitmq;
 mod resources;
 mod support;

@@ -1,8 +1,5 @@
 //! The origin's side of mirrors and sources. They read it directly, and acknowledge what they have copied on behalf of a consumer.
 
-#[path = "schedules.rs"]
-mod schedules;
-
 use std::sync::Arc;
 
 use super::reconcile::done;

@@ -29,6 +29,7 @@ mod own;
 pub mod peek;
 mod reconcile;
 pub mod replication;
+mod schedules;
 pub mod standalone;
 mod start;
 mod steward;
