@@ -181,7 +181,8 @@ has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
 NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level:: --skip batches::) \
     $(if $(shell git grep -l 'LEVEL: u32 = [123]' '$(FROM)' -- broker/streams),,--skip batches::) \
     $(if $(shell git grep -l 'LEVEL: u32 = 1' '$(FROM)' -- broker/streams),,--skip level::) \
-    $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::)
+    $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::) \
+    $(if $(and $(call has,fc8c57df),$(shell git grep -l 'LEVEL: u32 = 5' '$(FROM)' -- broker/streams)),,--skip format_6::)
 
 # The old binary first: what is built last stays in the target folder.
 .PHONY: upgrade

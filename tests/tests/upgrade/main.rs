@@ -3,6 +3,7 @@
 //! back. Run by `make upgrade`.
 
 mod batches;
+mod format_6;
 mod kept;
 mod lead;
 mod level;

@@ -1,0 +1,95 @@
+//! Nothing of format 6 is written while an older node remains, and the features that need it lose no message meanwhile.
+
+use anyhow::{Result, ensure};
+use mainstem_tests::binaries;
+use mainstem_tests::jetstream::Api;
+use mainstem_tests::kafka::start_cluster_of;
+use mainstem_tests::mqtt::{Login, Publish, Version};
+use mainstem_tests::operator::until;
+use mainstem_tests::server::{Server, Signal};
+use serde_json::json;
+
+const ACTIVATED: &str = "format version 6 is now in use";
+
+fn is_activated(nodes: &[Server]) -> bool {
+    nodes.iter().any(|node| node.log().contains(ACTIVATED))
+}
+
+/// Sends a publish that the stream `FULL` refuses, and returns when the broker has disconnected the client.
+async fn send_refused(node: &Server, dup: bool) -> Result<()> {
+    let login = Login::new(Version::V3_1_1, "device").keeping();
+    let address = node.address("mqtt")?;
+    let mut wire = until("a connection", async || Ok(login.connect(address).await.ok())).await?;
+    let publish = Publish {
+        packet_id: 1,
+        dup,
+        ..Publish::new("full", "reading").qos(1)
+    };
+    wire.send(publish.encode(Version::V3_1_1)).await?;
+    wire.end().await.map(drop)
+}
+
+/// Removes the source of `COPY`, empties it, and adds the source again from its second message.
+async fn restart_source(api: &mut Api) -> Result<()> {
+    let config =
+        |sources| json!({"name": "COPY", "subjects": ["own"], "num_replicas": 3, "sources": sources});
+    api.done("STREAM.UPDATE.COPY", &config(json!([]))).await?;
+    api.done("STREAM.PURGE.COPY", &json!({})).await?;
+    let sources = json!([{"name": "ORIGIN", "opt_start_seq": 2}]);
+    api.done("STREAM.UPDATE.COPY", &config(sources)).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a binary of format 5: make upgrade FROM=fc8c57df"]
+async fn format_6_starts_after_the_last_upgrade() -> Result<()> {
+    let new = binaries::broker()?.canonicalize()?;
+    let mut nodes = start_cluster_of(&binaries::previous()?.canonicalize()?)?;
+    let mut api = Api::open(&nodes[2]).await?;
+    let republish = json!({"src": "in", "dest": "full"});
+    for (name, mut config) in [
+        (
+            "FULL",
+            json!({"subjects": ["full"], "max_msgs": 1, "discard": "new"}),
+        ),
+        ("ORIGIN", json!({"subjects": ["in"], "republish": republish})),
+        (
+            "COPY",
+            json!({"subjects": ["own"], "sources": [{"name": "ORIGIN"}]}),
+        ),
+    ] {
+        config["num_replicas"] = 3.into();
+        until(name, async || Ok(api.stream(name, config.clone()).await.ok())).await?;
+    }
+    api.fill("in", 3).await?;
+    api.until_state("COPY", |state| state["messages"] == 3).await?;
+
+    for upgraded in 0..nodes.len() {
+        for node in &nodes {
+            send_refused(node, true).await?;
+        }
+        ensure!(!is_activated(&nodes), "activated with {upgraded} upgraded nodes");
+        nodes[upgraded].set_program(&new);
+        nodes[upgraded].restart(Signal::TERM)?;
+    }
+
+    let mut api = Api::open(&nodes[0]).await?;
+    until("the restart of a source", async || {
+        Ok(restart_source(&mut api).await.ok())
+    })
+    .await?;
+    api.until_state("COPY", |state| state["messages"] == 2).await?;
+    ensure!(is_activated(&nodes), "not activated");
+
+    let mut stored = Vec::new();
+    for (node, dup) in nodes.iter().zip([false, true, true]) {
+        send_refused(node, dup).await?;
+        stored.push(api.state("$MQTT_msgs").await?["last_seq"].clone());
+    }
+    ensure!(stored[0] == stored[2], "resends were stored again: {stored:?}");
+
+    let unlimited = json!({"name": "FULL", "subjects": ["full"], "num_replicas": 3});
+    api.done("STREAM.UPDATE.FULL", &unlimited).await?;
+    api.until_state("FULL", |state| state["messages"] == 3)
+        .await
+        .map(drop)
+}
