@@ -59,7 +59,15 @@ pub fn json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Rejection> {
             StatusCode::UNPROCESSABLE_ENTITY,
             format!("invalid request body: {error}"),
         ),
-        Err(error) => Rejection::new(StatusCode::BAD_REQUEST, format!("malformed JSON: {error}")),
+        Err(error) => {
+            let values = serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+            let hint = if values.take(2).filter(Result::is_ok).count() == 2 {
+                "; send one JSON value per request"
+            } else {
+                ""
+            };
+            Rejection::new(StatusCode::BAD_REQUEST, format!("malformed JSON: {error}{hint}"))
+        }
     })
 }
 
@@ -126,6 +134,8 @@ mod tests {
             [200, 400]
         );
         assert_eq!(["", "{", "[] x", "{}"].map(status), [400, 400, 400, 422]);
+        let lines = json::<IgnoredAny>(b"{}\n{}\n").unwrap_err();
+        assert!(lines.message.ends_with("send one JSON value per request"));
     }
 
     #[test]
