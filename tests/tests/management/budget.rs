@@ -135,9 +135,10 @@ fn a_page_holds_only_its_own_records_and_counts_against_the_budget() -> Result<(
     assert_eq!(page["items"].as_array().map(Vec::len), Some(6));
     assert_eq!(page["items"][0]["value"]["size"], RECORD_BYTES);
 
-    // Incomplete uploads occupy more than the three quarters of the budget that large requests share.
+    // Incomplete uploads occupy more than the three quarters of the budget that large requests share, even if one of them
+    // takes the overdraft and is no longer counted.
     let upload = api.0.with("content-length", "8000000");
-    let uploads = (0..4)
+    let uploads = (0..5)
         .map(|_| upload.open("POST", "/api/v1/messages", &vec![b' '; 1800 << 10]))
         .collect::<Result<Vec<_>>>()?;
     let one = format!("/api/v1/{PAGE}&partition=0");
