@@ -238,7 +238,7 @@ $(LINTERS)/installed:
 
 JS_LINTERS := $(CACHE)/linters/javascript
 # Browser code (.js) is type-checked through JSDoc. The scripts for stock clients (.mjs) are only linted.
-javascript = $(shell git ls-files -co --exclude-standard $(1) ':!broker/console/dist')
+javascript = $(shell git ls-files -co --exclude-standard $(1) ':!broker/ops/console/dist')
 
 .PHONY: lint-javascript
 lint-javascript: $(JS_LINTERS)/installed
@@ -256,16 +256,16 @@ CONSOLE_TOOLS := $(CACHE)/console
 
 .PHONY: console
 console: $(CONSOLE_TOOLS)/installed ## format the web console's sources and rebuild its committed bundle
-	broker/console/tool build $(CONSOLE_TOOLS)
+	broker/ops/console/tool build $(CONSOLE_TOOLS)
 
 .PHONY: lint-console
 lint-console: $(CONSOLE_TOOLS)/installed
-	broker/console/tool lint $(CONSOLE_TOOLS)
+	broker/ops/console/tool lint $(CONSOLE_TOOLS)
 
 CONSOLE_MANIFESTS := $(addprefix $(CONSOLE_TOOLS)/,package.json package-lock.json .npmrc)
 
 # Compared by content, because checkouts share the tools.
-$(CONSOLE_MANIFESTS): $(CONSOLE_TOOLS)/%: broker/console/% always
+$(CONSOLE_MANIFESTS): $(CONSOLE_TOOLS)/%: broker/ops/console/% always
 	@.ci/need node npm
 	@install -D --compare -m 644 $< $@
 

@@ -25,7 +25,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates
 RUN useradd --system --uid 999 --home-dir /data mainstem && install -d -o 999 -g 0 -m 775 /data
 COPY --from=build /out/mainstem /usr/local/bin/mainstem
 COPY LICENSE /usr/share/doc/mainstem/LICENSE
-COPY broker/console/dist/licenses.txt /usr/share/doc/mainstem/console-licenses.txt
+COPY broker/ops/console/dist/licenses.txt /usr/share/doc/mainstem/console-licenses.txt
 # A numeric user id lets Kubernetes verify runAsNonRoot.
 USER 999:999
 # Applies even if arguments replace CMD. A configured data_dir takes precedence.

@@ -7,14 +7,14 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use front_amqp::config::AmqpConfig;
+use front_http_common::{Api, HttpConfig};
 use front_kafka::config::KafkaConfig;
 use front_mqtt::config::MqttConfig;
 use front_nats::config::NatsConfig;
 use front_stomp::config::StompConfig;
-use mainstem_admin::config::AdminConfig;
 use mainstem_bridge::config::BridgeConfig;
 use mainstem_core::config::{AuthConfig, CoreLimits};
-use mainstem_http::{Api, HttpConfig};
+use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::TlsConfig;
 use mainstem_streams::ZONE_TAG;
 use mainstem_transport::Login;

@@ -114,7 +114,7 @@ struct Broker {
     others: Others,
     bridges: Arc<Bridges>,
     fixtures: Option<mainstem_fixtures::Fixtures>,
-    admin: mainstem_admin::Serving,
+    admin: mainstem_monitoring::Serving,
     /// What monitoring shows over TLS.
     admin_tls: Option<watch::Sender<Arc<ServerConfig>>>,
     stop_admin: watch::Sender<bool>,
@@ -198,7 +198,7 @@ impl Broker {
         open_files.bound(&mut options.nats);
         let node = Node::new(options.limits.clone());
         let compute_threads = options.limits.pools.compute_threads();
-        mainstem_registry::set_compute_threads(compute_threads);
+        mainstem_schema_registry::set_compute_threads(compute_threads);
         let access = Access::start(&options.auth, &node.accounts, compute_threads)?;
         let front = Arc::new(Front::new(
             Arc::clone(&node),

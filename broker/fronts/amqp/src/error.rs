@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use front_common::{Close, Ended};
 use mainstem_core::auth::Principal;
 use mainstem_core::budget::Exhausted;
-use mainstem_front::{Close, Ended};
 use mainstem_queues::permissions::Denied;
 use mainstem_streams::error::Error;
 use wire_amqp::{MethodId, ProtocolError, ReplyCode};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_common::Pair;
+use front_common::accept::{close_all, gone, open_pairs};
+use front_common::embedded::{self, Embedded};
+use front_common::ports::{Bound, OpenPorts, Ports};
+use front_common::serving::Served;
 use mainstem_core::auth::AuthError;
-use mainstem_front::Pair;
-use mainstem_front::accept::{close_all, gone, open_pairs};
-use mainstem_front::embedded::{self, Embedded};
-use mainstem_front::ports::{Bound, OpenPorts, Ports};
-use mainstem_front::serving::Served;
 use mainstem_net::Pipe;
 use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use front_common::census::Registry;
+use front_common::ports::Listening;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
-use mainstem_front::census::Registry;
-use mainstem_front::ports::Listening;
 use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
 use mainstem_topics::routes::TopicRoutes;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use mainstem_front::ports::Ports;
+use front_common::ports::Ports;
 use mainstem_topics::calls::Advertised;
 
 use crate::config::{DEFAULT_PORT, KafkaConfig};

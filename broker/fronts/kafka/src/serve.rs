@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mainstem_front::ports::{Bound, OpenPorts, Ports};
-use mainstem_front::serving::Served;
+use front_common::ports::{Bound, OpenPorts, Ports};
+use front_common::serving::Served;
 use tokio::time::Instant;
 
 use crate::config::KafkaConfig;

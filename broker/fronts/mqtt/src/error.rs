@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
+use front_common::{Close, Ended, Hearing};
 use mainstem_core::budget::Exhausted;
-use mainstem_front::{Close, Ended, Hearing};
 use mainstem_streams::Error;
 use wire_mqtt::{ProtocolError, ReasonCode};
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use front_common::Open;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
-use mainstem_front::Open;
 
 use crate::admin::fit;
 use crate::admin::sys::Sys;
@@ -89,7 +89,7 @@ impl Front {
     }
 }
 
-impl mainstem_front::Front for Front {
+impl front_common::Front for Front {
     fn node(&self) -> &Arc<Node> {
         &self.node
     }

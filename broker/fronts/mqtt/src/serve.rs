@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_front::accept::{close_all, gone, open_pairs};
-use mainstem_front::embedded::{self, Embedded};
-use mainstem_front::ports::{Bound, OpenPorts, Ports};
-use mainstem_front::serving::Served;
+use front_common::accept::{close_all, gone, open_pairs};
+use front_common::embedded::{self, Embedded};
+use front_common::ports::{Bound, OpenPorts, Ports};
+use front_common::serving::Served;
 use mainstem_net::Pipe;
 use wire_mqtt::ReasonCode;
 

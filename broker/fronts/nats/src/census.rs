@@ -1,9 +1,9 @@
 //! A connection as the administration service lists it.
 
+use front_common::Pair;
+use front_common::census::{Listed, Profile, Subscribed};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Traffic};
-use mainstem_front::Pair;
-use mainstem_front::census::{Listed, Profile, Subscribed};
 
 use crate::error::CloseReason;
 use crate::session::Session;

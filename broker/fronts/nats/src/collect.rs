@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Instant, SystemTime};
 
-use mainstem_admin::BoxFuture;
-use mainstem_admin::process::{CpuPercent, usage};
 use mainstem_core::{Conn, Subscription, Worker};
+use mainstem_monitoring::BoxFuture;
+use mainstem_monitoring::process::{CpuPercent, usage};
 
 use crate::connection::{Connection, Local};
 use crate::error::CloseReason;

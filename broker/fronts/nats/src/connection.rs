@@ -10,8 +10,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::{Ended, Open, Progress};
 use mainstem_core::{Conn, Encoder, Node};
-use mainstem_front::{Ended, Open, Progress};
 use wire_nats::encode;
 
 use crate::error::CloseReason;
@@ -21,15 +21,15 @@ use crate::session::Session;
 use crate::trace::Written;
 use crate::{encoder, ops, session, trace};
 
-pub(crate) type Connection = mainstem_front::Connection<Session>;
+pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.
-pub type Local = mainstem_front::Local<Session>;
+pub type Local = front_common::Local<Session>;
 
 /// What was written and is not in the log yet, by connection.
 #[derive(Default)]
 pub struct Traced(pub(crate) RefCell<HashMap<u64, Written>>);
 
-impl mainstem_front::Front for Front {
+impl front_common::Front for Front {
     fn node(&self) -> &Arc<Node> {
         &self.node
     }
@@ -58,7 +58,7 @@ impl From<Ended> for CloseReason {
     }
 }
 
-impl mainstem_front::Close for CloseReason {
+impl front_common::Close for CloseReason {
     fn is_heard(&self) -> bool {
         Self::is_heard(self)
     }
@@ -72,7 +72,7 @@ impl mainstem_front::Close for CloseReason {
     }
 }
 
-impl mainstem_front::Session for Session {
+impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = Greeting;

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::SystemTime;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use front_common::Open;
+pub use front_common::ports::Listening;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
-use mainstem_front::Open;
-pub use mainstem_front::ports::Listening;
 
 use crate::config::NatsConfig;
 use crate::encoder;

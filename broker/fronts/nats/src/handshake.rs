@@ -6,9 +6,9 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
+use front_common::Facts;
+use front_common::login::Endpoint;
 use mainstem_core::auth::{Credentials, Login};
-use mainstem_front::Facts;
-use mainstem_front::login::Endpoint;
 use mainstem_net::Greeter;
 use wire_nats::encode;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_common::Accepting;
+use front_common::accept::{close_all, close_some, gone, open_pairs};
 use mainstem_core::auth::{AuthError, Principal};
-use mainstem_front::Accepting;
-use mainstem_front::accept::{close_all, close_some, gone, open_pairs};
 use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_net::{Listener, Security, SharedSecurity};
 use tokio::sync::Semaphore;

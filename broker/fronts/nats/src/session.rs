@@ -6,9 +6,9 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use front_common::Progress;
 use mainstem_core::auth::{Connected, Pending};
 use mainstem_core::{Conn, Publisher, subject};
-use mainstem_front::Progress;
 use mainstem_message::nats;
 use mainstem_message::reply::Correlated;
 use wire_nats::{Command, Limits, Parsed, ProtocolError, Publish, encode, parse};

@@ -6,8 +6,8 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Path, Query, Request};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use mainstem_http::{Caller, Rejection, media_type};
-use mainstem_registry::{
+use front_http_common::{Caller, Rejection, media_type};
+use mainstem_schema_registry::{
     Code, Definition, Deleted, Error, Reference, Registry, Scope, Submission, View, compute,
 };
 use serde::Deserialize;
@@ -122,7 +122,7 @@ impl Call {
         {
             return Err(StatusCode::UNSUPPORTED_MEDIA_TYPE.into());
         }
-        Ok(mainstem_http::json(&self.body)?)
+        Ok(front_http_common::json(&self.body)?)
     }
 
     pub fn submission(&self) -> Result<Submission, Failure> {

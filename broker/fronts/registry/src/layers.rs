@@ -7,8 +7,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use mainstem_http::{Caller, ForwardError, negotiate};
-use mainstem_registry::{Code, Registry};
+use front_http_common::{Caller, ForwardError, negotiate};
+use mainstem_schema_registry::{Code, Registry};
 
 use crate::render::{Failure, MEDIA_TYPES};
 

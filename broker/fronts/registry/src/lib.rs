@@ -1,4 +1,4 @@
-//! Confluent's schema registry API over HTTP. The rules and the permissions are in `mainstem-registry`.
+//! Confluent's schema registry API over HTTP. The rules and the permissions are in `mainstem-schema-registry`.
 
 mod call;
 mod layers;
@@ -11,8 +11,8 @@ use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::IntoResponse;
 use axum::routing::{delete, get, post};
-use mainstem_http::App;
-use mainstem_registry::{Format, Registry};
+use front_http_common::App;
+use mainstem_schema_registry::{Format, Registry};
 use serde_json::json;
 
 pub fn app(registry: Registry) -> App {

@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use mainstem_http::Rejection;
-use mainstem_registry::{Code, Error, Format, Guid, Version, View};
+use front_http_common::Rejection;
+use mainstem_schema_registry::{Code, Error, Format, Guid, Version, View};
 use serde_json::{Value, json};
 
 use crate::call::Call;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::StatusCode;
-use mainstem_registry::{Guid, SchemaId, Version, View, compute};
+use mainstem_schema_registry::{Guid, SchemaId, Version, View, compute};
 use serde_json::json;
 
 use crate::call::Call;

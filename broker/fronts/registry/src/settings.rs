@@ -1,7 +1,7 @@
 //! `/config`, `/mode`, `/contexts` and `/v1/metadata`.
 
 use axum::http::StatusCode;
-use mainstem_registry::{Code, Config, Error, Mode};
+use mainstem_schema_registry::{Code, Config, Error, Mode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;

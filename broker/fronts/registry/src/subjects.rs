@@ -1,6 +1,6 @@
 //! `/subjects` and `/compatibility`.
 
-use mainstem_registry::{Code, Error, Version, View, compute};
+use mainstem_schema_registry::{Code, Error, Version, View, compute};
 use serde_json::json;
 
 use crate::call::Call;

@@ -8,7 +8,7 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
-use mainstem_http::{ForwardError, Rejection};
+use front_http_common::{ForwardError, Rejection};
 use tokio::time::{Instant, sleep};
 use wire_kafka::ErrorCode;
 

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use mainstem_http::Rejection;
+use front_http_common::Rejection;
 use mainstem_topics::error::Refused;
 use serde::Serialize;
 use wire_kafka::ErrorCode;
@@ -125,8 +125,8 @@ impl From<Refused> for Error {
     }
 }
 
-impl From<mainstem_registry::Error> for Error {
-    fn from(error: mainstem_registry::Error) -> Self {
+impl From<mainstem_schema_registry::Error> for Error {
+    fn from(error: mainstem_schema_registry::Error) -> Self {
         let code = match error.code.status() {
             403 => Code::FORBIDDEN,
             500.. => Code::RETRIABLE,

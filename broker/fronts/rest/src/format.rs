@@ -6,9 +6,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
+use front_http_common::{Rejection, charge_json};
 use mainstem_core::budget::Charge;
-use mainstem_http::{Rejection, charge_json};
-use mainstem_registry::{self as registry, Definition, Schema, SchemaId, VersionId};
+use mainstem_schema_registry::{self as registry, Definition, Schema, SchemaId, VersionId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, Result};

@@ -15,7 +15,7 @@ mod v3;
 use std::sync::Arc;
 
 use axum::response::IntoResponse;
-use mainstem_http::{App, Relay};
+use front_http_common::{App, Relay};
 use mainstem_topics::Topics;
 use mainstem_topics::calls::Advertised;
 

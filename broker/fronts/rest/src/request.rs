@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
-use mainstem_http::Caller;
+use front_http_common::Caller;
 use mainstem_topics::{Scope, Topic};
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -69,7 +69,7 @@ impl Context {
         self.proxy.topics.scope(&self.caller.principal)
     }
 
-    pub(crate) fn registry(&self) -> mainstem_registry::Scope {
+    pub(crate) fn registry(&self) -> mainstem_schema_registry::Scope {
         self.proxy.topics.registry().scope(&self.caller.principal)
     }
 
@@ -116,7 +116,7 @@ pub(crate) async fn detached<T: Send + 'static>(
 /// An empty body counts as an empty object. As with Confluent, a value of the wrong JSON type is 400, and a violated constraint 422.
 pub(crate) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    mainstem_http::json(body).map_err(|rejection| match rejection.message.contains("invalid type:") {
+    front_http_common::json(body).map_err(|rejection| match rejection.message.contains("invalid type:") {
         true => Code::BAD_REQUEST.with(rejection),
         false => rejection.into(),
     })

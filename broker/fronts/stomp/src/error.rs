@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 
+use front_common::{Close, Ended};
 use mainstem_core::budget::Exhausted;
-use mainstem_front::{Close, Ended};
 use mainstem_queues::{ArgumentError, Inequivalent};
 use mainstem_streams::error::Error;
 use wire_stomp::selector::SelectorError;

@@ -3,9 +3,9 @@
 mod bridges;
 mod tls;
 
+use front_common::serving::Served as _;
+use front_http_common::Api;
 use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
-use mainstem_front::serving::Served as _;
-use mainstem_http::Api;
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 use super::report::Report;
@@ -128,7 +128,7 @@ fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
     let http = options
         .http
         .iter()
-        .map(|http| (http.api.section(), mainstem_http::Front::ports(http)));
+        .map(|http| (http.api.section(), front_http_common::Front::ports(http)));
     let mut listeners = Vec::new();
     for (section, ports) in fronts.into_iter().chain(http) {
         let Some(ports) = ports else { continue };

@@ -1,6 +1,6 @@
 //! What a key's value may look like: reading it from text, saying what is allowed, printing it again.
 
-use mainstem_client::url::redact;
+use mainstem_cli::url::redact;
 
 use super::units::{self, BadQuantity};
 use crate::secret;

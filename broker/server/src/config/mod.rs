@@ -20,10 +20,10 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use mainstem_admin::config::AdminConfig;
-pub use mainstem_client::units;
+pub use mainstem_cli::units;
 use mainstem_core::config::AuthConfig;
-use mainstem_yaml::{self as yaml, lookalike, suggest};
+use mainstem_monitoring::config::AdminConfig;
+use mainstem_text::{self as yaml, lookalike, suggest};
 
 use self::leaves::{env_name, leaves};
 use self::report::{Origin, Report};
@@ -291,7 +291,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
             yaml::MAX_FILE_BYTES
         )));
     }
-    mainstem_client::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
+    mainstem_cli::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
 }
 
 fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-pub use mainstem_yaml::{Origin, Problem};
+pub use mainstem_text::{Origin, Problem};
 
 use super::lookalike;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mainstem_client::import::subjects_of_filter;
+use mainstem_cli::import::subjects_of_filter;
 use mainstem_core::config::{AuthConfig, Permissions};
 
 /// Adds the intended subjects to deny lists, and leaves allow lists unchanged. Returns a key and a warning for each such rule.

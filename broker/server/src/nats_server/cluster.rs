@@ -1,6 +1,6 @@
 //! `cluster` and the flags beside it: where the other servers are.
 
-use mainstem_client::url::redact;
+use mainstem_cli::url::redact;
 use mainstem_net::config::TlsConfig;
 use mainstem_transport::Login;
 use nats_conf::Node;

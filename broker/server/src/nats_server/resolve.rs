@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use front_amqp::config::AmqpConfig;
+use front_http_common::{Api, HttpConfig};
 use front_kafka::config::KafkaConfig;
 use front_nats::config::{NatsConfig, TraceConfig};
 use front_stomp::config::StompConfig;
-use mainstem_admin::config::AdminConfig;
 use mainstem_core::auth::is_hashed;
 use mainstem_core::config::{AuthConfig, CoreLimits, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
-use mainstem_http::{Api, HttpConfig};
+use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::{ListenAddr, TlsConfig};
 
 use super::draft::{DEFAULT_HOST, Draft, port};

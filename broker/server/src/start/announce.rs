@@ -1,8 +1,8 @@
 //! What a start says in the log. Client suites wait for some of these lines: they are nats-server's to the letter.
 
+use front_http_common::Api;
 use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, Listening, NATS_VERSION};
-use mainstem_http::Api;
 
 use crate::options::{Options, Personality};
 
@@ -27,7 +27,7 @@ pub(super) fn identity(front: &Front, options: &Options) {
     }
 }
 
-pub(super) fn admin(options: &Options, admin: &mainstem_admin::Serving) {
+pub(super) fn admin(options: &Options, admin: &mainstem_monitoring::Serving) {
     let scheme = if options.admin.tls { "https" } else { "http" };
     if let Some(addr) = admin.addr {
         tracing::info!("Starting {scheme} monitor on {addr}");

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use mainstem_front::ports;
+use front_common::ports;
 use mainstem_storage::StorageError;
 
 use crate::exit::Exit;
@@ -16,7 +16,7 @@ pub enum StartError {
     #[error(transparent)]
     Ports(#[from] ports::StartError),
     #[error(transparent)]
-    Admin(#[from] mainstem_admin::AdminError),
+    Admin(#[from] mainstem_monitoring::AdminError),
     #[error("cannot listen for cluster connections on {listen}: {source}")]
     ListenForNodes { listen: String, source: io::Error },
     #[error("{what}: {source}")]

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use mainstem_front::ports;
+use front_common::ports;
 use serde::Serialize;
 
 use super::StartError;
@@ -34,7 +34,7 @@ pub(super) struct Listening {
     pub(super) amqp: ports::Listening,
     pub(super) kafka: ports::Listening,
     pub(super) kafka_external: ports::Listening,
-    pub(super) http: [ports::Listening; mainstem_http::Api::ALL.len()],
+    pub(super) http: [ports::Listening; front_http_common::Api::ALL.len()],
     pub(super) monitoring: Option<SocketAddr>,
     pub(super) cluster: Option<SocketAddr>,
 }

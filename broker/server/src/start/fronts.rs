@@ -4,17 +4,17 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use front_clients::Clients;
+use front_common::census::Source;
+use front_common::ports::StartError;
+use front_common::serving::{Renewed, Serving};
+use front_http_common::Api;
 use front_nats::Front;
-use mainstem_admin::Registry;
 use mainstem_core::Worker;
-use mainstem_front::census::Source;
-use mainstem_front::ports::StartError;
-use mainstem_front::serving::{Renewed, Serving};
-use mainstem_http::Api;
-use mainstem_inproc::Clients;
 use mainstem_management::model::Protocol;
 use mainstem_management::operator::Subjects;
 use mainstem_management::{Parts, Service};
+use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
 use super::traffic_metrics::TrafficMetrics;
@@ -32,7 +32,7 @@ pub(super) struct Others {
     pub(super) kafka_external: Serving<front_kafka::External>,
     pub(super) fixture_stats: Arc<mainstem_fixtures::Stats>,
     /// In the order of [`Api::ALL`].
-    pub(super) http: [Serving<mainstem_http::Front>; Api::ALL.len()],
+    pub(super) http: [Serving<front_http_common::Front>; Api::ALL.len()],
 }
 
 /// New configurations of all of them, whose certificates are loaded.
@@ -42,7 +42,7 @@ pub(super) struct AllRenewed {
     amqp: Renewed<front_amqp::Front>,
     kafka: Renewed<front_kafka::Front>,
     kafka_external: Renewed<front_kafka::External>,
-    http: Vec<Renewed<mainstem_http::Front>>,
+    http: Vec<Renewed<front_http_common::Front>>,
 }
 
 impl Others {
@@ -74,10 +74,10 @@ impl Others {
         let http = options
             .http
             .clone()
-            .map(|config| Serving::new(mainstem_http::Front::new(node(), config, access())));
+            .map(|config| Serving::new(front_http_common::Front::new(node(), config, access())));
         http[Api::Gateway as usize]
             .front
-            .mount(front_http::app(Arc::clone(&clients)));
+            .mount(front_gateway::app(Arc::clone(&clients)));
         let rack = options.cluster.effective_zone();
         let kafka = Serving::new(front_kafka::Front::new(
             node(),
@@ -165,7 +165,7 @@ impl Others {
         self.operator_subjects
             .get_or_init(|| Subjects::open(&self.management));
         front_mqtt::register(registry, &self.mqtt.front, nats.server_name());
-        registry.metrics(Arc::new(mainstem_http::Metrics(self.http_fronts().into())));
+        registry.metrics(Arc::new(front_http_common::Metrics(self.http_fronts().into())));
         registry.metrics(Arc::new(TrafficMetrics {
             node: Arc::clone(&nats.node),
             fixtures: Arc::clone(&self.fixture_stats),
@@ -175,7 +175,7 @@ impl Others {
         front_kafka::register(registry, &self.kafka.front);
     }
 
-    pub(super) fn http_fronts(&self) -> [Arc<mainstem_http::Front>; Api::ALL.len()] {
+    pub(super) fn http_fronts(&self) -> [Arc<front_http_common::Front>; Api::ALL.len()] {
         self.http.each_ref().map(|http| Arc::clone(&http.front))
     }
 

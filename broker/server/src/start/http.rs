@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use front_http_common::{Api, Front, Relay};
 use front_rest::KafkaSettings;
-use mainstem_http::{Api, Front, Relay};
 use mainstem_management::{Service, console_app, rabbitmq};
 use mainstem_streams::Streams;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use front_nats::{Collector, Front};
-use mainstem_admin::Registry;
-use mainstem_admin::process::BuildInfo;
 use mainstem_bridge::Bridges;
+use mainstem_monitoring::Registry;
+use mainstem_monitoring::process::BuildInfo;
 use mainstem_net::tls::{ServerConfig, TlsError, server_config};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ pub(super) async fn start(
     (streams, readiness): (&streams::Shown, &Arc<Readiness>),
     mut stopping: watch::Receiver<bool>,
     runtime: &Handle,
-) -> Result<mainstem_admin::Serving, StartError> {
+) -> Result<mainstem_monitoring::Serving, StartError> {
     let monitoring = announce::monitoring_address(options);
     let digest = options.config_digest.clone().unwrap_or_default();
     let source: Arc<dyn front_nats::monitor::MonitorSource> =
@@ -58,7 +58,8 @@ pub(super) async fn start(
         let _ = stopping.wait_for(|stop| *stop).await;
     };
     let config = options.admin.clone();
-    let serving = runtime.spawn(async move { mainstem_admin::serve(&config, tls, registry, stopped).await });
+    let serving =
+        runtime.spawn(async move { mainstem_monitoring::serve(&config, tls, registry, stopped).await });
     Ok(serving
         .await
         .map_err(|panic| StartError::Threads(panic.into()))??)

@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use mainstem_admin::{Registry, Reply, Unhealthy, handler};
 use mainstem_core::Node;
+use mainstem_monitoring::{Registry, Reply, Unhealthy, handler};
 use mainstem_streams::Streams;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

@@ -1,7 +1,7 @@
 //! What the store and its groups count, as metrics.
 
-use mainstem_admin::BoxFuture;
-use mainstem_admin::metrics::{Family, Histogram, MetricSource};
+use mainstem_monitoring::BoxFuture;
+use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
 use mainstem_storage::metrics::{Counts, Snapshot};
 use mainstem_streams::Streams;
 

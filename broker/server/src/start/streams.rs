@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use front_nats::Front;
 use front_nats::jetstream::{GuestFront, JetStream, Republisher};
-use mainstem_admin::{HealthCheck, Unhealthy};
+use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Inboxes, Queues};
 use mainstem_routing::Router;
 use mainstem_storage::{Storage, StorageError};
@@ -91,7 +91,7 @@ pub(super) struct Running {
     pub(super) queues: Arc<Queues>,
     mqtt: Arc<front_mqtt::Front>,
     stomp: Arc<front_stomp::Front>,
-    clients: Arc<mainstem_inproc::Clients>,
+    clients: Arc<front_clients::Clients>,
     amqp: Arc<front_amqp::Front>,
     kafka: Arc<front_kafka::Front>,
     http: http::Fronts,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use mainstem_admin::BoxFuture;
-use mainstem_admin::metrics::{Family, MetricSource};
 use mainstem_core::Node;
+use mainstem_monitoring::BoxFuture;
+use mainstem_monitoring::metrics::{Family, MetricSource};
 
 pub(super) struct TrafficMetrics {
     pub(super) node: Arc<Node>,

@@ -144,7 +144,7 @@ fn password(name: &str) -> Result<String, Failure> {
         // Room for UTF-16, a byte order mark and a line ending.
         let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
         input.read_to_end(&mut bytes).map_err(failure)?;
-        mainstem_client::text::decode(&bytes).map_err(failure)?
+        mainstem_cli::text::decode(&bytes).map_err(failure)?
     };
     match secret::read(&text) {
         None => wrong("the password is empty: nothing was changed"),

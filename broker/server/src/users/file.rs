@@ -37,7 +37,7 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
             MAX_FILE_BYTES >> 20
         )));
     }
-    mainstem_client::text::decode_lines(&bytes)
+    mainstem_cli::text::decode_lines(&bytes)
 }
 
 fn users(

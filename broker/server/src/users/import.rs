@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use mainstem_client::import::mosquitto::{Import, ROLE_PREFIX, Source};
+use mainstem_cli::import::mosquitto::{Import, ROLE_PREFIX, Source};
 
 use super::edit::edit;
 use super::line::{Line, name_of};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use mainstem_admin::{Handler, Reply, Request, handler as of_function};
-use mainstem_front::Pair;
+use front_common::Pair;
+use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
 use serde::Serialize;
 
 use crate::connection::dispatch::Session;

@@ -1,8 +1,8 @@
 //! A connection as the administration service lists it.
 
+use front_common::census::{Listed, OpenChannel, Profile, Subscribed};
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_front::census::{Listed, OpenChannel, Profile, Subscribed};
 use wire_amqp::ReplyCode;
 
 use crate::connection::dispatch::Session;

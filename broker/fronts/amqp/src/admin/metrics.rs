@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mainstem_admin::metrics::{Family, MetricSource};
-use mainstem_admin::{BoxFuture, Registry};
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BoxFuture, Registry};
 
 use crate::admin::{self, totals};
 use crate::connection::{Local, WithClient};
@@ -112,6 +112,6 @@ fn held_here() -> [u64; 3] {
             .sum();
         [client.channels.len(), consumers, held].map(|count| count as u64)
     };
-    let of_pair = |pair: &mainstem_front::Pair<_>| pair.connection.with_client(look).unwrap_or_default();
+    let of_pair = |pair: &front_common::Pair<_>| pair.connection.with_client(look).unwrap_or_default();
     pairs.iter().map(of_pair).fold([0; 3], add)
 }

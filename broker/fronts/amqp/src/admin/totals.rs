@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mainstem_admin::metrics::Family;
+use mainstem_monitoring::metrics::Family;
 use mainstem_queues::{Counts, name_of};
 use mainstem_streams::{Place, StreamRef};
 

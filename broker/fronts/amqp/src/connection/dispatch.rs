@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use front_common::Progress;
 use mainstem_core::Conn;
-use mainstem_front::Progress;
 use mainstem_queues::consumers;
 use mainstem_streams::Streams;
 use wire_amqp::{

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use front_common::census::shorten;
 use mainstem_core::Conn;
-use mainstem_front::census::shorten;
 use wire_amqp::{
     ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
     ConnectionUpdateSecret, ConnectionUpdateSecretOk, MethodId, ReplyCode, Table, Value,

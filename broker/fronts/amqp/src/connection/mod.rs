@@ -16,8 +16,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::{Ended, Progress};
 use mainstem_core::{Conn, Encoder, Picked, Run};
-use mainstem_front::{Ended, Progress};
 use mainstem_queues::consumers::{self, Maintenance};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
@@ -31,9 +31,9 @@ use crate::publish::replies;
 use crate::session::channel::Channel;
 use crate::session::client::Client;
 
-pub(crate) type Connection = mainstem_front::Connection<Session>;
+pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.
-pub type Local = mainstem_front::Local<Session>;
+pub type Local = front_common::Local<Session>;
 
 /// What the front has on each worker.
 pub struct Own {
@@ -74,7 +74,7 @@ pub(crate) fn say<'a>(connection: &Connection, conn: &Rc<Conn>, channel: u16, me
     worker.enqueue(conn, |out| encode::method(out, channel, method));
 }
 
-impl mainstem_front::Session for Session {
+impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mainstem_admin::metrics::{Family, MetricSource};
-use mainstem_admin::{BoxFuture, Registry};
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BoxFuture, Registry};
 use mainstem_topics::Topics;
 use mainstem_topics::groups::lag;
 

@@ -15,11 +15,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::census::Registration;
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use mainstem_core::auth::Principal;
-use mainstem_front::census::Registration;
 use mainstem_net::tls::TlsInfo;
 use mainstem_net::{Accepted, linger};
 use mainstem_topics::count;

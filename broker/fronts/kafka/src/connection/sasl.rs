@@ -1,9 +1,9 @@
 //! The SASL exchange, and the connection's principal across reloads.
 
 use bytes::Bytes;
+use front_common::login::Endpoint;
 use mainstem_core::auth::scram::Mechanism as Scram;
 use mainstem_core::auth::{AuthError, Connected, Credentials, Principal, ScramLogin};
-use mainstem_front::login::Endpoint;
 use mainstem_topics::count;
 use tokio::sync::watch;
 use wire_kafka::messages::{

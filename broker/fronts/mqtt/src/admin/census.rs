@@ -1,8 +1,8 @@
 //! A connection as the administration service lists it.
 
+use front_common::census::{Listed, Profile, Subscribed};
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_front::census::{Listed, Profile, Subscribed};
 use wire_mqtt::{QoS, ReasonCode};
 
 use super::trace::version_name;

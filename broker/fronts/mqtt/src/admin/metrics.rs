@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use mainstem_admin::metrics::{Family, MetricSource};
-use mainstem_admin::{BoxFuture, Registry};
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BoxFuture, Registry};
 
 use crate::admin::summary::{self, Held, Here, VERSIONS};
 use crate::admin::trace::version_name;

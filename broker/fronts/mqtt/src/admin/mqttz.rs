@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use mainstem_admin::{Handler, Reply, Request, handler as of_function};
+use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
 use serde::Serialize;
 
 use super::clients::{self, Page, Wanted};

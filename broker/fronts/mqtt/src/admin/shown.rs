@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use front_common::{Pair, address};
 use jiff::Timestamp;
 use mainstem_core::account::Account;
-use mainstem_front::{Pair, address};
 use mainstem_streams::StoredMessage;
 use serde::{Deserialize, Serialize};
 use wire_mqtt::QoS;

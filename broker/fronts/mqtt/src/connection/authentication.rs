@@ -2,9 +2,9 @@
 
 use std::rc::Rc;
 
+use front_common::login::Endpoint;
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
-use mainstem_front::login::Endpoint;
 use wire_mqtt::{Connect, ReasonCode};
 
 use crate::config::MqttConfig;

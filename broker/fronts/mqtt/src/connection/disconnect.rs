@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use front_common::Ended;
 use mainstem_core::Conn;
-use mainstem_front::Ended;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::Connection;

@@ -7,10 +7,10 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use front_common::Progress;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
 use mainstem_core::{Conn, Entry, Picked, Run, Span};
-use mainstem_front::Progress;
 use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::scram::Scram;

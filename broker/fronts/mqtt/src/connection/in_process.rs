@@ -84,7 +84,7 @@ impl Front {
             early: Vec::new(),
             state: None,
         };
-        mainstem_front::accept::hand_over::<Session>(self, accepted);
+        front_common::accept::hand_over::<Session>(self, accepted);
         Ok(client)
     }
 

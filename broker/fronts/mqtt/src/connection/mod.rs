@@ -18,9 +18,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::Progress;
 use mainstem_core::account::AccountId;
 use mainstem_core::{Conn, Encoder, Picked, Run};
-use mainstem_front::Progress;
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_mqtt::ReasonCode;
 
@@ -36,9 +36,9 @@ use crate::front::{Front, count};
 use crate::session::client::Client;
 use crate::session::store::Store;
 
-pub(crate) type Connection = mainstem_front::Connection<Session>;
+pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.
-pub type Local = mainstem_front::Local<Session>;
+pub type Local = front_common::Local<Session>;
 
 /// What the front has on each worker.
 pub struct Own {
@@ -101,7 +101,7 @@ pub(crate) trait WithClient {
     fn with_client<R>(&self, look: impl FnOnce(&mut Client) -> R) -> Option<R>;
 }
 
-impl mainstem_front::Session for Session {
+impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();

@@ -2,8 +2,8 @@
 
 use std::cell::RefCell;
 
+use front_common::address;
 use mainstem_core::{Encoder, Entry, Run};
-use mainstem_front::address;
 use mainstem_message::mqtt;
 use wire_mqtt::{Property, QoS, Version, encode};
 

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use front_common::address;
 use mainstem_core::{Conn, Publisher, subject};
-use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::Origin;
 use mainstem_routing::{Authorized, Message, publish_live};

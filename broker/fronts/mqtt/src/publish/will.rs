@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use front_common::address;
 use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Access, Principal};
-use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_routing::Message;

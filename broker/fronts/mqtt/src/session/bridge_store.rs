@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use front_common::address;
 use mainstem_core::subject;
-use mainstem_front::address;
 use mainstem_message::mqtt::{self, Envelope};
 use mainstem_record::Origin;
 use mainstem_routing::{Message, Undeliverable};

@@ -5,9 +5,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_common::address;
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject;
-use mainstem_front::address;
 use wire_mqtt::{QoS, Version, encode, shared};
 
 use crate::consume::outbox::Outbox;

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use front_common::address;
 use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Access;
-use mainstem_front::address;
 use mainstem_record::{Native, Origin};
 use mainstem_routing::Routes;
 use mainstem_streams::command::{Conditions, Publish, StreamId};

@@ -33,7 +33,7 @@ pub(super) fn level(jetstream: &JetStream) -> u32 {
 /// The user behind a request; empty if unknown. Call it on the publisher's worker.
 pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
     if source.node == 0
-        && let Some(conn) = mainstem_front::local_conn(source.conn)
+        && let Some(conn) = front_common::local_conn(source.conn)
     {
         return conn.user().unwrap_or_default();
     }
@@ -47,7 +47,7 @@ pub(super) fn user(source: Source, block: &[u8]) -> Box<str> {
 /// The reader behind a request. Call it on the publisher's worker.
 pub(super) fn reader(jetstream: &JetStream, account: &Arc<Account>, source: Source, block: &[u8]) -> Reader {
     if source.node == 0 && source.conn != 0 {
-        let Some(conn) = mainstem_front::local_conn(source.conn) else {
+        let Some(conn) = front_common::local_conn(source.conn) else {
             return Reader::unknown("(disconnected)", account);
         };
         return conn
@@ -118,7 +118,7 @@ impl<'a> Attributed<'a> {
         if source.node != 0 || !(is_read || needs_user()) {
             return None;
         }
-        let conn = mainstem_front::local_conn(source.conn)?;
+        let conn = front_common::local_conn(source.conn)?;
         let has_deny_rules = conn
             .restricted_principal()
             .is_some_and(|principal| principal.denies_any(b">", Reach::All));

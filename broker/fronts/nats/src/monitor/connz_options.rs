@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mainstem_admin::Query;
+use mainstem_monitoring::Query;
 
 use super::snapshot::ConnSnapshot;
 use super::{BadRequest, ConnectionsWanted};

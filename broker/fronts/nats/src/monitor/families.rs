@@ -1,6 +1,6 @@
 //! The same figures as metrics.
 
-use mainstem_admin::metrics::{Family, Value};
+use mainstem_monitoring::metrics::{Family, Value};
 
 use crate::encoder;
 

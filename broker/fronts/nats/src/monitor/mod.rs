@@ -23,8 +23,8 @@ pub mod snapshot;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use mainstem_admin::metrics::{Family, MetricSource};
-use mainstem_admin::{BadQuery, BoxFuture, HealthCheck, Registry, Reply, Request, Unhealthy, handler};
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BadQuery, BoxFuture, HealthCheck, Registry, Reply, Request, Unhealthy, handler};
 
 pub use accountz::{AccountStatz, Accountz, accountz, accstatz};
 pub use connz::{Connz, connz};
@@ -100,7 +100,7 @@ pub fn register(registry: &mut Registry, source: &Arc<dyn MonitorSource>) {
     registry.health("BAD_REQUEST", health_query());
 }
 
-fn endpoint<F, Fut>(source: &Arc<dyn MonitorSource>, answer: F) -> mainstem_admin::Handler
+fn endpoint<F, Fut>(source: &Arc<dyn MonitorSource>, answer: F) -> mainstem_monitoring::Handler
 where
     F: Fn(Arc<dyn MonitorSource>, Request) -> Fut + Send + Sync + 'static,
     Fut: Future<Output = Result<Reply, BadRequest>> + Send + 'static,

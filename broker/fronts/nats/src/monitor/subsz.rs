@@ -2,8 +2,8 @@
 
 use std::time::SystemTime;
 
-use mainstem_admin::Query;
 use mainstem_core::subject;
+use mainstem_monitoring::Query;
 use serde::Serialize;
 
 use super::BadRequest;

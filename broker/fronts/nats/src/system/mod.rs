@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mainstem_admin::{Handler, Registry, Reply, Request};
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Run, Source, Tap};
+use mainstem_monitoring::{Handler, Registry, Reply, Request};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::front::Front;

@@ -1,6 +1,6 @@
 //! What a request asks for: JSON, with the names of nats-server's options, as a query over HTTP has others.
 
-use mainstem_admin::Query;
+use mainstem_monitoring::Query;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_http_common::Relay;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
-use mainstem_http::Relay;
 use mainstem_rpc::http::Identity;
 use mainstem_topics::groups::InstanceTable;
 use mainstem_topics::{Scope, Topics};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use base64::Engine as _;
-use mainstem_registry::{Schema, compute, schema_id};
+use mainstem_schema_registry::{Schema, compute, schema_id};
 use mainstem_topics::records::{Cursor, PartitionRecords, Record};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -157,7 +157,7 @@ impl Decoder {
         let json = match (self.format, bytes) {
             (Format::Binary, bytes) => return Ok(bytes.map(base64)),
             (_, None | Some([])) => return Ok(None),
-            (Format::Json, Some(bytes)) => mainstem_http::json(bytes)?,
+            (Format::Json, Some(bytes)) => front_http_common::json(bytes)?,
             (_, Some(bytes)) => {
                 let schema = schema_id(bytes)
                     .ok()

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use mainstem_http::negotiate;
+use front_http_common::negotiate;
 use mainstem_topics::Topic;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{delete, get, post};
-use mainstem_http::{media_type, negotiate};
+use front_http_common::{media_type, negotiate};
 use mainstem_topics::records::{BEGINNING, END};
 use serde_json::json;
 

@@ -15,7 +15,7 @@ use axum::http::Method;
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{get, post};
-use mainstem_http::{media_type, negotiate};
+use front_http_common::{media_type, negotiate};
 
 use crate::error::{Code, Result};
 use crate::request::{Context, detached};

@@ -10,9 +10,9 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use bytes::{Buf as _, Bytes, BytesMut};
+use front_http_common::JsonScanner;
 use futures_util::{StreamExt as _, stream};
 use mainstem_core::budget::Charge;
-use mainstem_http::JsonScanner;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 

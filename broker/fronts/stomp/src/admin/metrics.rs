@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mainstem_admin::metrics::{Family, MetricSource};
-use mainstem_admin::{BoxFuture, Registry};
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BoxFuture, Registry};
 
 use crate::connection::{Local, WithClient};
 use crate::front::Front;
@@ -101,7 +101,7 @@ impl MetricSource for Metrics {
 /// Subscriptions of this worker's clients, and messages that they have.
 fn held_here() -> (u64, u64) {
     let pairs = Local::current().map(|local| local.pairs()).unwrap_or_default();
-    let of_client = |pair: &mainstem_front::Pair<_>| {
+    let of_client = |pair: &front_common::Pair<_>| {
         let look = |client: &mut crate::session::client::Client| {
             let held: usize = client
                 .readers

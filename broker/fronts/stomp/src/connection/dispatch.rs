@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
+use front_common::Progress;
 use mainstem_core::{Conn, Entry, Picked, Run, Span};
-use mainstem_front::Progress;
 use mainstem_queues::consumers;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 

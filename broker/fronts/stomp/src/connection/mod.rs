@@ -12,8 +12,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::{Ended, Progress};
 use mainstem_core::{Conn, Encoder, Picked, Run};
-use mainstem_front::{Ended, Progress};
 use mainstem_queues::consumers::{self, Maintenance};
 use mainstem_streams::{FrontId, PublishBatch};
 
@@ -24,9 +24,9 @@ use crate::front::{Front, count};
 use crate::session::client::Client;
 use crate::session::exchanges;
 
-pub(crate) type Connection = mainstem_front::Connection<Session>;
+pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.
-pub type Local = mainstem_front::Local<Session>;
+pub type Local = front_common::Local<Session>;
 
 /// What the front has on each worker.
 pub struct Own {
@@ -56,7 +56,7 @@ impl WithClient for Connection {
     }
 }
 
-impl mainstem_front::Session for Session {
+impl front_common::Session for Session {
     type Front = Front;
     type Close = CloseReason;
     type Greeting = ();

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_common::address;
 use mainstem_core::Conn;
-use mainstem_front::address;
 use mainstem_message::reply::{self, Correlated};
 use mainstem_message::{stomp, with_route};
 use mainstem_queues::topics::{is_reserved, routed_subject};

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use mainstem_front::address;
+use front_common::address;
 use mainstem_queues::Wish;
 
 use crate::error::Refusal;

@@ -1,6 +1,6 @@
 //! Keys of the HTTP frontends.
 
-use mainstem_http::{Api, HttpConfig};
+use front_http_common::{Api, HttpConfig};
 
 use super::fields::{Slot, at, empty_is_unset};
 use super::nats::TLS;

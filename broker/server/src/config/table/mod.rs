@@ -18,8 +18,8 @@ mod rules;
 mod stomp;
 mod streams;
 
-use mainstem_admin::config::AdminConfig;
 use mainstem_core::config::CoreLimits;
+use mainstem_monitoring::config::AdminConfig;
 
 use self::fields::{Slot, at, empty_is_unset};
 use self::rules::{FILE, FOLDER, HOST, PATH_PREFIX, WORD};

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use front_common::address;
 use mainstem_core::{Conn, subject};
-use mainstem_front::address;
 use mainstem_streams::StoredMessage;
 use wire_mqtt::QoS;
 

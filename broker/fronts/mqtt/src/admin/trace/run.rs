@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use front_common::address;
 use jiff::Timestamp;
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::{Injection, Node};
-use mainstem_front::address;
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
 

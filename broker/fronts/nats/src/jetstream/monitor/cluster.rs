@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use mainstem_admin::{HealthCheck, Request, Unhealthy};
+use mainstem_monitoring::{HealthCheck, Request, Unhealthy};
 use mainstem_streams::{GroupInfo, Streams};
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_admin::Query;
+use mainstem_monitoring::Query;
 use mainstem_streams::{AccountInfo, Streams};
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use mainstem_admin::BoxFuture;
-use mainstem_admin::metrics::{Family, MetricSource};
+use mainstem_monitoring::BoxFuture;
+use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_streams::{ConsumerInfo, StreamInfo, Streams};
 
 use crate::front::Front;

@@ -8,7 +8,7 @@ mod raftz;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mainstem_admin::{HealthCheck, Registry, Reply, Request, Unhealthy, handler};
+use mainstem_monitoring::{HealthCheck, Registry, Reply, Request, Unhealthy, handler};
 use mainstem_streams::{AccountInfo, InfoOptions};
 use serde::Serialize;
 

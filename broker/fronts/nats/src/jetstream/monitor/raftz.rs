@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mainstem_admin::{Reply, Request};
+use mainstem_monitoring::{Reply, Request};
 use mainstem_streams::{GroupInfo, GroupUse, Member};
 use serde::Serialize;
 

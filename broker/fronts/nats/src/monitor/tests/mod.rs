@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use mainstem_admin::{Query, Registry, Reply};
+use mainstem_monitoring::{Query, Registry, Reply};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -336,7 +336,7 @@ fn metrics_of_other_nodes() {
     cluster.routes[1].remote_name = String::new();
     cluster.routes[1].is_up = false;
     let id = cluster.routes[1].remote_id.clone();
-    let text = mainstem_admin::metrics::encode(families(&server, &[]));
+    let text = mainstem_monitoring::metrics::encode(families(&server, &[]));
     assert!(text.contains("mainstem_peer_up{peer=\"n2\"} 1\n"), "{text}");
     assert!(
         text.contains(&format!("mainstem_peer_up{{peer=\"{id}\"}} 0\n")),
@@ -346,12 +346,12 @@ fn metrics_of_other_nodes() {
     let cluster = server.cluster.as_mut().unwrap();
     cluster.routes[0].remote_id = "7".to_owned();
     cluster.routes[1].remote_name = cluster.routes[0].remote_name.clone();
-    let text = mainstem_admin::metrics::encode(families(&server, &[]));
+    let text = mainstem_monitoring::metrics::encode(families(&server, &[]));
     for label in ["n2", &format!("n2#{id}")] {
         assert!(text.contains(&format!("{{peer=\"{label}\"}}")), "{text}");
     }
     server.cluster.as_mut().unwrap().routes[1].is_up = true;
-    let text = mainstem_admin::metrics::encode(families(&server, &[]));
+    let text = mainstem_monitoring::metrics::encode(families(&server, &[]));
     assert!(
         text.contains("{peer=\"n2#7\"}") && !text.contains("{peer=\"n2\"}"),
         "{text}"
@@ -381,7 +381,7 @@ fn metrics_have_one_family_a_name_and_one_sample_an_account() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), families.len());
-    let text = mainstem_admin::metrics::encode(families);
+    let text = mainstem_monitoring::metrics::encode(families);
     assert!(
         text.contains("mainstem_account_in_messages_total{account=\"A\"} 1\n"),
         "{text}"

@@ -1,0 +1,201 @@
+//! What monitoring shows of bridges.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_monitoring::{BoxFuture, Registry, Reply, handler};
+use serde::Serialize;
+
+use crate::Bridges;
+use crate::bridge::Bridge;
+use crate::status::{Messages, RefusedFilter, State};
+use crate::topics::Way;
+
+/// Adds `/bridgez` and the metrics of bridges.
+pub fn register(registry: &mut Registry, bridges: &Arc<Bridges>) {
+    registry.metrics(Arc::new(Metrics(Arc::clone(bridges))));
+    let bridges = Arc::clone(bridges);
+    let answer = handler(move |_| {
+        let bridges = Arc::clone(&bridges);
+        async move {
+            Reply::json(&Bridgez {
+                bridges: seen(&bridges).await,
+            })
+        }
+    });
+    registry.route("/bridgez", answer);
+}
+
+#[derive(Serialize)]
+struct Bridgez {
+    bridges: Vec<Seen>,
+}
+
+/// A bridge as it is now.
+#[derive(Serialize)]
+struct Seen {
+    name: String,
+    address: String,
+    account: String,
+    client_id: String,
+    state: State,
+    /// Milliseconds since the Unix epoch.
+    since_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    /// Messages of QoS 1 and 2 that the peer has not acknowledged. Absent: this node can not count them now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<u64>,
+    #[serde(rename = "in")]
+    inward: Messages,
+    #[serde(rename = "out")]
+    outward: Messages,
+    connections: u64,
+    failures: u64,
+    refused_filters: Vec<RefusedFilter>,
+}
+
+impl Seen {
+    async fn of(bridge: &Bridge) -> Self {
+        let (config, status) = (&bridge.config, &bridge.status);
+        let now = status.now();
+        let waiting = match now.state {
+            State::Elsewhere => Some(0),
+            _ => bridge.front.waiting(&config.account, &bridge.home_id).await,
+        };
+        Self {
+            name: config.name.clone(),
+            address: config.address.clone(),
+            account: config.account.clone(),
+            client_id: bridge.peer_id.clone(),
+            state: now.state,
+            since_ms: now.since_ms,
+            error: now.error,
+            refused_filters: status.refusals().clone(),
+            waiting,
+            inward: status.inward.now(),
+            outward: status.outward.now(),
+            connections: status.connections.load(Ordering::Relaxed),
+            failures: status.failures.load(Ordering::Relaxed),
+        }
+    }
+}
+
+async fn seen(bridges: &Bridges) -> Vec<Seen> {
+    let mut all = Vec::new();
+    for bridge in bridges.all() {
+        all.push(Seen::of(&bridge).await);
+    }
+    all
+}
+
+/// A bridge that sends a topic to its peer.
+pub struct Outbound {
+    pub name: String,
+    /// The client ID of its session on this broker.
+    pub session: String,
+    pub address: String,
+    pub remote_topic: String,
+    pub is_connected: bool,
+    /// Messages of all topics, since the start.
+    pub sent: u64,
+}
+
+impl Bridges {
+    /// The bridges that this node runs for a local topic.
+    pub fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
+        let describe = |bridge: Arc<Bridge>| {
+            let ((remote_topic, _), state) =
+                (bridge.topics.carry(Way::Out, topic)?, bridge.status.now().state);
+            (bridge.config.account == account && state != State::Elsewhere).then(|| Outbound {
+                name: bridge.config.name.clone(),
+                session: bridge.home_id.clone(),
+                address: bridge.config.address.clone(),
+                remote_topic,
+                is_connected: state == State::Connected,
+                sent: bridge.status.outward.now().messages,
+            })
+        };
+        self.all().into_iter().filter_map(describe).collect()
+    }
+}
+
+struct Metrics(Arc<Bridges>);
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        Box::pin(async { families(&seen(&self.0).await) })
+    }
+}
+
+fn families(bridges: &[Seen]) -> Vec<Family> {
+    if bridges.is_empty() {
+        return Vec::new();
+    }
+    let mut active = Family::gauge("mainstem_bridge_active", "1 if this node runs the bridge.");
+    let mut connected = Family::gauge(
+        "mainstem_bridge_connected",
+        "1 if this node is connected to the bridge's peer.",
+    );
+    let mut waiting = Family::gauge(
+        "mainstem_bridge_waiting_messages",
+        "QoS 1 and 2 messages that the peer has not acknowledged.",
+    );
+    let mut connections = Family::counter("mainstem_bridge_connections_total", "Connections to the peer.");
+    let mut failures = Family::counter(
+        "mainstem_bridge_failures_total",
+        "Failed connection attempts and lost connections.",
+    );
+    let mut messages = Family::counter("mainstem_bridge_messages_total", "Messages forwarded.");
+    let mut dropped = Family::counter(
+        "mainstem_bridge_dropped_messages_total",
+        "Messages dropped: too large, expired, or QoS 0 while the send buffer was full.",
+    );
+    let mut refused = Family::counter(
+        "mainstem_bridge_refused_messages_total",
+        "Messages rejected by the receiving broker.",
+    );
+    let mut undeliverable = Family::counter(
+        "mainstem_bridge_undeliverable_messages_total",
+        "Messages set aside.",
+    );
+    let mut stalled = Family::gauge("mainstem_bridge_stalled", "1 while the receiving broker is full.");
+    let mut filters = Family::gauge(
+        "mainstem_bridge_refused_filters",
+        "Filters that a broker refuses.",
+    );
+    for bridge in bridges {
+        let name = &*bridge.name;
+        let label = ("bridge", name);
+        active.add(&[label], u64::from(bridge.state != State::Elsewhere));
+        connected.add(&[label], u64::from(bridge.state == State::Connected));
+        if let Some(count) = bridge.waiting {
+            waiting.add(&[label], count);
+        }
+        connections.add(&[label], bridge.connections);
+        failures.add(&[label], bridge.failures);
+        filters.add(&[label], bridge.refused_filters.len() as u64);
+        for (direction, counts) in [("in", bridge.inward), ("out", bridge.outward)] {
+            let labels = [label, ("direction", direction)];
+            messages.add(&labels, counts.messages);
+            dropped.add(&labels, counts.dropped);
+            refused.add(&labels, counts.refused);
+            undeliverable.add(&labels, counts.undeliverable);
+            stalled.add(&labels, u64::from(counts.stalled));
+        }
+    }
+    vec![
+        active,
+        connected,
+        waiting,
+        connections,
+        failures,
+        messages,
+        dropped,
+        refused,
+        undeliverable,
+        stalled,
+        filters,
+    ]
+}

@@ -1,0 +1,401 @@
+//! An AMQP 0-9-1 client.
+
+mod declare;
+mod json;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Buf;
+use front_common::embedded::Embedded;
+use mainstem_core::auth::Principal;
+use serde_json::{Map, Value};
+use wire_amqp::{
+    self as wire, Expected, Method, Parsed, Part, Properties, ProtocolError, ShortBytes, Table, encode,
+};
+
+pub use self::declare::{Binding, Counts, Exchange, Queue};
+pub use self::json::{describe, table};
+use crate::link::{Link, WINDOW};
+use crate::{Clients, Error, Inbox, Kind, Message, Result, Verdict, check_length, in_time, text};
+
+/// This channel is transactional, because only a commit confirms an acknowledgement.
+const MAIN: u16 = 1;
+/// This one has publisher confirms.
+const PUBLISHING: u16 = 2;
+
+#[derive(Clone, Copy, Default)]
+pub struct Publish<'a> {
+    pub exchange: &'a str,
+    pub key: &'a str,
+    /// Fail with [`Kind::NotFound`] if nothing receives it.
+    pub mandatory: bool,
+    pub properties: Properties<'a>,
+    pub payload: &'a [u8],
+}
+
+pub struct Client {
+    link: Link,
+    pub inbox: Inbox,
+    state: State,
+}
+
+#[derive(Default)]
+struct State {
+    /// Methods that the broker has yet to answer.
+    awaited: usize,
+    frame_max: u32,
+    published: u64,
+    unconfirmed: BTreeSet<u64>,
+    counts: Counts,
+    /// The last `basic.get` found a message.
+    has_fetched: bool,
+    expected: Expected,
+    incoming: Message,
+    body: Vec<u8>,
+}
+
+/// Checks that a name or a property fits its field.
+pub fn short(text: &str) -> Result<&str> {
+    check_length("an AMQP name or property", text.len(), wire::MAX_SHORT_BYTES).map(|()| text)
+}
+
+impl Client {
+    pub async fn connect(clients: &Clients, principal: &Principal, vhost: &str) -> Result<Self> {
+        let virtual_host = short(vhost)?;
+        let state = State {
+            awaited: 1,
+            ..State::default()
+        };
+        let mut client = Self {
+            link: Link::open(&clients.amqp, Embedded::new(principal)),
+            inbox: Inbox::default(),
+            state,
+        };
+        client.link.pipe.write(wire::PROTOCOL_HEADER);
+        let (mut inner, mut outer) = (Vec::new(), Vec::new());
+        let capabilities = Table::build(
+            &mut inner,
+            ["authentication_failure_close", "consumer_cancel_notify"]
+                .map(|name| (name, wire::Value::Bool(true))),
+        );
+        let client_properties =
+            Table::build(&mut outer, [("capabilities", wire::Value::Table(capabilities))]);
+        client.ask(
+            0,
+            wire::ConnectionStartOk {
+                client_properties,
+                mechanism: "PLAIN",
+                response: b"\0\0",
+                locale: "en_US",
+            }
+            .into(),
+        );
+        client.wait(0).await?;
+        client.send(
+            0,
+            wire::ConnectionTuneOk {
+                channel_max: PUBLISHING,
+                frame_max: client.state.frame_max,
+                heartbeat: 0,
+            }
+            .into(),
+        );
+        client.ask(
+            0,
+            wire::ConnectionOpen {
+                virtual_host,
+                capabilities: "",
+                insist: false,
+            }
+            .into(),
+        );
+        client.ask(MAIN, wire::ChannelOpen { out_of_band: "" }.into());
+        client.call(wire::TxSelect {}.into()).await?;
+        Ok(client)
+    }
+
+    /// See [`Embedded::set_message_id`].
+    pub fn set_message_id(&self, id: &[u8]) {
+        self.link.embedded.set_message_id(id);
+    }
+
+    /// Sends a message without waiting for its [confirmation](Self::confirm).
+    pub async fn publish(&mut self, message: &Publish<'_>) -> Result<()> {
+        let (exchange, routing_key) = (
+            ShortBytes(short(message.exchange)?.as_bytes()),
+            ShortBytes(short(message.key)?.as_bytes()),
+        );
+        self.wait(WINDOW).await?;
+        self.link.writable().await?;
+        if self.state.published == 0 {
+            self.ask(PUBLISHING, wire::ChannelOpen { out_of_band: "" }.into());
+            self.ask(PUBLISHING, wire::ConfirmSelect { no_wait: false }.into());
+        }
+        let (mut out, mut properties) = (Vec::new(), Vec::new());
+        encode::properties(&mut properties, &message.properties);
+        let method = wire::BasicPublish {
+            ticket: 0,
+            exchange,
+            routing_key,
+            mandatory: message.mandatory,
+            immediate: false,
+        };
+        encode::content(&mut out, PUBLISHING, method, &properties, message.payload.len());
+        for (head, part) in encode::body(PUBLISHING, message.payload, self.state.frame_max as usize) {
+            for bytes in [&head[..], part, encode::END] {
+                out.extend_from_slice(bytes);
+            }
+        }
+        self.link.pipe.write(&out);
+        self.state.published += 1;
+        self.state.unconfirmed.insert(self.state.published);
+        Ok(())
+    }
+
+    /// Waits until everything published so far is stored.
+    pub async fn confirm(&mut self) -> Result<()> {
+        self.wait(0).await
+    }
+
+    pub async fn consume(
+        &mut self,
+        queue: &str,
+        prefetch_count: u16,
+        arguments: &Map<String, Value>,
+    ) -> Result<()> {
+        let (queue, arguments) = (short(queue)?, table(arguments)?);
+        self.ask(
+            MAIN,
+            wire::BasicQos {
+                prefetch_size: 0,
+                prefetch_count,
+                global: false,
+            }
+            .into(),
+        );
+        self.call(
+            wire::BasicConsume {
+                ticket: 0,
+                queue,
+                consumer_tag: queue,
+                no_local: false,
+                no_ack: false,
+                exclusive: false,
+                no_wait: false,
+                arguments: Table::new(&arguments)?,
+            }
+            .into(),
+        )
+        .await
+    }
+
+    /// Takes the next message, which must be settled, on a client without consumers. Its properties also have `message_count`, and
+    /// `amqp`: all AMQP properties, with typed headers.
+    pub async fn get(&mut self, queue: &str) -> Result<Option<Arc<Message>>> {
+        self.state.has_fetched = false;
+        self.call(
+            wire::BasicGet {
+                ticket: 0,
+                queue: short(queue)?,
+                no_ack: false,
+            }
+            .into(),
+        )
+        .await?;
+        match self.state.has_fetched {
+            true => in_time(self.next()).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Stops deliveries. Earlier ones can still be settled.
+    pub async fn cancel(&mut self, queue: &str) -> Result<()> {
+        self.call(
+            wire::BasicCancel {
+                consumer_tag: queue,
+                no_wait: false,
+            }
+            .into(),
+        )
+        .await
+    }
+
+    /// Returns when the queues have committed the verdicts.
+    pub async fn settle(&mut self, verdicts: &[(u64, Verdict)]) -> Result<()> {
+        for &(delivery_tag, verdict) in verdicts {
+            self.send(
+                MAIN,
+                match verdict {
+                    Verdict::Ack => wire::BasicAck {
+                        delivery_tag,
+                        multiple: false,
+                    }
+                    .into(),
+                    _ => wire::BasicReject {
+                        delivery_tag,
+                        requeue: verdict == Verdict::Requeue,
+                    }
+                    .into(),
+                },
+            );
+        }
+        self.call(wire::TxCommit {}.into()).await
+    }
+
+    /// Cancel safe.
+    pub async fn next(&mut self) -> Result<Arc<Message>> {
+        loop {
+            match self.inbox.pop() {
+                Some(message) => return Ok(Arc::new(message)),
+                None => self.receive().await?,
+            }
+        }
+    }
+
+    /// Handles one frame. Cancel safe.
+    pub async fn receive(&mut self) -> Result<()> {
+        loop {
+            if let Parsed::Frame(frame, length) =
+                wire::parse(&self.link.input, usize::MAX).map_err(Error::malformed)?
+            {
+                self.state.handle(&frame, &self.inbox)?;
+                self.link.input.advance(length);
+                return Ok(());
+            }
+            self.link.fill().await?;
+        }
+    }
+
+    fn send(&self, channel: u16, method: Method<'_>) {
+        let mut out = Vec::new();
+        encode::method(&mut out, channel, method);
+        self.link.pipe.write(&out);
+    }
+
+    fn ask(&mut self, channel: u16, method: Method<'_>) {
+        self.send(channel, method);
+        self.state.awaited += 1;
+    }
+
+    async fn call(&mut self, method: Method<'_>) -> Result<()> {
+        self.ask(MAIN, method);
+        self.wait(u64::MAX).await
+    }
+
+    /// Waits for all answers, and until at most `unconfirmed` publishes are in flight.
+    async fn wait(&mut self, unconfirmed: u64) -> Result<()> {
+        in_time(async {
+            while self.state.awaited > 0 || self.state.unconfirmed.len() as u64 > unconfirmed {
+                self.receive().await?;
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl State {
+    fn handle(&mut self, frame: &wire::Frame<'_>, inbox: &Inbox) -> Result<()> {
+        match self.expected.read(frame).map_err(Error::malformed)? {
+            Part::Method(method) => return self.method(method),
+            Part::Header(header) => {
+                json::describe(&mut self.incoming, &header.properties);
+                self.incoming.set(
+                    "amqp",
+                    self.has_fetched.then(|| json::properties(&header.properties)),
+                );
+                self.body.reserve_exact(header.body_bytes as usize);
+            }
+            Part::Body(part) => self.body.extend_from_slice(part),
+        }
+        if self.expected == Expected::Method {
+            self.incoming.payload = std::mem::take(&mut self.body).into();
+            inbox.push(std::mem::take(&mut self.incoming));
+        }
+        Ok(())
+    }
+
+    fn method(&mut self, method: Method<'_>) -> Result<()> {
+        match method {
+            Method::ConnectionClose(wire::ConnectionClose {
+                reply_code,
+                reply_text,
+                ..
+            })
+            | Method::ChannelClose(wire::ChannelClose {
+                reply_code,
+                reply_text,
+                ..
+            }) => return Err(refusal(reply_code, reply_text)),
+            Method::BasicReturn(_) => {
+                return Err(Kind::NotFound.with("NO_ROUTE - no queue or subscriber receives the message"));
+            }
+            Method::BasicNack(_) => {
+                return Err(Kind::Unavailable.with(
+                    "the message was not confirmed: a destination is full, unavailable or refuses it",
+                ));
+            }
+            Method::BasicCancel(_) => return Err(Kind::NotFound.with("the queue was deleted")),
+            Method::BasicAck(ack) if ack.multiple => {
+                self.unconfirmed = self.unconfirmed.split_off(&(ack.delivery_tag + 1))
+            }
+            Method::BasicAck(ack) => {
+                self.unconfirmed.remove(&ack.delivery_tag);
+            }
+            Method::BasicDeliver(deliver) => {
+                self.incoming = Message {
+                    address: text(deliver.routing_key.0),
+                    tag: Some(deliver.delivery_tag),
+                    redelivered: deliver.redelivered,
+                    ..Message::default()
+                };
+                self.incoming.set("exchange", Some(text(deliver.exchange.0)));
+            }
+            answer => {
+                self.awaited = self.awaited.saturating_sub(1);
+                match answer {
+                    Method::BasicGetOk(ok) => {
+                        self.has_fetched = true;
+                        (self.incoming.address, self.incoming.tag) =
+                            (text(ok.routing_key.0), Some(ok.delivery_tag));
+                        self.incoming.redelivered = ok.redelivered;
+                        self.incoming.set("exchange", Some(text(ok.exchange.0)));
+                        self.incoming.set("message_count", Some(ok.message_count));
+                    }
+                    Method::ConnectionTune(tune) => self.frame_max = tune.frame_max,
+                    Method::QueueDeclareOk(ok) => {
+                        self.counts = Counts {
+                            messages: ok.message_count,
+                            consumers: ok.consumer_count,
+                        }
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl From<ProtocolError> for Error {
+    fn from(error: ProtocolError) -> Self {
+        Kind::Invalid.with(error)
+    }
+}
+
+fn refusal(code: u16, text: &str) -> Error {
+    let reason = text.split_once(" - ").map_or(text, |(_, reason)| reason);
+    let kind = match code {
+        403 | 530 => Kind::Forbidden,
+        404 => Kind::NotFound,
+        406 if reason.starts_with("message size") => Kind::TooLarge,
+        406 if reason.starts_with("invalid") || reason.starts_with("unknown") => Kind::Invalid,
+        // Only settlements are committed, and some of them may have taken effect.
+        406 if reason == "partial tx completion" => Kind::Timeout,
+        405 | 406 => Kind::Conflict,
+        320 | 506 | 541 => Kind::Unavailable,
+        _ => Kind::Invalid,
+    };
+    kind.with(text)
+}

@@ -1,0 +1,190 @@
+//! A request, with its caller, parameters and body.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequest, FromRequestParts, Query, Request};
+use axum::http::{StatusCode, request};
+use bytes::Bytes;
+use front_clients::{Clients, Headers};
+use front_http_common::{Caller, Rejection, charge_json, media_type};
+use mainstem_core::auth::Principal;
+use mainstem_core::budget::Charge;
+use mainstem_text::units::parse_duration_ms;
+use serde::de::DeserializeOwned;
+
+use crate::Gateway;
+use crate::error::{Error, Result};
+
+/// What `curl -d` sends unless it is told otherwise.
+const FORM: &str = "application/x-www-form-urlencoded";
+pub(crate) const HEADER_PREFIX: &str = "x-header-";
+/// The JSON bodies are declarations and lists of handles.
+const MAX_JSON_BYTES: usize = 256 << 10;
+
+pub(crate) struct Call {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) caller: Caller,
+    pub(crate) head: request::Parts,
+    pub(crate) body: Bytes,
+    /// Covers the parsed body until the request ends.
+    parsed: OnceLock<Charge>,
+}
+
+impl FromRequest<Arc<Gateway>> for Call {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, gateway: &Arc<Gateway>) -> Result<Self> {
+        let (mut head, body) = request.into_parts();
+        gateway.api.check(&head)?;
+        let caller = Caller::from_request_parts(&mut head, gateway)
+            .await
+            .map_err(|status| Error::new(status, "authentication required"))?;
+        // The server has already read and bounded it.
+        let body = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        Ok(Self {
+            gateway: Arc::clone(gateway),
+            caller,
+            head,
+            body,
+            parsed: OnceLock::new(),
+        })
+    }
+}
+
+impl Call {
+    pub(crate) fn clients(&self) -> &Arc<Clients> {
+        &self.gateway.clients
+    }
+
+    pub(crate) fn principal(&self) -> &Principal {
+        &self.caller.principal
+    }
+
+    pub(crate) fn query<T: DeserializeOwned>(&self) -> Result<T> {
+        Query::try_from_uri(&self.head.uri)
+            .map(|query| query.0)
+            .map_err(|error| Error::invalid(error.body_text()))
+    }
+
+    /// The values of a query parameter that may be repeated.
+    pub(crate) fn repeated(&self, name: &str) -> Vec<String> {
+        let pairs = form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes());
+        pairs
+            .filter(|(key, _)| key == name)
+            .map(|(_, value)| value.into_owned())
+            .collect()
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Result<Option<&str>> {
+        self.head
+            .headers
+            .get(name)
+            .filter(|value| !value.is_empty())
+            .map(|value| utf8(name, value.as_bytes()))
+            .transpose()
+    }
+
+    /// An empty body counts as `{}`.
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
+        if self.body.is_empty() {
+            return Ok(front_http_common::json(b"{}")?);
+        }
+        if media_type(&self.head.headers).is_some_and(|kind| kind != "application/json" && kind != FORM) {
+            return Err(Error::new(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                "the body must be application/json",
+            ));
+        }
+        if self.body.len() > MAX_JSON_BYTES {
+            return Err(Error::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("a JSON body is limited to {MAX_JSON_BYTES} bytes"),
+            ));
+        }
+        let mut charge = self.caller.charge();
+        charge_json(&mut charge, &self.body).map_err(Rejection::from)?;
+        self.parsed.get_or_init(|| charge);
+        Ok(front_http_common::json(&self.body)?)
+    }
+
+    /// The content type of the message in the body.
+    pub(crate) fn content_type(&self) -> Result<Option<&str>> {
+        Ok(self.header("content-type")?.filter(|kind| *kind != FORM))
+    }
+
+    /// The message's own headers, from `header=NAME:VALUE` and `X-Header-NAME`.
+    pub(crate) fn user_headers(&self) -> Result<Headers> {
+        let mut headers = Headers::new();
+        for header in self.repeated("header") {
+            let (name, value) = header
+                .split_once(':')
+                .ok_or_else(|| Error::invalid(format!("header {header:?} is not NAME:VALUE")))?;
+            headers.push((name.to_owned(), value.to_owned()));
+        }
+        for (name, value) in &self.head.headers {
+            if let Some(name) = name.as_str().strip_prefix(HEADER_PREFIX) {
+                headers.push((name.to_owned(), utf8(name, value.as_bytes())?.to_owned()));
+            }
+        }
+        Ok(headers)
+    }
+
+    /// For protocols in which the content type is a header.
+    pub(crate) fn headers_with_content_type(&self) -> Result<Headers> {
+        let mut headers = self.user_headers()?;
+        headers.extend(
+            self.content_type()?
+                .map(|kind| ("content-type".to_owned(), kind.to_owned())),
+        );
+        Ok(headers)
+    }
+
+    /// Whether `node` is another node of this cluster.
+    pub(crate) fn is_peer(&self, node: u64) -> bool {
+        node != self.gateway.node_id()
+            && self
+                .clients()
+                .streams
+                .load()
+                .as_ref()
+                .is_some_and(|streams| streams.node_ids().contains(&node))
+    }
+
+    /// Has another node answer this request.
+    pub(crate) async fn forward(&self, node: u64) -> Result {
+        Ok(self
+            .caller
+            .forward(
+                node,
+                Request::from_parts(self.head.clone(), Body::from(self.body.clone())),
+            )
+            .await?)
+    }
+}
+
+fn utf8<'a>(name: &str, value: &'a [u8]) -> Result<&'a str> {
+    std::str::from_utf8(value).map_err(|_| Error::invalid(format!("header {name:?} is not UTF-8")))
+}
+
+/// Reads a parameter such as `500ms` or `2m`. A bare number is seconds.
+pub(crate) fn duration(name: &str, text: Option<&str>, limit: Duration) -> Result<Option<Duration>> {
+    let Some(text) = text else { return Ok(None) };
+    let parsed = text
+        .parse()
+        .map(Duration::from_secs)
+        .ok()
+        .or_else(|| parse_duration_ms(text).ok().map(Duration::from_millis));
+    let error = || {
+        Error::invalid(format!(
+            "invalid {name} {text:?}: expected a duration such as 500ms or 30s, up to {limit:?}"
+        ))
+    };
+    parsed
+        .filter(|duration| *duration <= limit)
+        .map(Some)
+        .ok_or_else(error)
+}

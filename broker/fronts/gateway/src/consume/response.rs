@@ -1,0 +1,178 @@
+//! Deliveries as a JSON batch, or as server-sent events.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use front_http_common::{Caller, EVENT_STREAM};
+use futures_util::{StreamExt, stream};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use tokio::sync::mpsc;
+use utoipa::ToSchema;
+
+use super::ledger::Delivery;
+use super::source::position;
+use crate::error::{Error, Result};
+use crate::session::token::Token;
+
+/// Below the 60 s after which proxies commonly close an idle connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(30);
+
+pub(crate) struct Batch {
+    /// `None` for a replay.
+    pub(super) token: Option<Token>,
+    pub(super) deliveries: Vec<Delivery>,
+    pub(super) cursor: Option<String>,
+    pub(super) has_gap: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Messages {
+    messages: Vec<Message>,
+    /// Pass it as `after` to continue. Set for a replay, and while the subscription is kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+    /// Messages may have been missed.
+    gap: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Message {
+    /// The subject, topic, routing key or destination.
+    address: String,
+    /// The payload, if it is text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<String>,
+    /// Any other payload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_base64: Option<String>,
+    /// Set if the message is leased, and must be settled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handle: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply_to: Option<String>,
+    /// Headers or user properties. A repeated one has an array of values.
+    #[schema(value_type = Object)]
+    headers: BTreeMap<String, Value>,
+    /// The protocol's own fields, such as `qos`, `exchange` or `sequence`.
+    #[schema(value_type = Object)]
+    properties: Map<String, Value>,
+    redelivered: bool,
+}
+
+impl Batch {
+    fn message(&self, delivery: &Delivery) -> Message {
+        let (message, mut headers) = (&delivery.message, BTreeMap::new());
+        for (name, value) in &message.headers {
+            match headers.entry(name.clone()).or_default() {
+                first @ Value::Null => *first = value.as_str().into(),
+                Value::Array(values) => values.push(value.as_str().into()),
+                first => *first = Value::Array(vec![first.take(), value.as_str().into()]),
+            }
+        }
+        // JSON takes six bytes for a control character.
+        let is_text = |text: &&str| {
+            text.bytes()
+                .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
+        };
+        let text = std::str::from_utf8(&message.payload).ok().filter(is_text);
+        Message {
+            address: message.address.clone(),
+            data: text.map(str::to_owned),
+            data_base64: text.is_none().then(|| STANDARD.encode(&message.payload)),
+            handle: self.id(delivery).filter(|_| delivery.is_leased),
+            reply_to: message.reply.clone(),
+            headers,
+            properties: message.properties.clone(),
+            redelivered: message.redelivered,
+        }
+    }
+
+    fn id(&self, delivery: &Delivery) -> Option<String> {
+        match self.token {
+            Some(token) => Some(token.at(delivery.number).to_string()),
+            None => position(&delivery.message).map(|position| position.to_string()),
+        }
+    }
+
+    fn events(&self) -> String {
+        let gap = self.has_gap.then(|| event("event", "gap", &Map::new()));
+        let messages = self.deliveries.iter().map(|delivery| {
+            event(
+                "id",
+                &self.id(delivery).unwrap_or_default(),
+                &self.message(delivery),
+            )
+        });
+        gap.into_iter().chain(messages).collect()
+    }
+}
+
+/// JSON has no raw line breaks, so a message cannot forge an event.
+fn event(field: &str, value: &str, data: &impl Serialize) -> String {
+    format!(
+        "{field}: {value}\ndata: {}\n\n",
+        serde_json::to_string(data).unwrap_or_default()
+    )
+}
+
+pub(super) struct Feed {
+    pub(super) caller: Caller,
+    pub(super) batches: mpsc::Receiver<Box<Result<Batch>>>,
+}
+
+impl Feed {
+    /// Cancel safe.
+    async fn next(&mut self) -> Result<Batch> {
+        loop {
+            tokio::select! {
+                biased;
+                batch = self.batches.recv() => return batch.map_or_else(|| Err(Error::conflict("another request has taken over the subscription")), |batch| *batch),
+                changed = self.caller.changed() => changed?,
+            }
+        }
+    }
+
+    pub(super) async fn into_batch(mut self) -> Result {
+        let batch = self.next().await?;
+        let messages = batch
+            .deliveries
+            .iter()
+            .map(|delivery| batch.message(delivery))
+            .collect();
+        Ok(Json(Messages {
+            messages,
+            cursor: batch.cursor,
+            gap: batch.has_gap,
+        })
+        .into_response())
+    }
+
+    /// The stream starts with `cursor` as its ID, so that a client can resume before it has received a message.
+    pub(super) fn into_events(self, cursor: Option<String>) -> Response {
+        let first = format!(
+            "retry: 1000\n{}\n",
+            cursor.map(|cursor| format!("id: {cursor}\n")).unwrap_or_default()
+        );
+        let rest = stream::unfold(Some(self), |feed| async {
+            let mut feed = feed?;
+            Some(match tokio::time::timeout(KEEP_ALIVE, feed.next()).await {
+                Ok(Ok(batch)) => (batch.events(), Some(feed)),
+                Ok(Err(error)) => (event("event", "error", &error), None),
+                Err(_) => (":\n\n".to_owned(), Some(feed)),
+            })
+        });
+        let body = Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
+        (
+            [("content-type", EVENT_STREAM), ("x-accel-buffering", "no")],
+            body,
+        )
+            .into_response()
+    }
+}

@@ -1,0 +1,274 @@
+//! A subscription: a task that owns a source, and lives while it has a reader or leases, or is kept for the next read.
+
+mod serve;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use front_clients::mqtt;
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::{Access, Principal};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use super::Mode;
+use super::ledger::Ledger;
+use super::response::Batch;
+use super::settle::Settlement;
+use super::source::Source;
+use crate::call::Call;
+use crate::error::{Error, Result};
+use crate::session::registry::Registration;
+use crate::session::token::Token;
+
+#[derive(Default)]
+pub(crate) struct Options {
+    /// How long it waits for the next read.
+    pub(crate) keep: Duration,
+    /// The client ID of an MQTT session.
+    pub(crate) name: Option<String>,
+    /// The NATS queue group, which permissions may name.
+    pub(crate) group: Option<String>,
+    /// Its members compete for live messages, so one that it has received must not be discarded.
+    pub(crate) is_shared: bool,
+    /// The next subscription gets the messages that this one leaves unsettled.
+    pub(crate) is_durable: bool,
+    /// Cursors are positions in a stream, and need no subscription.
+    pub(crate) is_replay: bool,
+    /// How long stored messages may take to arrive. A read waits at least this long for the first.
+    pub(crate) latency: Duration,
+}
+
+type Reply<T> = oneshot::Sender<Result<T>>;
+pub(crate) type MqttJob = Box<dyn for<'a> FnOnce(&'a mut mqtt::Client) -> BoxFuture<'a, Result<()>> + Send>;
+
+pub(crate) enum Command {
+    /// Replaces the reader. Returns the cursor before the first delivery.
+    Attach(Reader, Reply<Option<String>>),
+    Settle(Vec<Settlement>, Reply<Vec<Token>>),
+    Mqtt(MqttJob, Reply<()>),
+    Close(Reply<()>),
+}
+
+pub(crate) struct Reader {
+    pub(super) mode: Mode,
+    /// The last delivery that it has seen.
+    pub(super) after: Option<u64>,
+    pub(super) has_gap: bool,
+    /// When a poll is answered at the latest.
+    pub(super) deadline: Instant,
+    pub(super) batches: mpsc::Sender<Box<Result<Batch>>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Handle {
+    pub(crate) token: Token,
+    /// The path of the request that created it.
+    pub(crate) path: Arc<str>,
+    /// Boxed, because a channel allocates room for 32 items at once.
+    commands: mpsc::Sender<Box<Command>>,
+}
+
+impl Handle {
+    /// `None` if the subscription has ended.
+    pub(crate) async fn ask<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Option<Result<T>> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.send(Box::new(command(reply))).await.ok()?;
+        answer.await.ok()
+    }
+}
+
+struct Subscription {
+    token: Token,
+    source: Source,
+    options: Options,
+    reader: Option<Reader>,
+    ledger: Ledger,
+    /// For a replay, that of the last delivery.
+    position: Option<u64>,
+    is_unsubscribed: bool,
+    kept_until: Instant,
+    next_progress: Option<Instant>,
+    access: Arc<Access>,
+    principal: Principal,
+    /// That of the users, as of `principal`.
+    generation: u64,
+    /// Unread messages that arrived under earlier permissions; `None` before the first reload.
+    unchecked: Option<usize>,
+}
+
+/// How long a new subscription waits for the request that created it.
+const FIRST_READ: Duration = Duration::from_secs(5);
+
+pub(crate) fn start(call: &Call, source: Source, options: Options) -> Result<Handle> {
+    let (gateway, access) = (&call.gateway, &call.clients().access);
+    let (token, (commands, received)) = (
+        Token {
+            node: gateway.node_id(),
+            id: rand::random(),
+            number: 0,
+        },
+        mpsc::channel(1),
+    );
+    let handle = Handle {
+        token,
+        path: call.head.uri.path().into(),
+        commands,
+    };
+    let generation = access.generation();
+    let (principal, position) = match &source {
+        Source::Mqtt(client, _) => (
+            access.with_client_id(call.principal().clone(), &client.client_id)?,
+            None,
+        ),
+        Source::Stream(pull) => (call.principal().clone(), pull.position),
+        _ => (call.principal().clone(), None),
+    };
+    let registration =
+        gateway
+            .subscriptions
+            .insert(&principal, token.id, options.name.clone(), handle.clone())?;
+    let kept_until = Instant::now()
+        + if options.name.is_some() {
+            options.keep
+        } else {
+            FIRST_READ
+        };
+    let subscription = Subscription {
+        token,
+        source,
+        options,
+        reader: None,
+        ledger: Ledger::default(),
+        position,
+        is_unsubscribed: false,
+        kept_until,
+        next_progress: None,
+        access: Arc::clone(access),
+        principal,
+        generation,
+        unchecked: None,
+    };
+    tokio::spawn(Box::new(subscription).run(received, registration));
+    Ok(handle)
+}
+
+// The futures that an idle subscription does not wait in are boxed, which keeps its task small.
+impl Subscription {
+    async fn run(
+        mut self: Box<Self>,
+        commands: mpsc::Receiver<Box<Command>>,
+        registration: Registration<Handle>,
+    ) {
+        let outcome = self.work(commands).await;
+        drop(registration);
+        let reader = self.reader.take();
+        Box::pin(self.source.close(matches!(outcome, Ok(Some(_))))).await;
+        drop(self);
+        let error = match outcome {
+            Ok(reply) => {
+                if let Some(reply) = reply {
+                    let _ = reply.send(Ok(()));
+                }
+                Error::not_found("the subscription was closed")
+            }
+            Err(error) => error,
+        };
+        if let Some(reader) = reader {
+            let _ = reader.batches.send(Box::new(Err(error))).await;
+        }
+    }
+
+    /// Returns who has closed the subscription, unless it expired.
+    async fn work(&mut self, mut commands: mpsc::Receiver<Box<Command>>) -> Result<Option<Reply<()>>> {
+        loop {
+            Box::pin(self.maintain_leases()).await?;
+            let is_blocked = Box::pin(self.serve()).await?;
+            self.next_progress = self
+                .source
+                .progress_interval()
+                .map(|interval| self.next_progress.unwrap_or(Instant::now() + interval));
+            let deadline = match &self.reader {
+                Some(reader) => (!reader.mode.is_stream).then_some(reader.deadline),
+                None if self.ledger.leased() > 0 => None,
+                None if self.kept_until <= Instant::now() => return Ok(None),
+                None => Some(self.kept_until),
+            };
+            let wake = [
+                deadline,
+                self.ledger.next_expiry,
+                self.ledger.history_expiry,
+                self.next_progress,
+            ]
+            .into_iter()
+            .flatten()
+            .min();
+            let has_room = !self.source.inbox().is_full();
+            let command = tokio::select! {
+                Some(command) = commands.recv() => command,
+                received = self.source.receive(), if has_room => { received?; continue }
+                () = reader_changed(self.reader.as_ref(), is_blocked) => continue,
+                () = sleep_until(wake.unwrap_or(self.kept_until)), if wake.is_some() => continue,
+            };
+            if let Some(closer) = Box::pin(self.obey(*command)).await? {
+                return Ok(Some(closer));
+            }
+            self.kept_until = Instant::now() + self.options.keep;
+        }
+    }
+
+    async fn obey(&mut self, command: Command) -> Result<Option<Reply<()>>> {
+        match command {
+            Command::Close(reply) => return Ok(Some(reply)),
+            Command::Attach(..) if self.is_unsubscribed => {}
+            Command::Attach(reader, reply) => answer(reply, self.attach(reader).await)?,
+            Command::Settle(settlements, reply) => {
+                let (verdicts, unknown) = self.ledger.settle(settlements);
+                answer(
+                    reply,
+                    self.source
+                        .settle(&verdicts)
+                        .await
+                        .map(|()| unknown)
+                        .map_err(Error::from),
+                )?;
+            }
+            Command::Mqtt(job, reply) => {
+                let Source::Mqtt(client, _) = &mut self.source else {
+                    return Ok(None);
+                };
+                match job(client).await {
+                    // A refusal leaves the session connected.
+                    Err(error) if error.status < 500 => drop(reply.send(Err(error))),
+                    outcome => answer(reply, outcome)?,
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn maintain_leases(&mut self) -> Result<()> {
+        let now = Instant::now();
+        self.source.settle(&self.ledger.expire(now)).await?;
+        if let (Some(_), Source::Stream(pull)) = (self.next_progress.take_if(|at| *at <= now), &self.source) {
+            pull.keep_unsettled().await?;
+        }
+        Ok(())
+    }
+}
+
+/// An error also ends the subscription.
+fn answer<T>(reply: Reply<T>, outcome: Result<T>) -> Result<()> {
+    let error = outcome.as_ref().err().cloned();
+    let _ = reply.send(outcome);
+    error.map_or(Ok(()), Err)
+}
+
+/// Completes when the reader has gone or, if it `is_blocked`, has taken its last batch.
+async fn reader_changed(reader: Option<&Reader>, is_blocked: bool) {
+    match reader {
+        Some(reader) if is_blocked => drop(reader.batches.reserve().await),
+        Some(reader) => reader.batches.closed().await,
+        None => std::future::pending().await,
+    }
+}

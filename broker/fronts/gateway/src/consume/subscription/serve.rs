@@ -1,0 +1,221 @@
+//! Handing a subscription's messages to its reader.
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use front_clients::{Message, Verdict, buffer_limit};
+use futures_util::FutureExt;
+use mainstem_core::auth::Principal;
+use tokio::time::Instant;
+
+use super::{Options, Reader, Subscription};
+use crate::consume::ledger::{Delivery, Lease};
+use crate::consume::response::Batch;
+use crate::consume::source::{self, Source};
+use crate::consume::{AckMode, Mode};
+use crate::error::{Error, Result};
+
+/// How long a poll that has a message waits for more.
+const LINGER: Duration = Duration::from_millis(25);
+/// Frames that are handled before commands get their turn.
+const FRAMES_PER_TURN: usize = 4096;
+
+type Verdicts = Vec<(u64, Verdict)>;
+
+impl Subscription {
+    pub(super) async fn attach(&mut self, mut reader: Reader) -> Result<Option<String>> {
+        self.source.resume(reader.mode.max).await?;
+        reader.deadline = Instant::now() + reader.mode.wait.max(self.options.latency);
+        let cursor = self.cursor(reader.after.unwrap_or(self.ledger.last));
+        self.reader = Some(reader);
+        Ok(cursor)
+    }
+
+    fn cursor(&self, number: u64) -> Option<String> {
+        match self.options.is_replay {
+            true => self.position.map(|position| position.to_string()),
+            false => Some(self.token.at(number).to_string()),
+        }
+    }
+
+    /// Sends the reader what is due. Returns whether more must wait until it has taken that.
+    pub(super) async fn serve(&mut self) -> Result<bool> {
+        for _ in 0..FRAMES_PER_TURN {
+            if self.source.inbox().is_full() || self.source.receive().now_or_never().transpose()?.is_none() {
+                break;
+            }
+        }
+        self.apply_reload()?;
+        let Some(reader) = &mut self.reader else {
+            return Ok(false);
+        };
+        let mode = reader.mode;
+        if reader.batches.is_closed() {
+            self.stop_source().await?;
+            return self.detach().await.map(|()| false);
+        }
+        if reader.batches.capacity() == 0 {
+            return Ok(true);
+        }
+        let (mut missed, has_gap) = reader
+            .after
+            .take()
+            .map(|seen| self.ledger.after(seen))
+            .unwrap_or_default();
+        reader.has_gap |= has_gap | self.source.inbox().take_gap();
+        if missed.is_empty() && !self.is_due().await? {
+            return Ok(false);
+        }
+        if !mode.is_stream {
+            missed.truncate(mode.max.into());
+            self.stop_source().await?;
+        }
+        let (deliveries, acks) = if missed.is_empty() {
+            self.take(mode)?
+        } else {
+            (missed, Vec::new())
+        };
+        // The acknowledgements may have taken effect although they failed, so the reader gets the messages in any case.
+        let settled = self.source.settle(&acks).await;
+        self.send(deliveries);
+        settled?;
+        if !mode.is_stream {
+            self.detach().await?;
+        }
+        Ok(mode.is_stream)
+    }
+
+    /// How many messages the reader takes now.
+    fn room(&self, mode: Mode) -> usize {
+        usize::from(mode.max).saturating_sub(if mode.is_stream { self.ledger.leased() } else { 0 })
+    }
+
+    /// Asks a stream for more, and decides whether to send a batch now.
+    async fn is_due(&mut self) -> Result<bool> {
+        let room = self.reader.as_ref().map_or(0, |reader| self.room(reader.mode));
+        let Some(reader) = &mut self.reader else {
+            return Ok(false);
+        };
+        let (unread, is_full, now) = (
+            self.source.inbox().count(),
+            self.source.inbox().is_full(),
+            Instant::now(),
+        );
+        if let Source::Stream(pull) = &mut self.source
+            && !is_full
+        {
+            pull.demand(
+                room.saturating_sub(unread),
+                reader.mode.is_stream || unread == 0 && now < reader.deadline,
+            )
+            .await?;
+        }
+        if unread > 0 {
+            reader.deadline = reader.deadline.min(now + LINGER);
+        }
+        Ok(match reader.mode.is_stream {
+            true => reader.has_gap || unread.min(room) > 0,
+            false => unread >= room || is_full || now >= reader.deadline,
+        })
+    }
+
+    /// The next batch, and the acknowledgements that need no reader.
+    fn take(&mut self, mode: Mode) -> Result<(Vec<Delivery>, Verdicts)> {
+        let (mut deliveries, mut acks, mut bytes, room) = (Vec::new(), Vec::new(), 0, self.room(mode));
+        let takes_all_live = self.is_unsubscribed && self.options.is_shared;
+        while let Some(message) = self.source.inbox().pop_if(|next| {
+            deliveries.len() < room && bytes < buffer_limit() || takes_all_live && next.tag.is_none()
+        }) {
+            if !self.is_still_permitted(&message)? {
+                continue;
+            }
+            bytes += message.bytes();
+            if self.options.is_replay {
+                self.position = source::position(&message);
+            }
+            let is_auto = mode.ack == AckMode::Auto || self.options.is_replay;
+            acks.extend(message.tag.filter(|_| is_auto).map(|tag| (tag, Verdict::Ack)));
+            let lease = |tag| Lease {
+                tag,
+                until: Instant::now() + mode.lease,
+                is_cumulative: mode.ack == AckMode::Client,
+            };
+            let lease = message.tag.filter(|_| !is_auto).map(lease);
+            deliveries.push(self.ledger.add(message, lease));
+        }
+        if self.is_resumable(mode) && !self.options.is_replay {
+            self.ledger.remember(&deliveries, self.options.keep);
+        }
+        Ok((deliveries, acks))
+    }
+
+    fn is_resumable(&self, mode: Mode) -> bool {
+        mode.is_stream || self.options.is_replay || !self.options.keep.is_zero()
+    }
+
+    fn send(&mut self, deliveries: Vec<Delivery>) {
+        let Some(mut reader) = self.reader.take() else {
+            return;
+        };
+        let cursor = self
+            .cursor(deliveries.last().map_or(self.ledger.last, |last| last.number))
+            .filter(|_| self.is_resumable(reader.mode));
+        let batch = Batch {
+            token: (!self.options.is_replay).then_some(self.token),
+            deliveries,
+            cursor,
+            has_gap: std::mem::take(&mut reader.has_gap),
+        };
+        // If the reader has just gone, the leases and the history cover the batch.
+        let _ = reader.batches.try_send(Box::new(Ok(batch)));
+        self.reader = Some(reader);
+    }
+
+    async fn stop_source(&mut self) -> Result<()> {
+        self.source.pause().await?;
+        if self.options.keep.is_zero() {
+            self.is_unsubscribed = self.source.unsubscribe().await?;
+        }
+        Ok(())
+    }
+
+    async fn detach(&mut self) -> Result<()> {
+        (self.reader, self.kept_until) = (None, Instant::now() + self.options.keep);
+        Ok(self.source.requeue_unread().await?)
+    }
+
+    /// The source applies new permissions to what it receives from now on. This covers what is already here.
+    fn apply_reload(&mut self) -> Result<()> {
+        let generation = self.access.generation();
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.principal = self.access.renew(&self.principal)?;
+            self.ledger
+                .retain(|message| permits(&self.principal, &self.options, message));
+            self.unchecked = Some(self.source.inbox().count());
+        }
+        Ok(())
+    }
+
+    /// A stored message cannot be skipped here, so it ends the subscription; the broker then decides about it.
+    fn is_still_permitted(&mut self, message: &Message) -> Result<bool> {
+        let Some(unchecked) = &mut self.unchecked else {
+            return Ok(true);
+        };
+        let needs_check = *unchecked > 0 || message.redelivered;
+        *unchecked = unchecked.saturating_sub(1);
+        match !needs_check || permits(&self.principal, &self.options, message) {
+            false if message.tag.is_some() => Err(Error::new(
+                StatusCode::FORBIDDEN,
+                "the user's permissions have changed: read again",
+            )),
+            is_permitted => Ok(is_permitted),
+        }
+    }
+}
+
+fn permits(principal: &Principal, options: &Options, message: &Message) -> bool {
+    message
+        .subject
+        .as_ref()
+        .is_none_or(|subject| principal.may_subscribe(subject, options.group.as_deref().map(str::as_bytes)))
+}

@@ -1,0 +1,55 @@
+//! The HTTP gateway to NATS, MQTT, AMQP and STOMP.
+//!
+//! Owns the URLs, and what HTTP lacks: subscriptions and transactions that outlive a request, leases, and idempotency keys. It acts
+//! through the clients of `front-clients`, and must not know another frontend or repeat a protocol's rules.
+
+mod api;
+mod call;
+mod consume;
+mod error;
+mod publish;
+mod session;
+
+use std::sync::Arc;
+
+use axum::http::Method;
+use axum::response::IntoResponse;
+use front_clients::Clients;
+use front_http_common::App;
+
+use crate::error::Error;
+use crate::session::registry::Registry;
+
+struct Gateway {
+    clients: Arc<Clients>,
+    api: api::Description,
+    subscriptions: Arc<Registry<consume::subscription::Handle>>,
+    transactions: Arc<Registry<session::transaction::Shared>>,
+}
+
+impl Gateway {
+    /// 0 on a node without streams.
+    fn node_id(&self) -> u64 {
+        self.clients
+            .streams
+            .load()
+            .as_ref()
+            .map_or(0, |streams| streams.node_id())
+    }
+}
+
+pub fn app(clients: Arc<Clients>) -> App {
+    let (router, api) = api::routes();
+    let gateway = Gateway {
+        clients,
+        api,
+        subscriptions: Registry::new(),
+        transactions: Registry::new(),
+    };
+    let mut app = App::new(router.with_state(Arc::new(gateway)), |rejection| {
+        Error::from(rejection).into_response()
+    });
+    app.public = &["/", api::DOCUMENT];
+    app.consumes = |request| request.method() == Method::GET;
+    app
+}

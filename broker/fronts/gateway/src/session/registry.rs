@@ -1,0 +1,175 @@
+//! A node's subscriptions or transactions, by user.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use axum::http::StatusCode;
+use front_clients::lock;
+use mainstem_core::account::AccountId;
+use mainstem_core::auth::Principal;
+use tokio::sync::oneshot;
+
+use crate::error::{Error, Result};
+
+const MAX_PER_USER: usize = 50_000;
+const MAX_PER_NODE: usize = 100_000;
+const MAX_RETIRED: usize = 100_000;
+
+type Owner = (AccountId, Option<String>);
+
+fn owner(principal: &Principal) -> Owner {
+    (principal.account().id, principal.user().map(str::to_owned))
+}
+
+pub(crate) struct Registry<T>(Mutex<State<T>>);
+
+struct State<T> {
+    entries: HashMap<Owner, HashMap<u64, T>>,
+    names: HashMap<(Owner, String), u64>,
+    count: usize,
+    retired: HashMap<(Owner, u64), T>,
+    /// Oldest first. Dropping one tells the holder of a retired entry to drop it.
+    evictions: VecDeque<oneshot::Sender<()>>,
+}
+
+impl<T> State<T> {
+    fn remove(&mut self, owner: &Owner, id: u64) -> Option<T> {
+        let own = self.entries.get_mut(owner)?;
+        let value = own.remove(&id)?;
+        if own.is_empty() {
+            self.entries.remove(owner);
+        }
+        self.count -= 1;
+        Some(value)
+    }
+}
+
+/// Removes its entry when it is dropped.
+pub(crate) struct Registration<T> {
+    registry: Arc<Registry<T>>,
+    owner: Owner,
+    id: u64,
+    name: Option<String>,
+}
+
+impl<T: Clone> Registry<T> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State {
+            entries: HashMap::new(),
+            names: HashMap::new(),
+            count: 0,
+            retired: HashMap::new(),
+            evictions: VecDeque::new(),
+        })))
+    }
+
+    /// The entry takes `name` over from any other.
+    pub(crate) fn insert(
+        self: &Arc<Self>,
+        principal: &Principal,
+        id: u64,
+        name: Option<String>,
+        value: T,
+    ) -> Result<Registration<T>> {
+        let (owner, mut state) = (owner(principal), lock(&self.0));
+        if state.count >= MAX_PER_NODE
+            || state
+                .entries
+                .get(&owner)
+                .is_some_and(|own| own.len() >= MAX_PER_USER)
+        {
+            let message = format!(
+                "too many open subscriptions or transactions: the limits are {MAX_PER_USER} per user and {MAX_PER_NODE} per node"
+            );
+            return Err(Error::new(StatusCode::TOO_MANY_REQUESTS, message));
+        }
+        state.count += 1;
+        state.entries.entry(owner.clone()).or_default().insert(id, value);
+        state
+            .names
+            .extend(name.clone().map(|name| ((owner.clone(), name), id)));
+        Ok(Registration {
+            registry: Arc::clone(self),
+            owner,
+            id,
+            name,
+        })
+    }
+
+    pub(crate) fn get(&self, principal: &Principal, id: u64) -> Option<T> {
+        let (owner, state) = (owner(principal), lock(&self.0));
+        let open = state.entries.get(&owner).and_then(|own| own.get(&id));
+        open.or_else(|| state.retired.get(&(owner, id))).cloned()
+    }
+
+    pub(crate) fn named(&self, principal: &Principal, name: &str) -> Option<T> {
+        let id = *lock(&self.0).names.get(&(owner(principal), name.to_owned()))?;
+        self.get(principal, id)
+    }
+}
+
+impl<T> Registration<T> {
+    /// The entry can still be found, but no longer counts towards the limits. Drop the registration when the result resolves.
+    pub(crate) fn retire(&self) -> oneshot::Receiver<()> {
+        let ((eviction, evicted), mut state) = (oneshot::channel(), lock(&self.registry.0));
+        if let Some(value) = state.remove(&self.owner, self.id) {
+            state.retired.insert((self.owner.clone(), self.id), value);
+        }
+        if state.evictions.len() >= MAX_RETIRED {
+            state.evictions.pop_front();
+        }
+        state.evictions.push_back(eviction);
+        evicted
+    }
+}
+
+impl<T> Drop for Registration<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.registry.0);
+        if state.remove(&self.owner, self.id).is_none() {
+            state.retired.remove(&(self.owner.clone(), self.id));
+        }
+        if let Some(key) = self.name.take().map(|name| (self.owner.clone(), name))
+            && state.names.get(&key) == Some(&self.id)
+        {
+            state.names.remove(&key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot::error::TryRecvError;
+
+    use super::*;
+
+    #[test]
+    fn retired_entries_do_not_count_and_are_bounded() {
+        let registry = Registry::<()>::new();
+        let register = |id: u64| {
+            let (owner, mut state) = ((AccountId(0), None::<String>), lock(&registry.0));
+            state.count += 1;
+            state.entries.entry(owner.clone()).or_default().insert(id, ());
+            Registration {
+                registry: Arc::clone(&registry),
+                owner,
+                id,
+                name: None,
+            }
+        };
+        let sizes = || {
+            let state = lock(&registry.0);
+            (state.count, state.entries.len(), state.retired.len())
+        };
+        let first = register(0);
+        let mut evicted = first.retire();
+        assert_eq!(sizes(), (0, 0, 1));
+        for id in (1..).take(MAX_RETIRED) {
+            assert_eq!(evicted.try_recv(), Err(TryRecvError::Empty));
+            drop(register(id).retire());
+        }
+        assert_eq!(evicted.try_recv(), Err(TryRecvError::Closed));
+        drop(first);
+        assert_eq!(sizes(), (0, 0, 0));
+    }
+}

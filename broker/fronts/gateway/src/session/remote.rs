@@ -1,0 +1,103 @@
+//! Operations that run on the node that holds their state. One request may need several nodes.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::Request;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::transaction::{self, Step};
+use crate::call::Call;
+use crate::consume::settle::{self, Settlement};
+use crate::error::{Error, Result};
+use crate::publish::idempotency;
+
+pub(crate) const PATH: &str = "/internal/v1";
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Its JSON form is part of format 5.
+#[derive(Deserialize, Serialize)]
+pub(crate) enum Operation {
+    /// Returns the handles that are not leased. All belong to one subscription.
+    Settle(u64, Vec<Settlement>),
+    /// Returns whether the node holds this MQTT session.
+    Holds(String),
+    Transaction(u64, Step),
+    /// Returns the row of a completed publish with this message ID.
+    Completed(String),
+}
+
+impl Operation {
+    /// A node that is not in the cluster holds nothing, which this one reports in its place.
+    pub(crate) async fn run<T: DeserializeOwned>(self, call: &Call, node: u64) -> Result<T> {
+        let value = match call.is_peer(node) {
+            true => self.forward(call, node).await?,
+            false => self.run_here(call).await?,
+        };
+        serde_json::from_value(value).map_err(Error::unavailable)
+    }
+
+    async fn forward(self, call: &Call, node: u64) -> Result<Value> {
+        let request = Request::post(PATH)
+            .body(Body::from(json!(self).to_string()))
+            .map_err(Error::unavailable)?;
+        let (head, body) = call.caller.forward(node, request).await?.into_parts();
+        let body = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .map_err(Error::unavailable)?;
+        match head.status.is_success() {
+            true => serde_json::from_slice(&body).map_err(Error::unavailable),
+            false => Err(serde_json::from_slice(&body).unwrap_or_else(Error::unavailable)),
+        }
+    }
+
+    async fn run_here(self, call: &Call) -> Result<Value> {
+        Ok(match self {
+            Self::Settle(id, settlements) => json!(settle::here(call, id, settlements).await?),
+            Self::Holds(name) => json!(
+                call.gateway
+                    .subscriptions
+                    .named(call.principal(), &name)
+                    .is_some()
+            ),
+            Self::Completed(id) => json!(idempotency::read_row(call, &id).await?),
+            Self::Transaction(id, step) => json!(transaction::step(call, id, step).await?),
+        })
+    }
+}
+
+pub(crate) async fn serve(call: Call) -> Result<Json<Value>> {
+    match call.caller.is_forwarded() {
+        true => front_http_common::json::<Operation>(&call.body)?
+            .run_here(&call)
+            .await
+            .map(Json),
+        false => Err(Error::not_found("no such path")),
+    }
+}
+
+/// The other node that holds the caller's MQTT session, if one answers in time.
+pub(crate) async fn holder(call: &Call, name: &str) -> Option<u64> {
+    if call.caller.is_forwarded() || call.gateway.subscriptions.named(call.principal(), name).is_some() {
+        return None;
+    }
+    let ask = |node| async move {
+        matches!(Operation::Holds(name.to_owned()).run(call, node).await, Ok(true)).then_some(node)
+    };
+    let answers: FuturesUnordered<_> = call
+        .clients()
+        .streams
+        .load_full()?
+        .others()
+        .into_iter()
+        .map(|(node, _)| ask(node))
+        .collect();
+    tokio::time::timeout(SEARCH_TIMEOUT, answers.filter_map(std::future::ready).next())
+        .await
+        .ok()?
+}

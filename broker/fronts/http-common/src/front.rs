@@ -1,0 +1,140 @@
+//! The state that all connections of one API share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use axum::Router;
+use axum::response::IntoResponse;
+use front_common::census::Registry;
+use front_common::ports::{Bound, OpenPorts, Ports};
+use front_common::serving::Served;
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
+use tokio::sync::{Semaphore, watch};
+
+use crate::app::{App, Rejection};
+use crate::config::HttpConfig;
+use crate::connection;
+use crate::forward::Relay;
+use crate::metrics::Counts;
+
+/// Administrative changes that run at once. Further ones wait.
+const MAX_CHANGES: usize = 256;
+/// The last epoch. Connections and responses that start in it end as early as the others.
+const DRAINING: u64 = u64::MAX;
+
+pub struct Front {
+    pub(crate) config: ArcSwap<HttpConfig>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) app: ArcSwap<App>,
+    pub(crate) relay: ArcSwapOption<Relay>,
+    pub(crate) counts: Counts,
+    pub registry: Arc<Registry>,
+    pub(crate) changes: Arc<Semaphore>,
+    /// Each open connection holds a receiver. A value means that the time for a drain is over.
+    pub(crate) connections: watch::Sender<()>,
+    /// Each request that another node has forwarded holds a receiver.
+    pub(crate) forwarded: watch::Sender<()>,
+    /// Incremented to close all connections. Also signals each reload.
+    epoch: watch::Sender<u64>,
+}
+
+/// Tells a connection or a long response about reloads, and when to end.
+#[derive(Clone)]
+pub(crate) struct Lifecycle {
+    epoch: watch::Receiver<u64>,
+    started_in: u64,
+}
+
+impl Lifecycle {
+    pub(crate) async fn reloaded(&mut self) -> Result<(), Rejection> {
+        match self.is_current() && self.epoch.changed().await.is_ok() && self.is_current() {
+            true => Ok(()),
+            false => Err(Rejection::unavailable("the node is draining: retry the request")),
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        *self.epoch.borrow() == self.started_in && self.started_in != DRAINING
+    }
+}
+
+impl Front {
+    pub fn new(node: Arc<Node>, config: HttpConfig, access: Arc<Access>) -> Self {
+        Self {
+            config: ArcSwap::from_pointee(config),
+            node,
+            access,
+            app: ArcSwap::from_pointee(App::new(unavailable(), IntoResponse::into_response)),
+            relay: ArcSwapOption::empty(),
+            counts: Counts::default(),
+            registry: Arc::default(),
+            changes: Arc::new(Semaphore::new(MAX_CHANGES)),
+            connections: watch::Sender::default(),
+            forwarded: watch::Sender::default(),
+            epoch: watch::Sender::default(),
+        }
+    }
+
+    /// Serves `app` from now on, and closes the connections of the previous one.
+    pub fn mount(&self, app: App) {
+        self.app.store(Arc::new(app));
+        self.epoch.send_modify(|epoch| *epoch = epoch.saturating_add(1));
+    }
+
+    /// Releases the app and the streams that it holds.
+    pub fn unmount(&self) {
+        self.mount(App::new(unavailable(), self.app.load().error));
+    }
+
+    /// Enables or disables forwarding between nodes.
+    pub fn set_relay(self: &Arc<Self>, relay: Option<&Arc<Relay>>) {
+        self.relay.store(relay.cloned());
+        if let Some(relay) = relay {
+            relay.register(self);
+        }
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        *self.epoch.borrow() == DRAINING
+    }
+
+    pub(crate) fn lifecycle(&self) -> Lifecycle {
+        let epoch = self.epoch.subscribe();
+        let started_in = *epoch.borrow();
+        Lifecycle { epoch, started_in }
+    }
+}
+
+fn unavailable() -> Router {
+    Router::new().fallback(async || Rejection::unavailable("streams are disabled on this node"))
+}
+
+impl Served for Front {
+    type Config = HttpConfig;
+
+    fn ports(config: &HttpConfig) -> Option<Ports<'_>> {
+        config.enabled.then(|| config.ports())
+    }
+
+    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+        let front = Arc::clone(self);
+        bound.open_to(move |accepted| connection::spawn(&front, accepted))
+    }
+
+    async fn reload(&self, config: HttpConfig) {
+        self.config.store(Arc::new(config));
+        self.epoch.send_modify(|_| ());
+    }
+
+    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+        self.epoch.send_replace(DRAINING);
+        let finished = async { tokio::join!(self.connections.closed(), self.forwarded.closed()) };
+        if tokio::time::timeout(timeout, finished).await.is_err() {
+            self.connections.send_replace(());
+            let _ = tokio::time::timeout(connection::GRACE, self.connections.closed()).await;
+        }
+    }
+}

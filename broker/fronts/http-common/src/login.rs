@@ -1,0 +1,126 @@
+//! Authenticates a connection's requests. The connection counts against the account of its latest request.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use front_common::census::Registration;
+use front_common::login::Endpoint;
+use mainstem_core::auth::{AuthError, Connected, Credentials, Principal};
+use mainstem_net::tls::TlsInfo;
+
+use crate::app::Rejection;
+use crate::caller::Caller;
+use crate::config::HttpConfig;
+use crate::front::{Front, Lifecycle};
+use crate::lock;
+
+pub(crate) struct Client {
+    pub(crate) front: Arc<Front>,
+    pub(crate) peer: SocketAddr,
+    pub(crate) registration: Arc<Registration>,
+    pub(crate) tls: Option<Box<TlsInfo>>,
+    pub(crate) lifecycle: Lifecycle,
+    pub(crate) connected: Mutex<Option<Connected>>,
+}
+
+impl From<AuthError> for Rejection {
+    fn from(error: AuthError) -> Self {
+        let status = match error {
+            AuthError::Busy => StatusCode::SERVICE_UNAVAILABLE,
+            AuthError::ConnectionLimit => StatusCode::TOO_MANY_REQUESTS,
+            _ => StatusCode::UNAUTHORIZED,
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+impl Client {
+    /// Runs for every request, because a proxy may send several users' requests on one connection. The access layer
+    /// remembers verified passwords, so only a user's first request waits for a slow hash.
+    pub(crate) async fn authenticate(
+        &self,
+        config: &HttpConfig,
+        authorization: Option<&[u8]>,
+    ) -> Result<Caller, Rejection> {
+        let (access, endpoint) = (&self.front.access, self.endpoint(config));
+        let generation = access.generation();
+        let principal = match authorization {
+            None => endpoint
+                .implicit(access)
+                .ok_or_else(|| Rejection::new(StatusCode::UNAUTHORIZED, "authentication required"))?,
+            Some(header) => {
+                let malformed = || {
+                    Rejection::new(
+                        StatusCode::UNAUTHORIZED,
+                        "malformed Authorization header; supported: Basic, Bearer",
+                    )
+                };
+                let (user, password) = credentials(header).ok_or_else(malformed)?;
+                let label = format!("{} - {}", self.peer, config.api.section());
+                let login = endpoint.authenticate(access, &label, Credentials::password(&user, &password));
+                login.wait().await?
+            }
+        };
+        self.admit(config, principal, generation)
+    }
+
+    pub(crate) fn admit(
+        &self,
+        config: &HttpConfig,
+        principal: Principal,
+        generation: u64,
+    ) -> Result<Caller, Rejection> {
+        let mut connected = lock(&self.connected);
+        let is_same = |before: &Connected| {
+            before.user() == principal.user() && before.account().id == principal.account().id
+        };
+        if !connected.as_ref().is_some_and(is_same) {
+            *connected = None;
+            self.registration.identify(&principal, config.api.section());
+            // An account that is at its connection limit must stay manageable.
+            *connected = Some(match config.api.is_administrative() {
+                true => principal.clone().connect_exempt(),
+                false => principal.clone().connect()?,
+            });
+        }
+        Ok(Caller {
+            principal,
+            generation,
+            front: Arc::clone(&self.front),
+            lifecycle: self.lifecycle.clone(),
+            is_tls: self.tls.is_some(),
+            is_forwarded: false,
+        })
+    }
+
+    /// Whether the connection may stay open after a reload.
+    pub(crate) fn recheck(&self) -> bool {
+        let config = self.front.config.load();
+        let endpoint = self.endpoint(&config);
+        match &mut *lock(&self.connected) {
+            Some(connected) => endpoint.recheck(&self.front.access, connected).is_ok(),
+            None => endpoint.is_pinned(),
+        }
+    }
+
+    pub(crate) fn endpoint<'a>(&'a self, config: &'a HttpConfig) -> Endpoint<'a> {
+        config
+            .ports()
+            .tcp_endpoint(config.api.section(), self.peer, self.tls.as_deref())
+    }
+}
+
+/// The user and password. A bearer token is a password without a user.
+fn credentials(header: &[u8]) -> Option<(String, String)> {
+    let (scheme, value) = str::from_utf8(header).ok()?.split_once(' ')?;
+    let pair = match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => format!(":{}", value.trim()),
+        "basic" => String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?,
+        _ => return None,
+    };
+    let (user, password) = pair.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
+}

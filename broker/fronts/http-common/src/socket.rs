@@ -1,0 +1,222 @@
+//! An accepted connection as a byte stream, with a deadline on blocked writes.
+//!
+//! The end of the input does not tell a client that has gone from one that has only closed its sending side and still waits for
+//! the response. Only a write does: the former answers it with a reset.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use front_common::census::Registration;
+use mainstem_net::{Accepted, Decoded, Transport, linger};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+use crate::lock;
+
+/// The first byte of every response.
+const PROBE: &[u8] = b"H";
+
+/// All clones belong to the connection's task, because the socket wakes only one.
+#[derive(Clone)]
+pub(crate) struct Socket(Arc<Mutex<State>>);
+
+struct State {
+    transport: Transport,
+    registration: Arc<Registration>,
+    /// Bytes that were decrypted or read ahead, but not read yet.
+    plain: Vec<u8>,
+    is_closed: bool,
+    has_failed: bool,
+    /// The first byte of the next response has been sent.
+    is_probed: bool,
+    write_deadline: Duration,
+    blocked: Option<Pin<Box<Sleep>>>,
+}
+
+impl Socket {
+    pub(crate) fn new(
+        accepted: Accepted<()>,
+        registration: Arc<Registration>,
+        write_deadline: Duration,
+    ) -> io::Result<Self> {
+        Ok(Self(Arc::new(Mutex::new(State {
+            transport: Transport::new(accepted.stream, accepted.layers, accepted.place)?,
+            registration,
+            plain: accepted.early,
+            is_closed: false,
+            has_failed: false,
+            is_probed: false,
+            write_deadline,
+            blocked: None,
+        }))))
+    }
+
+    /// Lets a client that is still sending read the last response.
+    pub(crate) async fn close(self) {
+        let closed = lock(&self.0).transport.close(0, "");
+        drop(self);
+        if let Some((stream, place)) = closed {
+            linger(stream, place).await;
+        }
+    }
+
+    /// Whether the client's input has ended. It does not look beyond bytes that have yet to be read.
+    pub(crate) fn poll_input_end(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut state = lock(&self.0);
+        if ready!(state.poll_fill::<512>(cx)).is_err() {
+            state.is_closed = true;
+            state.has_failed = true;
+        }
+        if state.is_closed {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+
+    /// Completes when the client is known to have gone.
+    pub(crate) async fn reset(&self) {
+        poll_fn(|cx| self.poll_input_end(cx)).await;
+        if lock(&self.0).has_failed {
+            return;
+        }
+        let reset = lock(&self.0).transport.watch_reset();
+        if let Ok(reset) = reset {
+            Box::pin(reset).await;
+        }
+    }
+
+    /// Once the input has ended, sends the first byte of the response ahead of the rest. Must be dropped before the response starts.
+    pub(crate) async fn probe_on_half_close(&self, delay: Option<Duration>) -> Infallible {
+        poll_fn(|cx| self.poll_input_end(cx)).await;
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
+        poll_fn(|cx| lock(&self.0).poll_probe(cx)).await;
+        pending().await
+    }
+}
+
+impl State {
+    /// Reads until `plain` has bytes or the input ends.
+    fn poll_fill<const BYTES: usize>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.plain.is_empty() && !self.is_closed {
+            if self.transport.has_much_wire() {
+                ready!(self.poll_io(cx, Transport::flush_wire))?;
+            }
+            let decoded = ready!(
+                self.transport
+                    .poll_read_wrapped(cx, &mut [0; BYTES], &mut self.plain)
+            )?;
+            self.is_closed = decoded == Decoded::Closed;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_probe(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // A blocked write belongs to the previous response, which is a probe itself.
+        if self.blocked.is_none() && ready!(self.transport.poll_writable(cx)).is_ok() {
+            self.is_probed = self
+                .transport
+                .try_write(&[IoSlice::new(PROBE)])
+                .is_ok_and(|count| count > 0);
+        }
+        Poll::Ready(())
+    }
+
+    fn poll_io<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl Fn(&mut Transport) -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        loop {
+            match write(&mut self.transport) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                written => {
+                    self.blocked = None;
+                    return Poll::Ready(written);
+                }
+            }
+            if self.transport.poll_writable(cx)?.is_pending() {
+                let timer = self
+                    .blocked
+                    .get_or_insert_with(|| Box::pin(sleep(self.write_deadline)));
+                return timer
+                    .as_mut()
+                    .poll(cx)
+                    .map(|()| Err(io::ErrorKind::TimedOut.into()));
+            }
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *lock(&self.0);
+        if !this.transport.is_wrapped() && this.plain.is_empty() {
+            let room = buffer.remaining();
+            ready!(this.transport.poll_read_uninit(cx, buffer))?;
+            this.registration
+                .count(|traffic| traffic.in_bytes += (room - buffer.remaining()) as u64);
+            return Poll::Ready(Ok(()));
+        }
+        ready!(this.poll_fill::<{ 16 << 10 }>(cx))?;
+        let count = this.plain.len().min(buffer.remaining());
+        buffer.put_slice(&this.plain[..count]);
+        this.registration
+            .count(|traffic| traffic.in_bytes += count as u64);
+        this.plain = this.plain[count..].to_vec();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = &mut *lock(&self.0);
+        let count = if std::mem::take(&mut this.is_probed) {
+            PROBE.len()
+        } else {
+            // Flushing first keeps a TLS write from taking no bytes, which hyper would treat as the end.
+            ready!(this.poll_io(cx, |transport| {
+                transport.flush_wire().and_then(|()| transport.try_write(slices))
+            }))?
+        };
+        this.registration
+            .count(|traffic| traffic.out_bytes += count as u64);
+        Poll::Ready(Ok(count))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = &mut *lock(&self.0);
+        if this.transport.has_wire_bytes() {
+            this.poll_io(cx, Transport::flush_wire)
+        } else {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_flush(cx)
+    }
+}

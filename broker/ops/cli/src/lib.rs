@@ -1,0 +1,347 @@
+//! `mainstem stream`, `mainstem kv` and `mainstem cluster`: clients of any NATS server with streams; the other commands: of ours. Data
+//! goes to standard output, everything else to standard error.
+//!
+//! What the broker itself has in common with them stands here too: [`exit`], [`secret`], [`text`], [`units`] and [`url`].
+
+pub mod amqp;
+pub mod args;
+pub mod backup;
+mod bridge;
+mod cluster;
+mod desk;
+pub mod exit;
+pub mod import;
+mod internal;
+pub mod kafka;
+mod kv;
+mod message;
+pub mod migrate;
+pub mod mqtt;
+mod nodes;
+mod print;
+pub mod pubsub;
+mod recover;
+pub mod secret;
+mod status;
+mod stream;
+mod tame;
+pub mod topic;
+pub mod url;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use async_nats::jetstream::{self, Context};
+use async_nats::{ConnectOptions, Event, ServerAddr};
+pub use mainstem_text::{text, units};
+use serde_json::Value;
+
+use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};
+use args::{Bridge, BridgeVerb, Client, Cluster, ClusterVerb, Kv, Stream};
+use backup::{Backup, Restore};
+use exit::{Exit, Failure};
+use kafka::Kafka;
+use migrate::Migrate;
+use mqtt::args::Mqtt;
+use pubsub::{Pub, Sub};
+use topic::Topic;
+use url::ServerUrl;
+
+/// What to do with a server.
+#[derive(Debug)]
+pub enum Command {
+    Stream(Stream),
+    Kv(Kv),
+    Cluster(Cluster),
+    Mqtt(Mqtt),
+    Queue(Queue),
+    Exchange(Exchange),
+    Policy(Policy),
+    Definitions(Definitions),
+    Bridge(Bridge),
+    Kafka(Kafka),
+    Pub(Pub),
+    Sub(Sub),
+    Topic(Topic),
+    Backup(Backup),
+    Restore(Restore),
+    Migrate(Migrate),
+}
+
+/// Leaves the order to go on alone in a node's data folder.
+pub type OrderRecovery = fn(&Path) -> std::io::Result<()>;
+
+/// Does it, and ends with 0, with 69 where the server cannot be reached, else with 1.
+pub fn run(command: Command, order_recovery: OrderRecovery) -> Result<Exit, Failure> {
+    if let Command::Cluster(Cluster {
+        verb: ClusterVerb::Recover { folder, force },
+        ..
+    }) = &command
+    {
+        return recover::order(folder, *force, order_recovery);
+    }
+    if let Command::Bridge(Bridge {
+        verb: BridgeVerb::Convert { files },
+        ..
+    }) = &command
+    {
+        return bridge::convert::run(files);
+    }
+    if let Command::Restore(args) = &command
+        && args.check
+    {
+        return args
+            .check()
+            .map(|()| Exit::Ok)
+            .map_err(|error| Failure::new(Exit::General, describe(&error)));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::OsError, format!("cannot start: {error}")))?;
+    runtime.block_on(async {
+        let (Command::Stream(Stream { client, .. })
+        | Command::Kv(Kv { client, .. })
+        | Command::Cluster(Cluster { client, .. })
+        | Command::Mqtt(Mqtt { client, .. })
+        | Command::Queue(Queue {
+            reach: Reach { client, .. },
+            ..
+        })
+        | Command::Exchange(Exchange {
+            reach: Reach { client, .. },
+            ..
+        })
+        | Command::Policy(Policy {
+            reach: Reach { client, .. },
+            ..
+        })
+        | Command::Definitions(Definitions {
+            reach: Reach { client, .. },
+            ..
+        })
+        | Command::Kafka(Kafka { client, .. })
+        | Command::Pub(Pub { client, .. })
+        | Command::Sub(Sub { client, .. })
+        | Command::Topic(Topic { client, .. })
+        | Command::Backup(Backup { client, .. })
+        | Command::Restore(Restore { client, .. })
+        | Command::Migrate(Migrate { client, .. })
+        | Command::Bridge(Bridge { client, .. })) = &command;
+        let server = connect(client)
+            .await
+            .map_err(|error| Failure::new(Exit::Unavailable, describe(&error)))?;
+        let done = match command {
+            Command::Stream(stream) => server.stream(stream).await,
+            Command::Kv(kv) => server.kv(kv).await,
+            Command::Cluster(cluster) => server.cluster(cluster).await,
+            Command::Mqtt(mqtt) => server.mqtt(mqtt).await,
+            Command::Queue(queue) => server.queue(queue).await,
+            Command::Exchange(exchange) => server.exchange(exchange).await,
+            Command::Policy(policy) => server.policy(policy).await,
+            Command::Definitions(definitions) => server.definitions(definitions).await,
+            Command::Kafka(kafka) => server.kafka(kafka.verb).await,
+            Command::Pub(args) => server.publish(args).await,
+            Command::Sub(args) => server.subscribe(args).await,
+            Command::Topic(topic) => server.unless_refused(server.topic(topic.verb)).await,
+            Command::Migrate(migrate) => server.migrate(migrate).await,
+            Command::Backup(args) => server.unless_refused(server.backup(args)).await,
+            Command::Restore(args) => server.unless_refused(server.restore(args)).await,
+            Command::Bridge(_) => server.list_bridges().await,
+        };
+        match done {
+            Ok(()) => Ok(Exit::Ok),
+            Err(error) if is_broken_pipe(&error) => Ok(Exit::Ok),
+            Err(error) => Err(Failure::new(Exit::General, describe(&error))),
+        }
+    })
+}
+
+/// A connected server.
+struct Server {
+    client: async_nats::Client,
+    context: Context,
+    /// `$JS.API`, or that of the domain.
+    api_prefix: String,
+    timeout: Duration,
+    as_json: bool,
+    /// The last error that the server sent, or empty.
+    refusal: tokio::sync::watch::Receiver<String>,
+    /// Changes when the connection is lost. The library also drops it at a message whose headers are not UTF-8.
+    disconnects: tokio::sync::watch::Receiver<()>,
+}
+
+/// Tries the servers in order, each with its own credentials.
+async fn connect(client: &Client) -> Result<Server> {
+    let mut errors = Vec::new();
+    for url in server_urls(&client.server)? {
+        match connect_to(client, &url).await {
+            Ok(server) => return Ok(server),
+            Err(error) => errors.push(describe(&error)),
+        }
+    }
+    errors.dedup();
+    bail!("{}", errors.join("\n"))
+}
+
+/// An invalid URL is not echoed: any part of it may be a password.
+fn server_urls(list: &str) -> Result<Vec<ServerUrl>> {
+    let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let urls: Vec<ServerUrl> = urls.map(ServerUrl::parse).collect();
+    if urls.is_empty() || urls.iter().any(|url| url.address.parse::<ServerAddr>().is_err()) {
+        bail!(
+            "invalid URL in --server or NATS_URL; expected nats://[user:password@|token@]host[:port] or tls://..., \
+             with percent-encoded credentials"
+        );
+    }
+    Ok(urls)
+}
+
+async fn connect_to(client: &Client, url: &ServerUrl) -> Result<Server> {
+    let (refused, refusal) = tokio::sync::watch::channel(String::new());
+    let (disconnected, disconnects) = tokio::sync::watch::channel(());
+    let mut options = ConnectOptions::new()
+        .event_callback(move |event| {
+            match event {
+                Event::ServerError(error) if !error.to_string().contains(pubsub::ROUND_TRIP) => {
+                    drop(refused.send_replace(error.to_string()))
+                }
+                Event::Disconnected => disconnected.send_replace(()),
+                Event::SlowConsumer(_) => eprintln!("a message was dropped: the output is too slow"),
+                _ => {}
+            }
+            async {}
+        })
+        .name("mainstem")
+        .connection_timeout(client.timeout())
+        .request_timeout(Some(client.timeout()));
+    if let Some(file) = &client.creds {
+        options = text::read(file)
+            .and_then(|text| options.credentials(&text))
+            .with_context(|| format!("cannot read {}", file.display()))?;
+    }
+    let (user, password) = match (&client.user, &client.password) {
+        (None, None) => (&url.user, &url.password),
+        explicit => explicit,
+    };
+    if password.as_deref().is_some_and(secret::is_padded) {
+        eprintln!("the password begins or ends with whitespace or invisible characters");
+    }
+    match (user, password) {
+        (Some(user), password) => {
+            options = options.user_and_password(user.clone(), password.clone().unwrap_or_default());
+        }
+        (None, Some(token)) => options = options.token(token.clone()),
+        (None, None) => {}
+    }
+    if let Some(file) = client.ca_file() {
+        options = options.add_root_certificates(file);
+    }
+    if let Some((certificate, key)) = client.tls_cert.clone().zip(client.tls_key.clone()) {
+        options = options.add_client_certificate(certificate, key);
+    }
+    if let Some(file) = &client.nkey {
+        let seed = text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+        options = options.nkey(seed.trim().to_owned());
+    }
+    let connected = options
+        .connect(&url.address)
+        .await
+        .with_context(|| format!("cannot connect to {}", url.address))?;
+    let mut context = match &client.domain {
+        Some(domain) => jetstream::with_domain(connected.clone(), domain),
+        None => jetstream::new(connected.clone()),
+    };
+    context.set_timeout(client.timeout());
+    Ok(Server {
+        client: connected,
+        api_prefix: client
+            .domain
+            .as_ref()
+            .map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API")),
+        context,
+        timeout: client.timeout(),
+        as_json: client.json,
+        refusal,
+        disconnects,
+    })
+}
+
+impl Server {
+    /// Asks the API; `subject` without its prefix.
+    async fn ask(&self, subject: &str, request: &Value) -> Result<Value> {
+        api_result(self.context.request(subject.to_owned(), request).await?)
+    }
+}
+
+/// A response of the JetStream API, or the error that it reports.
+fn api_result(response: Value) -> Result<Value> {
+    match response.get("error") {
+        None => Ok(response),
+        Some(error) => {
+            let text = error["description"].as_str().unwrap_or("unknown error");
+            bail!("{text} ({})", error["err_code"]);
+        }
+    }
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    let io = error.downcast_ref::<std::io::Error>();
+    io.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+}
+
+/// Asks a person before something is lost.
+fn confirm(forced: bool, what: &str) -> Result<()> {
+    if forced {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        bail!("{what} needs --force");
+    }
+    let mut errors = std::io::stderr().lock();
+    write!(errors, "{}? (y/N) ", tame::text(what))?;
+    errors.flush()?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    match answer.trim() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => bail!("cancelled"),
+    }
+}
+
+/// An error with its causes, leaving out those that an outer message already quotes. It is safe for a terminal.
+fn describe(error: &anyhow::Error) -> String {
+    let mut text = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    tame::lines(&text)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_server_has_its_own_credentials() {
+        let urls = server_urls("nats://a:b@g:1, h:2,\n").unwrap();
+        let seen: Vec<_> = urls
+            .iter()
+            .map(|url| (url.address.as_str(), url.password.as_deref()))
+            .collect();
+        assert_eq!(seen, [("nats://g:1", Some("b")), ("h:2", None)]);
+    }
+
+    #[test]
+    fn invalid_urls_are_not_echoed() {
+        for list in ["", "nats://ann:tulip", "nats://ann:tulip,x@h", "http://tulip@h"] {
+            let error = server_urls(list).map(drop).unwrap_err();
+            assert!(!format!("{error:#}").contains("tulip"), "{error:#}");
+        }
+    }
+}

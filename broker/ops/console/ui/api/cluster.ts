@@ -1,0 +1,61 @@
+// Mirrors broker/ops/management/src/model/cluster.rs and broker/ops/management/src/access.
+import type { Protocol } from "./objects";
+
+export interface Overview {
+  cluster: string;
+  node: string;
+  version: string;
+  totals: Record<"connections" | "streams" | "topics" | "queues" | "buckets" | "messages" | "bytes", number>;
+  nodes: ClusterNode[];
+  replication: Record<"groups" | "healthy" | "degraded" | "unavailable" | "max_lag" | "under_replicated", number>;
+  alarms: { severity: "critical" | "warning"; node: string | null; message: string }[];
+}
+
+export interface ClusterNode {
+  name: string;
+  zone: string | null;
+  state: string;
+  online: boolean;
+  metadata_leader: boolean;
+  stats: NodeStats | null;
+}
+
+export interface NodeStats {
+  version: string;
+  started: string;
+  time_ms: number;
+  protocols: Partial<Record<Protocol, Traffic>>;
+  cpu_seconds: number;
+  cores: number;
+  memory_bytes: number;
+  open_files: number;
+  disk_free_bytes: number;
+  groups: number;
+  groups_led: number;
+}
+
+export type Traffic = Record<"connections" | "messages_in" | "messages_out" | "bytes_in" | "bytes_out", number>;
+
+export type Role = "viewer" | "operator" | "administrator";
+
+export interface Session {
+  user: string | null;
+  role: Role;
+  account: string;
+  accounts: string[];
+  logged_in: boolean;
+  can_log_in: boolean;
+}
+
+export interface AuditEntry {
+  id: string;
+  time: string;
+  user: string | null;
+  address: string | null;
+  via: string;
+  account: string;
+  action: string;
+  target: string;
+  outcome: "ok" | "refused" | "failed" | "unknown";
+  error: string | null;
+}

@@ -1,0 +1,165 @@
+// Mirrors the fields of broker/ops/management/src/model that the console uses.
+
+/** A 64-bit integer in decimal. Never convert it to a number. */
+export type U64 = string;
+export type Protocol = "nats" | "mqtt" | "amqp" | "stomp" | "kafka" | "http";
+export type Arguments = Record<string, unknown>;
+
+export interface Page<T> {
+  items: T[];
+  total: number;
+  missing?: string[];
+}
+
+export interface Stats {
+  messages: number;
+  bytes: number;
+  first_sequence: U64;
+  last_sequence: U64;
+  last_time: string | null;
+  subjects: number;
+  consumers: number;
+  leader: string;
+  followers: { node: string; online: boolean; lag: number }[];
+}
+
+export interface Stream {
+  name: string;
+  description: string;
+  internal: boolean;
+  subjects: string[];
+  sources: string[];
+  storage: string;
+  retention: string;
+  max_messages: U64 | null;
+  max_bytes: U64 | null;
+  max_age_seconds: number | null;
+  created: string;
+  stats: Stats | null;
+}
+
+export interface Bucket {
+  name: string;
+  kind: "kv" | "object";
+  stream: string;
+  history: number | null;
+  ttl_seconds: number | null;
+  storage: string;
+  stats: Stats | null;
+}
+
+export interface Topic {
+  name: string;
+  partitions: number;
+  replicas: number;
+  settings: Record<string, string>;
+  messages: number | null;
+  bytes: number | null;
+  produced: U64 | null;
+  partition_list: Partition[];
+}
+
+export interface Partition {
+  partition: number;
+  start_offset: U64 | null;
+  end_offset: U64 | null;
+  stats: Stats | null;
+}
+
+export interface Queue {
+  name: string;
+  type: string;
+  durable: boolean;
+  auto_delete: boolean;
+  exclusive: boolean;
+  arguments: Arguments;
+  policy: string | null;
+  stats: Stats | null;
+  counts: { ready: number; unacknowledged: number; consumers: number; published: number; delivered: number } | null;
+}
+
+export interface Exchange {
+  name: string;
+  type: string;
+  durable: boolean;
+  auto_delete: boolean;
+  internal: boolean;
+  arguments: Arguments;
+}
+
+export interface Binding {
+  id: string;
+  source: string;
+  destination: string;
+  destination_type: "queue" | "exchange";
+  routing_key: string;
+  arguments: Arguments;
+}
+
+export interface Connection {
+  id: string;
+  protocol: Protocol;
+  node: string;
+  account: string;
+  user: string | null;
+  name: string;
+  client: string;
+  address: string;
+  tls: boolean;
+  websocket: boolean;
+  embedded: boolean;
+  since: string;
+  subscriptions: number;
+  unacknowledged: number;
+  pending_bytes: number;
+  messages_in: number;
+  messages_out: number;
+  bytes_in: number;
+  bytes_out: number;
+  subscription_list: { target: string; queue: boolean; id: string; group: string | null }[];
+}
+
+export interface MqttSession {
+  name: string;
+  connected: boolean;
+  node: string | null;
+  connection: string | null;
+  user: string | null;
+  address: string | null;
+  version: string | null;
+  since: string;
+  expiry_seconds: number;
+  will_topic: string | null;
+  subscriptions: number;
+  inflight: number;
+  backlog: number | null;
+  subscription_list: { filter: string; qos: number }[];
+}
+
+export interface Consumer {
+  stream: string;
+  name: string;
+  durable: boolean;
+  push: boolean;
+  active: boolean;
+  paused: boolean;
+  filters: string[];
+  lag: number;
+  unacknowledged: number;
+  redelivered: number;
+  delivered: number;
+  delivered_sequence: U64;
+  ack_floor: U64;
+  last_delivery: string | null;
+}
+
+export interface Group {
+  name: string;
+  protocol: string;
+  state: string;
+  members: number;
+  topics: string[];
+  lag: number | null;
+  consumed: U64;
+  partitions: { topic: string; partition: number; offset: U64; end_offset: U64 | null; lag: number | null }[];
+}

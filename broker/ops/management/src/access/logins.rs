@@ -1,0 +1,218 @@
+//! Login sessions. Every node has a copy in memory, which it reconciles with the others while the session is in use.
+//!
+//! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials that the secret keys.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use front_clients::lock;
+use front_http_common::{Api, Rejection, Sessions};
+use futures_util::future::BoxFuture;
+use mainstem_core::auth::Principal;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::calls::NodeCall;
+use crate::{Kind, Result, Service};
+
+/// How long a node that missed a logout may still accept the session, once it can reach the others.
+const RECONCILE_AFTER: Duration = Duration::from_secs(10);
+/// A further login ends the user's oldest session.
+const MAX_PER_USER: usize = 256;
+/// Anybody can present an unknown token, and so cause calls between nodes.
+const MAX_LOOKUPS: usize = 16;
+const ID_CHARS: usize = 32;
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Session {
+    user: Option<String>,
+    fingerprint: String,
+    expires_ms: i64,
+    /// An ended session is kept until it expires, so that another node's copy cannot revive it.
+    has_ended: bool,
+}
+
+pub(crate) struct Logins {
+    /// With the time of the last reconciliation.
+    sessions: Mutex<HashMap<String, (Session, Instant)>>,
+    lookups: Semaphore,
+}
+
+impl Default for Logins {
+    fn default() -> Self {
+        Self {
+            sessions: Mutex::default(),
+            lookups: Semaphore::new(MAX_LOOKUPS),
+        }
+    }
+}
+
+impl Logins {
+    /// Combines another node's copy, if there is one, with this node's.
+    fn merge(&self, id: &str, other: Option<Session>) -> Option<Session> {
+        let mut sessions = lock(&self.sessions);
+        if let Some((own, _)) = sessions.get_mut(id) {
+            own.has_ended |= other.is_some_and(|other| other.has_ended);
+            return Some(own.clone());
+        }
+        let (new, now) = (other?, now_ms());
+        sessions.retain(|_, (session, _)| session.expires_ms > now);
+        let of_user = sessions
+            .iter()
+            .filter(|(_, (session, _))| session.user == new.user);
+        if of_user.clone().count() >= MAX_PER_USER {
+            let oldest = of_user
+                .min_by_key(|(_, (session, _))| session.expires_ms)?
+                .0
+                .clone();
+            sessions.remove(&oldest);
+        }
+        sessions.insert(id.to_owned(), (new.clone(), Instant::now()));
+        Some(new)
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Reconcile {
+    id: String,
+    session: Option<Session>,
+}
+
+impl NodeCall for Reconcile {
+    const NAME: &'static str = "logins.reconcile";
+    type Reply = Option<Session>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        Ok(service.logins.merge(&self.id, self.session))
+    }
+}
+
+impl Service {
+    /// Returns the token; `None` if the principal has no password.
+    pub(super) async fn open_login(&self, principal: &Principal, lifetime_ms: u64) -> Option<String> {
+        let [id, secret] = rand::random::<[u128; 2]>().map(|bits| format!("{bits:032x}"));
+        let session = Session {
+            user: principal.user().map(str::to_owned),
+            fingerprint: principal.fingerprint(secret.as_bytes())?,
+            expires_ms: now_ms().saturating_add_unsigned(lifetime_ms),
+            has_ended: false,
+        };
+        self.reconcile_login(&id, Some(session)).await;
+        Some(format!("{id}.{secret}"))
+    }
+
+    /// Returns whose session it was, if it was valid.
+    pub(super) async fn end_login(&self, token: &str) -> Result<Option<Principal>> {
+        let Some((id, _)) = split(token) else {
+            return Ok(None);
+        };
+        let principal = self.resume_login(token).await?;
+        if let Some(session) = self.logins.merge(id, None) {
+            self.reconcile_login(
+                id,
+                Some(Session {
+                    has_ended: true,
+                    ..session
+                }),
+            )
+            .await;
+        }
+        Ok(principal)
+    }
+
+    async fn resume_login(&self, token: &str) -> Result<Option<Principal>> {
+        let Some((id, secret)) = split(token) else {
+            return Ok(None);
+        };
+        let known = lock(&self.logins.sessions).get(id).cloned();
+        let session = match known {
+            Some((session, reconciled)) if reconciled.elapsed() < RECONCILE_AFTER => Some(session),
+            Some(_) => self.reconcile_login(id, None).await,
+            None => {
+                let _permit = self
+                    .logins
+                    .lookups
+                    .try_acquire()
+                    .map_err(|_| Kind::Unavailable.with("too many session lookups: try again"))?;
+                self.reconcile_login(id, None).await
+            }
+        };
+        let session = session.filter(|session| !session.has_ended && session.expires_ms > now_ms());
+        Ok(session.and_then(|session| {
+            self.access.users().resume(
+                session.user.as_deref(),
+                Api::Console.section(),
+                secret.as_bytes(),
+                &session.fingerprint,
+            )
+        }))
+    }
+
+    async fn reconcile_login(&self, id: &str, session: Option<Session>) -> Option<Session> {
+        let call = Reconcile {
+            id: id.to_owned(),
+            session: self.logins.merge(id, session),
+        };
+        for copy in self.survey().ok()?.ask(&call).await {
+            self.logins.merge(id, copy);
+        }
+        let mut sessions = lock(&self.logins.sessions);
+        let (session, reconciled) = sessions.get_mut(id)?;
+        *reconciled = Instant::now();
+        Some(session.clone())
+    }
+}
+
+impl Sessions for Service {
+    fn resume<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Option<Principal>, Rejection>> {
+        Box::pin(async { Ok(self.resume_login(token).await?) })
+    }
+}
+
+fn split(token: &str) -> Option<(&str, &str)> {
+    token.split_once('.').filter(|(id, _)| id.len() == ID_CHARS)
+}
+
+fn now_ms() -> i64 {
+    jiff::Timestamp::now().as_millisecond()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session(user: &str, has_ended: bool) -> Session {
+        Session {
+            user: Some(user.into()),
+            fingerprint: String::new(),
+            expires_ms: i64::MAX,
+            has_ended,
+        }
+    }
+
+    #[test]
+    fn a_stale_copy_does_not_revive_a_session() {
+        let logins = Logins::default();
+        for (has_ended, expected) in [(false, false), (true, true), (false, true)] {
+            assert_eq!(
+                logins
+                    .merge("id", Some(session("a", has_ended)))
+                    .map(|merged| merged.has_ended),
+                Some(expected)
+            );
+        }
+    }
+
+    #[test]
+    fn logins_displace_only_the_same_users_sessions() {
+        let logins = Logins::default();
+        logins.merge("other", Some(session("b", false)));
+        for id in 0..2 * MAX_PER_USER {
+            logins.merge(&id.to_string(), Some(session("a", false)));
+        }
+        assert_eq!(lock(&logins.sessions).len(), MAX_PER_USER + 1);
+        assert!(logins.merge("other", None).is_some());
+    }
+}

@@ -1,0 +1,208 @@
+//! The console's login routes, and the audit log.
+//!
+//! Neither is kept in a stream: both must work without a quorum, and must leave a new cluster empty for a restore.
+
+pub(crate) mod audit;
+mod audit_file;
+pub(crate) mod logins;
+
+use std::sync::Arc;
+
+use axum::extract::Query;
+use axum::http::header::{ORIGIN, SET_COOKIE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Router};
+use front_http_common::{Acting, Api, App, LoggedIn, Rejection, SESSION_COOKIE, Visitor, session_token};
+use mainstem_core::auth::{Actor, AuditEntry, AuthError, Credentials, Outcome, Principal};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+use self::audit::{AuditPage, AuditQuery};
+use crate::http::{self, Admin, Json, Routes};
+use crate::{Result, Service};
+
+/// What the console's port serves: the admin API, and `pages`.
+pub fn console_app(service: &Arc<Service>, pages: Router) -> App {
+    App {
+        public: &["/api/v1/login", "/api/v1/logout"],
+        body_role: http::body_role,
+        sessions: Some(Arc::<Service>::clone(service)),
+        ..App::new(http::router(Arc::clone(service)).merge(pages), http::error)
+    }
+}
+
+pub(crate) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(log_in))
+        .routes(routes!(log_out))
+        .routes(routes!(current_user))
+        .routes(routes!(audit_log))
+}
+
+impl Service {
+    /// The names of the accounts that the actor can act in.
+    pub(crate) fn account_names(&self, actor: &Actor) -> Result<Vec<String>> {
+        let store = self.store()?;
+        // A virtual host of a broker without users becomes an account of this node when it is first entered.
+        for name in store.streams.accounts() {
+            store.queues.enter_vhost(&name);
+        }
+        let mut names: Vec<_> = actor
+            .accounts(&self.node.accounts)
+            .iter()
+            .map(|account| account.name.clone())
+            .collect();
+        names.sort();
+        Ok(names)
+    }
+}
+
+#[derive(Deserialize, ToSchema)]
+struct Login {
+    /// Empty if the password is `auth.token`.
+    #[serde(default)]
+    user: String,
+    password: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct CurrentUser {
+    user: Option<String>,
+    /// `viewer`, `operator` or `administrator`.
+    role: String,
+    account: String,
+    accounts: Vec<String>,
+    sees_all: bool,
+    /// A session cookie authenticated the request.
+    logged_in: bool,
+    can_log_in: bool,
+}
+
+/// Start a session and set its cookie
+#[utoipa::path(post, path = "/api/v1/login", tag = "access", request_body = Login,
+    params(("X-Mainstem-Console" = String, Header)), responses((status = 204)))]
+async fn log_in(
+    service: Admin,
+    Extension(visitor): Extension<Visitor>,
+    headers: HeaderMap,
+    Json(login): Json<Login>,
+) -> Result<Response, Rejection> {
+    let (via, lifetime_ms) = (Api::Console.section(), visitor.config.session_timeout_ms);
+    let shown = Credentials {
+        connection_type: via,
+        refuses_anonymous: true,
+        ..Credentials::password(&login.user, &login.password)
+    };
+    let principal = service
+        .access
+        .authenticate(&format!("{} - {via}", visitor.peer), &shown)
+        .wait()
+        .await;
+    let mut entry = entry(
+        &service,
+        &visitor,
+        "login",
+        principal.as_ref().map_err(|_| login.user.as_str()),
+    );
+    let opened = async {
+        let actor = Actor::new(&service.access, principal?, via, None)?;
+        service
+            .open_login(actor.principal(), lifetime_ms)
+            .await
+            .ok_or_else(|| Rejection::from(AuthError::Credentials))
+    };
+    let token = opened.await;
+    if let Err(rejection) = &token {
+        (entry.outcome, entry.error) = (Outcome::Refused, Some(rejection.to_string()));
+    }
+    service.access.audit.record(entry);
+    Ok(set_cookie(&visitor, &headers, &token?, lifetime_ms))
+}
+
+/// End the session on all nodes
+#[utoipa::path(post, path = "/api/v1/logout", tag = "access",
+    params(("X-Mainstem-Console" = String, Header)), responses((status = 204)))]
+async fn log_out(
+    service: Admin,
+    Extension(visitor): Extension<Visitor>,
+    headers: HeaderMap,
+) -> Result<Response> {
+    if let Some(token) = session_token(&headers)
+        && let Some(principal) = service.end_login(token).await?
+    {
+        service
+            .access
+            .audit
+            .record(entry(&service, &visitor, "logout", Ok(&principal)));
+    }
+    Ok(set_cookie(&visitor, &headers, "", 0))
+}
+
+/// The caller's role and accounts
+#[utoipa::path(get, path = "/api/v1/session", tag = "access", responses((status = 200, body = CurrentUser)))]
+async fn current_user(
+    service: Admin,
+    Acting(actor): Acting,
+    session: Option<Extension<LoggedIn>>,
+) -> Result<Json<CurrentUser>> {
+    let users = service.access.users();
+    Ok(Json(CurrentUser {
+        user: users.has_users().then(|| actor.name().to_owned()),
+        role: actor.role().to_string(),
+        account: actor.account().name.clone(),
+        accounts: service.account_names(&actor)?,
+        sees_all: actor.sees_all(),
+        logged_in: session.is_some(),
+        can_log_in: users.is_required(),
+    }))
+}
+
+/// Changes and refused attempts, newest first
+#[utoipa::path(get, path = "/api/v1/audit", tag = "access", params(AuditQuery), responses((status = 200, body = AuditPage)))]
+async fn audit_log(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(query): Query<AuditQuery>,
+) -> Result<Json<AuditPage>> {
+    service.audit_log(&actor, &query).await.map(Json)
+}
+
+/// `who` is the principal, or else the name that failed to authenticate.
+fn entry(service: &Service, visitor: &Visitor, action: &str, who: Result<&Principal, &str>) -> AuditEntry {
+    let via = Api::Console.section();
+    let admitted = who
+        .ok()
+        .and_then(|principal| Actor::new(&service.access, principal.clone(), via, None).ok());
+    AuditEntry {
+        user: who.map_or_else(str::to_owned, |principal| principal.name().to_owned()),
+        address: Some(visitor.peer.ip().to_canonical()),
+        via,
+        account: admitted
+            .map(|actor| actor.account().name.clone())
+            .unwrap_or_default(),
+        action: action.to_owned(),
+        outcome: Outcome::Ok,
+        ..AuditEntry::default()
+    }
+}
+
+/// Without a `Path`, the browser scopes the cookie to the API's directory, under whatever prefix a proxy has added.
+fn set_cookie(visitor: &Visitor, headers: &HeaderMap, token: &str, lifetime_ms: u64) -> Response {
+    let says_https = |name: &str| {
+        headers
+            .get(name)
+            .is_some_and(|value| value.as_bytes().starts_with(b"https"))
+    };
+    let is_secure = match headers.contains_key(ORIGIN) {
+        true => says_https(ORIGIN.as_str()),
+        false => visitor.is_tls || says_https("x-forwarded-proto"),
+    };
+    let (seconds, secure) = (
+        lifetime_ms.div_ceil(1000),
+        if is_secure { "; Secure" } else { "" },
+    );
+    let cookie = format!("{SESSION_COOKIE}={token}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
+}

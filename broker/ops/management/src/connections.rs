@@ -1,0 +1,342 @@
+//! The client connections of all protocols and nodes. Nodes first send sort keys, and then describe the connections of one page.
+
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::time::UNIX_EPOCH;
+
+use front_common::census::{Client, shorten};
+use mainstem_core::auth::{Actor, Denied, Principal, Reach, Role};
+use serde::{Deserialize, Serialize};
+
+use crate::calls::NodeCall;
+use crate::model::{
+    ChannelState, ClientSubscription, Connection, ConnectionFilter, ListQuery, Page, Protocol, time,
+};
+use crate::paging::MAX_LIMIT;
+use crate::{Result, Service};
+
+const KEYS: [&str; 6] = [
+    "since",
+    "name",
+    "messages_in",
+    "messages_out",
+    "pending_bytes",
+    "subscriptions",
+];
+const MAX_SUBSCRIPTIONS: usize = 1_000;
+
+/// A process, and a connection's number there.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
+pub(crate) struct Id(pub(crate) u32, pub(crate) u64);
+
+impl Id {
+    fn parse(text: &str) -> Option<Self> {
+        let (process, number) = text.split_once('-')?;
+        Some(Self(u32::from_str_radix(process, 16).ok()?, number.parse().ok()?))
+    }
+}
+
+impl std::fmt::Display for Id {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:08x}-{}", self.0, self.1)
+    }
+}
+
+/// A number or a name to sort by.
+type Key = (u64, String, Id);
+
+impl Service {
+    pub async fn connections(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        filter: &ConnectionFilter,
+    ) -> Result<Page<Connection>> {
+        query.key(&KEYS)?;
+        let (account, mut survey) = (self.client_scope(actor), self.survey()?);
+        let replies = survey
+            .ask(&List {
+                account: account.clone(),
+                query: query.clone(),
+                filter: filter.clone(),
+            })
+            .await;
+        let total = replies.iter().map(|(total, _)| total).sum();
+        let mut keys: Vec<Key> = replies.into_iter().flat_map(|(_, keys)| keys).collect();
+        query.lead(&mut keys, compare(query));
+        let ids: Vec<Id> = query.cut(keys).into_iter().map(|(_, _, id)| id).collect();
+        let mut items = Vec::new();
+        for ids in ids.chunks(MAX_LIMIT) {
+            let replies = survey
+                .ask(&Describe {
+                    account: account.clone(),
+                    ids: ids.to_vec(),
+                    subscriptions: filter.subscriptions,
+                })
+                .await;
+            let mut found: HashMap<_, _> = replies
+                .into_iter()
+                .flatten()
+                .map(|found| (found.id.clone(), found))
+                .collect();
+            items.extend(ids.iter().filter_map(|id| found.remove(&id.to_string())));
+        }
+        Ok(Page {
+            items,
+            total,
+            missing: survey.missing,
+        })
+    }
+
+    pub async fn connection(&self, actor: &Actor, id: &str) -> Result<Connection> {
+        Ok(self.locate(actor, id).await?.1)
+    }
+
+    pub async fn disconnect(&self, actor: &Actor, id: &str) -> Result<()> {
+        let found = self.locate(actor, id).await;
+        // The ID alone would tell a reader of the audit log nothing.
+        let label = found.as_ref().map_or_else(
+            |_| id.to_owned(),
+            |(_, found)| format!("{id} {} {:?}", found.address, found.name),
+        );
+        let work = async {
+            may_disconnect(actor.principal())?;
+            self.ask(found?.0, &Disconnect { id: Id::parse(id) }).await
+        };
+        actor
+            .change(Role::Operator, "connection.close", &label, work)
+            .await
+    }
+
+    /// The account whose clients are shown. The system account has all.
+    pub(crate) fn client_scope(&self, actor: &Actor) -> Option<String> {
+        Some(actor.account().name.clone()).filter(|name| !actor.sees_all() || *name != self.system_account)
+    }
+
+    /// A connection and its node.
+    async fn locate(&self, actor: &Actor, id: &str) -> Result<(u64, Connection)> {
+        let mut survey = self.survey()?;
+        let replies = survey
+            .ask(&Describe {
+                account: self.client_scope(actor),
+                ids: Vec::from_iter(Id::parse(id)),
+                subscriptions: true,
+            })
+            .await;
+        let found = survey
+            .nodes
+            .iter()
+            .zip(replies)
+            .find_map(|(node, mut found)| Some((node.id, found.pop()?)));
+        found.ok_or_else(|| survey.not_found("connection", id))
+    }
+}
+
+/// A disconnect can publish another client's will, and discard its backlog.
+pub(crate) fn may_disconnect(principal: &Principal) -> Result<(), Denied> {
+    match principal.may_publish_all(b">", Reach::Topics) && principal.may_receive_all(b">", Reach::Topics) {
+        true => Ok(()),
+        false => Err(Denied(
+            "disconnecting clients requires permission to publish and subscribe to all topics".to_owned(),
+        )),
+    }
+}
+
+fn compare(query: &ListQuery) -> impl Fn(&Key, &Key) -> Ordering {
+    |one, other| query.direct(one.cmp(other))
+}
+
+fn is_in(client: &Client<'_>, account: Option<&str>) -> bool {
+    account.is_none_or(|account| account == client.principal.account().name)
+}
+
+fn since_ns(client: &Client<'_>) -> u64 {
+    client
+        .since
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_nanos() as u64
+}
+
+/// The number of a node's matching connections, and the keys of the first ones.
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct List {
+    account: Option<String>,
+    query: ListQuery,
+    filter: ConnectionFilter,
+}
+
+impl NodeCall for List {
+    const NAME: &'static str = "connections.list";
+    type Reply = (usize, Vec<Key>);
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let Self {
+            account,
+            query,
+            filter:
+                ConnectionFilter {
+                    protocol,
+                    node,
+                    queue,
+                    ..
+                },
+        } = self;
+        let (sort, matcher, process) = (query.key(&KEYS)?, query.matcher(), service.process);
+        let key = move |client: &Client<'_>| {
+            let consumes = |queue: &String| {
+                (client.subscriptions)(usize::MAX)
+                    .iter()
+                    .any(|of| of.is_queue && of.target == *queue)
+            };
+            let texts = [
+                client.profile.name,
+                client.principal.user().unwrap_or_default(),
+                client.profile.software[0],
+            ];
+            let is_wanted = is_in(client, account.as_deref())
+                && (texts.iter().any(|text| matcher.matches(text))
+                    || matcher.matches(&client.peer.to_string()))
+                && queue.as_ref().is_none_or(consumes);
+            let (number, name) = match sort {
+                "name" => (0, shorten(client.profile.name)),
+                "messages_in" => (client.traffic.in_msgs, ""),
+                "messages_out" => (client.traffic.out_msgs, ""),
+                "pending_bytes" => (client.pending_bytes as u64, ""),
+                "subscriptions" => (client.profile.subscriptions as u64, ""),
+                _ => (since_ns(client), ""),
+            };
+            is_wanted.then(|| (number, name.to_owned(), Id(process, client.id)))
+        };
+        let mut keys = Vec::new();
+        for (of, source) in &service.sources {
+            if protocol.is_none_or(|protocol| protocol == *of)
+                && node.as_ref().is_none_or(|node| *node == service.node_name)
+            {
+                keys.extend(source.collect(&service.node, None, key.clone()).await);
+            }
+        }
+        let total = keys.len();
+        query.lead(&mut keys, compare(&query));
+        Ok((total, keys))
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Describe {
+    account: Option<String>,
+    ids: Vec<Id>,
+    subscriptions: bool,
+}
+
+impl NodeCall for Describe {
+    const NAME: &'static str = "connections.describe";
+    type Reply = Vec<Connection>;
+
+    async fn run(self, service: &Service) -> Result<Self::Reply> {
+        let (process, subscriptions) = (service.process, self.subscriptions);
+        let numbers: Vec<u64> = self
+            .ids
+            .iter()
+            .filter(|id| id.0 == process)
+            .map(|id| id.1)
+            .collect();
+        let mut found = Vec::new();
+        for &(protocol, ref source) in &service.sources {
+            let (account, node) = (self.account.clone(), service.node_name.clone());
+            let show = move |client: &Client<'_>| {
+                is_in(client, account.as_deref())
+                    .then(|| describe(client, protocol, (&node, process), subscriptions))
+            };
+            found.extend(source.collect(&service.node, Some(numbers.clone()), show).await);
+        }
+        Ok(found)
+    }
+}
+
+fn describe(
+    client: &Client<'_>,
+    protocol: Protocol,
+    (node, process): (&str, u32),
+    subscriptions: bool,
+) -> Connection {
+    let Client {
+        profile,
+        traffic,
+        principal,
+        ..
+    } = client;
+    let mut list = if subscriptions {
+        (client.subscriptions)(MAX_SUBSCRIPTIONS)
+    } else {
+        Vec::new()
+    };
+    list.sort_by(|one, other| (&one.target, &one.id).cmp(&(&other.target, &other.id)));
+    let list = list.into_iter().map(|of| ClientSubscription {
+        target: of.target,
+        queue: of.is_queue,
+        id: of.id,
+        group: of.group,
+        channel: of.channel,
+        acknowledges: of.acknowledges,
+        prefetch: of.prefetch,
+        exclusive: of.is_exclusive,
+    });
+    let channels = if subscriptions {
+        (client.channels)()
+    } else {
+        Vec::new()
+    };
+    let states = channels.iter().map(|channel| ChannelState {
+        number: channel.number,
+        confirms: channel.confirms,
+        transactional: channel.is_transactional,
+        prefetch: channel.prefetch,
+        unacknowledged: channel.unacknowledged,
+        unconfirmed: channel.unconfirmed,
+    });
+    Connection {
+        id: Id(process, client.id).to_string(),
+        protocol,
+        node: node.to_owned(),
+        account: principal.account().name.clone(),
+        user: principal.user().map(str::to_owned),
+        name: shorten(profile.name).to_owned(),
+        client: profile.software.map(shorten).join(" ").trim().to_owned(),
+        address: client.peer.to_string(),
+        tls: client.is_tls,
+        websocket: client.is_websocket,
+        embedded: client.peer.port() == 0,
+        since: time(since_ns(client)),
+        subscriptions: profile.subscriptions,
+        channels: profile.channels,
+        unacknowledged: profile.unacknowledged,
+        pending_bytes: client.pending_bytes,
+        messages_in: traffic.in_msgs,
+        messages_out: traffic.out_msgs,
+        bytes_in: traffic.in_bytes,
+        bytes_out: traffic.out_bytes,
+        subscription_list: list.collect(),
+        channel_list: channels.iter().map(|channel| channel.number).collect(),
+        channel_states: states.collect(),
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Disconnect {
+    id: Option<Id>,
+}
+
+impl NodeCall for Disconnect {
+    const NAME: &'static str = "connections.disconnect";
+    type Reply = ();
+
+    async fn run(self, service: &Service) -> Result<()> {
+        if let Some(Id(_, number)) = self.id.filter(|id| id.0 == service.process) {
+            for (_, source) in &service.sources {
+                source.kick(&service.node, number).await;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,223 @@
+//! The clients of this node that a flow reaches: bridges, subscribers and the consumers of queues.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use front_common::census::{Client, shorten};
+use mainstem_core::account::Account;
+use mainstem_core::{Subscription, address};
+
+use super::graph::{Link, node_id};
+use super::observe::{MAX_LISTED, Observation, Observe};
+use crate::Service;
+use crate::data::model::{FlowKind, FlowNode};
+use crate::data::text;
+use crate::model::{Protocol, U64};
+
+/// Counting a session's backlog can take long, so only the first ones may get a figure.
+pub(super) const COUNTING_TIME: Duration = Duration::from_millis(500);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Subscriber {
+    conn: u64,
+    id: String,
+    filter: String,
+    group: Option<String>,
+    delivered: u64,
+}
+
+impl Subscriber {
+    fn of(subscription: &Rc<Subscription>) -> Self {
+        Self {
+            conn: subscription.conn().id(),
+            id: subscription.id().escape_ascii().to_string(),
+            filter: text(subscription.filter()),
+            group: subscription.queue().map(text),
+            delivered: subscription.delivered(),
+        }
+    }
+}
+
+pub(super) async fn observe(service: &Service, account: &Arc<Account>, request: &Observe) -> Observation {
+    let mut found = Observation::default();
+    for subject in &request.subjects {
+        add_bridges(service, account, subject, &mut found);
+        add_subscribers(service, account, subject, &mut found).await;
+    }
+    if !request.queues.is_empty() {
+        add_queue_consumers(service, account, &request.queues, &mut found).await;
+    }
+    let deadline = Instant::now() + COUNTING_TIME;
+    for (_, node) in &mut found.connected {
+        node.node = (node.kind != FlowKind::SharedSubscription).then(|| service.node_name.clone());
+        if node.kind == FlowKind::Session && Instant::now() < deadline {
+            node.lag = service.mqtt.waiting(&account.name, &node.name).await.map(U64);
+        }
+    }
+    found
+}
+
+fn add_bridges(service: &Service, account: &Account, subject: &str, found: &mut Observation) {
+    let mut topic = Vec::new();
+    let Some(bridges) = service
+        .bridges
+        .get()
+        .filter(|_| address::to_topic(subject.as_bytes(), &mut topic))
+    else {
+        return;
+    };
+    for bridge in bridges.outbound(&account.name, &text(&topic)) {
+        let node = FlowNode {
+            kind: FlowKind::Bridge,
+            protocol: Some(Protocol::Mqtt),
+            detail: Some(format!(
+                "{}{}",
+                bridge.address,
+                if bridge.is_connected { "" } else { ", disconnected" }
+            )),
+            total: Some(U64(bridge.sent)),
+            // It stands for its session, which supplies the lag.
+            ..FlowNode::new(FlowKind::Session, &bridge.session, &bridge.name)
+        };
+        found.connected.push((
+            Link::new(
+                &node_id(FlowKind::Subject, subject),
+                Some(&format!("as {}", bridge.remote_topic)),
+            ),
+            node,
+        ));
+    }
+}
+
+async fn add_subscribers(service: &Service, account: &Account, subject: &str, found: &mut Observation) {
+    let (id, bytes) = (account.id, subject.as_bytes().to_vec());
+    let by_worker = service.node.ask_all(move |worker| {
+        worker
+            .subscribers(id, &bytes)
+            .iter()
+            .take(MAX_LISTED + 1)
+            .map(Subscriber::of)
+            .collect::<Vec<_>>()
+    });
+    let mut subscribers: Vec<_> = by_worker.await.into_iter().flatten().collect();
+    subscribers.sort_unstable();
+    let (subscribers, mut clients) = (found.limit(subscribers, "subscribers", subject), HashMap::new());
+    for (protocol, source) in &service.sources {
+        let (protocol, conns) = (
+            *protocol,
+            subscribers.iter().map(|subscriber| subscriber.conn).collect(),
+        );
+        clients.extend(
+            source
+                .collect(&service.node, Some(conns), move |client| {
+                    Some((client.id, describe(client, protocol)))
+                })
+                .await,
+        );
+    }
+    for Subscriber {
+        conn,
+        id,
+        filter,
+        group,
+        delivered,
+    } in subscribers
+    {
+        // The NATS clients of the gateway and of fixtures belong to no frontend.
+        let mut node = clients
+            .get(&conn)
+            .cloned()
+            .unwrap_or_else(|| FlowNode::new(FlowKind::Subscriber, "", "HTTP gateway or fixture"));
+        let protocol = *node.protocol.get_or_insert(Protocol::Nats);
+        if protocol != Protocol::Nats && skips_system(&filter, subject) {
+            continue;
+        }
+        if node.kind == FlowKind::Subscriber {
+            (node.id, node.total) = (
+                node_id(node.kind, &format!("{}/{conn}/{id}", service.process)),
+                Some(U64(delivered)),
+            );
+        }
+        let mut link = Link::new(&node_id(FlowKind::Subject, subject), Some(&filter));
+        if let Some(group) = group {
+            let shared = shared_subscription(&group, &filter, protocol);
+            found
+                .connected
+                .push((std::mem::replace(&mut link, Link::new(&shared.id, None)), shared));
+        }
+        found.connected.push((link, node));
+    }
+}
+
+async fn add_queue_consumers(
+    service: &Service,
+    account: &Account,
+    queues: &BTreeSet<String>,
+    found: &mut Observation,
+) {
+    let mut by_queue = BTreeMap::<String, Vec<FlowNode>>::new();
+    for (protocol, source) in &service.sources {
+        if !matches!(protocol, Protocol::Amqp | Protocol::Stomp) {
+            continue;
+        }
+        let (protocol, account, queues, process) = (*protocol, account.id, queues.clone(), service.process);
+        let consumers = source.collect(&service.node, None, move |client| {
+            let mut subscriptions =
+                (client.principal.account().id == account).then(|| (client.subscriptions)(usize::MAX))?;
+            subscriptions
+                .retain(|subscription| subscription.is_queue && queues.contains(&subscription.target));
+            let mut node = (!subscriptions.is_empty()).then(|| describe(client, protocol))?;
+            (node.id, node.lag) = (
+                node_id(node.kind, &format!("{process}/{}", client.id)),
+                Some(U64(client.profile.unacknowledged as u64)),
+            );
+            Some((subscriptions, node))
+        });
+        for (subscriptions, node) in consumers.await {
+            subscriptions.into_iter().for_each(|subscription| {
+                by_queue
+                    .entry(subscription.target)
+                    .or_default()
+                    .push(node.clone())
+            });
+        }
+    }
+    for (queue, consumers) in by_queue {
+        for node in found.limit(consumers, "consumers", &queue) {
+            found
+                .connected
+                .push((Link::new(&node_id(FlowKind::Queue, &queue), None), node));
+        }
+    }
+}
+
+/// Only a session gets its final ID here.
+fn describe(client: &Client<'_>, protocol: Protocol) -> FlowNode {
+    let address = client.peer.to_string();
+    let node = match (protocol, client.profile.name) {
+        (Protocol::Mqtt, client_id) => FlowNode::new(FlowKind::Session, client_id, client_id),
+        (_, "") => FlowNode::new(FlowKind::Subscriber, "", &address),
+        (_, name) => FlowNode::new(FlowKind::Subscriber, "", shorten(name)),
+    };
+    FlowNode {
+        protocol: Some(protocol),
+        detail: client.principal.user().map(|user| format!("user {user}")),
+        total: Some(U64(client.traffic.out_msgs)),
+        ..node
+    }
+}
+
+/// A NATS queue group, or a shared MQTT subscription.
+pub(super) fn shared_subscription(group: &str, filter: &str, protocol: Protocol) -> FlowNode {
+    FlowNode {
+        protocol: Some(protocol),
+        ..FlowNode::new(FlowKind::SharedSubscription, &format!("{group} {filter}"), group)
+    }
+}
+
+/// Except in NATS, a leading wildcard does not match a `$` subject.
+pub(super) fn skips_system(filter: &str, subject: &str) -> bool {
+    subject.starts_with('$') && !filter.starts_with('$')
+}

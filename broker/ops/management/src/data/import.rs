@@ -1,0 +1,171 @@
+//! Stores an exported message again, under the importing user's permissions.
+
+use front_clients::nats;
+use mainstem_core::auth::{Actor, Principal};
+use mainstem_core::subject;
+use mainstem_message::amqp;
+use mainstem_message::import::sanitize;
+use mainstem_queues::{permissions, stream_of, subject_by_priority};
+use mainstem_record::Origin;
+use wire_amqp::Properties;
+
+use super::exported::{Exported, short};
+use super::model::{ExportedMessage, ImportQuery, Imported, SourceKind};
+use super::publish::check_subject;
+use super::{authorize, require};
+use crate::access::audit::audit_publish;
+use crate::{Kind, Result, Service};
+
+impl Service {
+    /// Returns once the message is stored, except for a retained message of QoS 0.
+    pub async fn import_message(
+        &self,
+        actor: &Actor,
+        query: &ImportQuery,
+        message: ExportedMessage,
+    ) -> Result<Imported> {
+        let who = actor.principal();
+        let name = &query.name;
+        let target = if query.kind == SourceKind::Retained {
+            message.address.clone()
+        } else {
+            name.clone()
+        };
+        let work = async {
+            let message = Exported::decode(message)?;
+            match query.kind {
+                SourceKind::Queue => self.import_to_queue(who, name, &message).await,
+                SourceKind::Topic => self.import_to_topic(who, name, &message).await,
+                SourceKind::Retained => self.import_retained(who, &message).await,
+                SourceKind::Stream => {
+                    self.import_to_stream(who, name, ("stream", name), &message.address, &message)
+                        .await
+                }
+                SourceKind::Bucket => {
+                    let subject = format!("$KV.{name}.{}", message.address);
+                    self.import_to_stream(who, &format!("KV_{name}"), ("bucket", name), &subject, &message)
+                        .await
+                }
+            }
+        };
+        let action = format!("{:?}.import", query.kind).to_lowercase();
+        audit_publish(actor, &action, &target, work).await
+    }
+
+    /// Bypasses the exchanges, which would route the message to other queues by its key or its `CC` header.
+    async fn import_to_queue(&self, who: &Principal, name: &str, message: &Exported) -> Result<Imported> {
+        permissions::publish(who, "", name.as_bytes())?;
+        let queue = self.find_stream(who, &stream_of(name), ("queue", name)).await?;
+        let payload = message.payload();
+        if payload.len() > who.max_payload() {
+            return Err(Kind::TooLarge.with(format!(
+                "the message exceeds max_payload of {} bytes",
+                who.max_payload()
+            )));
+        }
+        let mut omitted = Vec::new();
+        let exported = message.amqp_properties()?;
+        let mut properties = Properties::parse(&exported).map_err(|error| Kind::Invalid.with(error))?;
+        // Consumers rely on the broker to have checked `user_id`.
+        let user = who.user().unwrap_or("guest").as_bytes();
+        if properties.user_id.take_if(|id| id.0 != user).is_some() {
+            omitted.push("user_id".to_owned());
+        }
+        let key = message.address.as_bytes();
+        let mut route = message.exchange().filter(|exchange| !exchange.is_empty());
+        if let Some(exchange) = route {
+            short(exchange.as_bytes()).and(short(key))?;
+        }
+        // Dead-lettering routes by this key.
+        if route
+            .take_if(|exchange| permissions::publish(who, exchange, key).is_err())
+            .is_some()
+        {
+            omitted.push("route".to_owned());
+        }
+        let mut encoded = Vec::new();
+        wire_amqp::encode::properties(&mut encoded, &properties);
+        let block = amqp::encode(route.map(|exchange| (exchange, key)), &encoded);
+        let streams = &self.store()?.streams;
+        let subject = subject_by_priority(Some(streams), &queue, properties.priority.unwrap_or(0));
+        let record =
+            mainstem_queues::record(Some(streams), Origin::AMQP, subject.as_bytes(), &block, payload);
+        streams.store(&queue, &record).await?;
+        Ok(Imported {
+            duplicate: false,
+            omitted,
+        })
+    }
+
+    async fn import_to_topic(&self, who: &Principal, name: &str, message: &Exported) -> Result<Imported> {
+        let store = self.store()?;
+        let scope = store.topics.scope(who);
+        let topic = scope.open_topic(name, false).await?;
+        let headers = message.record_headers()?;
+        let headers: Vec<_> = headers
+            .iter()
+            .map(|(name, value)| (name.as_bytes(), value.as_deref()))
+            .collect();
+        let entry = wire_kafka::Entry {
+            timestamp_ms: store.topics.now_ms(),
+            key: message.key.as_deref(),
+            value: message.value.as_deref(),
+            headers: &headers,
+        };
+        let partition = message
+            .partition
+            .filter(|number| (0..topic.partitions as i32).contains(number));
+        let producing = scope.produce(&topic, &[(partition, entry)]).await;
+        producing.stored().await.pop().transpose()?;
+        Ok(Imported::default())
+    }
+
+    async fn import_to_stream(
+        &self,
+        who: &Principal,
+        stream: &str,
+        (what, name): (&str, &str),
+        subject: &str,
+        message: &Exported,
+    ) -> Result<Imported> {
+        check_subject(who, subject.as_bytes(), subject)?;
+        authorize(
+            !front_nats::jetstream::is_managed(stream),
+            "import into the internal stream",
+            stream,
+        )?;
+        let stream = self.find_stream(who, stream, (what, name)).await?;
+        let config = self.store()?.streams.config(stream.account(), stream.name());
+        let mut filters = config.iter().flat_map(|config| &config.subjects);
+        // Otherwise another stream, or none, would get the message.
+        require(
+            filters.any(|filter| subject::is_subset(subject.as_bytes(), filter.as_bytes())),
+            &format!("{what} {name:?} does not capture the subject {subject:?}"),
+        )?;
+        let block = sanitize(&message.block()?);
+        let publish = nats::Publish {
+            subject,
+            block: &block,
+            payload: message.payload(),
+            ..nats::Publish::default()
+        };
+        let client = nats::Client::connect(&self.clients, who);
+        let receipt = client.publish(&publish).await?.await?;
+        Ok(Imported {
+            duplicate: receipt.duplicate,
+            omitted: Vec::new(),
+        })
+    }
+
+    async fn import_retained(&self, who: &Principal, message: &Exported) -> Result<Imported> {
+        let qos = message.number("qos")?.unwrap_or(1);
+        let block = message.block()?;
+        let mut client = self.mqtt_publisher(who, &message.address).await?;
+        client
+            .retain(&message.address, qos, &block, message.payload())
+            .await?;
+        client.confirm().await?;
+        client.disconnect().await;
+        Ok(Imported::default())
+    }
+}

@@ -1,0 +1,213 @@
+//! Turns keys and values into text, through the schema registry where they name a schema.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use mainstem_core::auth::Actor;
+use mainstem_schema_registry::{Code, Error, Format, Schema, SchemaId, View, compute};
+use serde::de::IgnoredAny;
+
+use super::entry::Entry;
+use super::model::{Data, DataFormat, Header, Message};
+use super::text;
+use crate::model::U64;
+use crate::{Result, Service};
+
+/// Limits of one response: a schema can expand a few bytes to megabytes.
+const MAX_DECODED_BYTES: usize = 64 << 20;
+const MAX_SCHEMAS: usize = 128;
+
+impl Service {
+    pub(super) async fn render(
+        &self,
+        actor: &Actor,
+        entries: Vec<Entry>,
+        max_bytes: usize,
+        decodes: bool,
+    ) -> Result<Vec<Message>> {
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+        let names_schema = entries
+            .iter()
+            .flat_map(parts)
+            .flatten()
+            .any(|part| part.schema_id().is_some());
+        let registry = match decodes && names_schema {
+            true => Some(self.registry(actor)?.view().await),
+            false => None,
+        };
+        let mut renderer = Renderer {
+            registry,
+            schemas: HashMap::new(),
+            max_bytes,
+            decoded_bytes: 0,
+        };
+        Ok(compute(move || {
+            entries
+                .into_iter()
+                .map(|entry| renderer.message(entry))
+                .collect::<Vec<_>>()
+        })
+        .await?)
+    }
+}
+
+/// A key or a value.
+struct Part<'a> {
+    role: &'static str,
+    /// A header can carry what otherwise precedes the data.
+    prefix: Option<&'a [u8]>,
+    bytes: &'a [u8],
+}
+
+fn parts(entry: &Entry) -> [Option<Part<'_>>; 2] {
+    [
+        ("key", "__key_schema_id", &entry.key),
+        ("value", "__value_schema_id", &entry.value),
+    ]
+    .map(|(role, header, bytes)| {
+        Some(Part {
+            role,
+            prefix: entry.header(header),
+            bytes: bytes.as_deref()?,
+        })
+    })
+}
+
+impl Part<'_> {
+    fn schema_id(&self) -> Option<SchemaId> {
+        let (id, _) = SchemaId::split(self.prefix.unwrap_or(self.bytes)).ok()?;
+        // Small big-endian integers, which are common keys, start like this.
+        (id != SchemaId::Id(0)).then_some(id)
+    }
+}
+
+struct Renderer {
+    registry: Option<Result<View, Error>>,
+    schemas: HashMap<SchemaId, (u32, Arc<Schema>)>,
+    max_bytes: usize,
+    decoded_bytes: usize,
+}
+
+impl Renderer {
+    fn message(&mut self, entry: Entry) -> Message {
+        let topic = entry.partition.map(|_| &*entry.address);
+        let [key, value] = parts(&entry).map(|part| Some(self.data(&part?, topic)));
+        let headers = entry.headers.into_iter().map(|(name, value)| Header {
+            name,
+            value: value.map(|value| plain(&value, self.max_bytes)),
+        });
+        let encoded = |bytes: Option<Vec<u8>>| {
+            let bytes = bytes.filter(|bytes| bytes.len() <= self.max_bytes)?;
+            Some(BASE64_STANDARD.encode(bytes))
+        };
+        Message {
+            position: U64(entry.position),
+            partition: entry.partition,
+            time: jiff::Timestamp::from_nanosecond(entry.time_ns)
+                .unwrap_or_default()
+                .to_string(),
+            address: entry.address,
+            key,
+            value,
+            headers: headers.collect(),
+            properties: entry.properties,
+            dead_letter: entry.dead_letter,
+            amqp_properties: encoded(entry.amqp_properties),
+            header_block: encoded(entry.header_block),
+        }
+    }
+
+    fn data(&mut self, part: &Part<'_>, topic: Option<&str>) -> Data {
+        match self.decode(part, topic) {
+            Ok(Some(data)) => data,
+            other => Data {
+                error: other.err().map(|error| error.message),
+                ..plain(part.bytes, self.max_bytes)
+            },
+        }
+    }
+
+    fn decode(&mut self, part: &Part<'_>, topic: Option<&str>) -> Result<Option<Data>, Error> {
+        let (Some(registry), Some(id)) = (&self.registry, part.schema_id()) else {
+            return Ok(None);
+        };
+        if self.decoded_bytes > MAX_DECODED_BYTES || self.schemas.len() > MAX_SCHEMAS {
+            return Err(Code::TooLarge.because("too much to decode at once: read fewer messages"));
+        }
+        let (number, schema) = match self.schemas.get(&id) {
+            Some(known) => known.clone(),
+            None => {
+                let view = registry.as_ref().map_err(Error::clone)?;
+                let version = view.find(
+                    id,
+                    &topic
+                        .map(|topic| format!("{topic}-{}", part.role))
+                        .unwrap_or_default(),
+                )?;
+                self.schemas
+                    .entry(id)
+                    .or_insert((version.id, view.parse(&version)?))
+                    .clone()
+            }
+        };
+        let framed = [part.prefix.unwrap_or_default(), part.bytes].concat();
+        let value = schema.decode(&framed)?;
+        let (format, json) = match schema.format() {
+            Format::Avro => (DataFormat::Avro, value.to_string()),
+            Format::Protobuf => (DataFormat::Protobuf, value.to_string()),
+            // Parsing has rounded any number beyond 64 bits.
+            Format::Json => (DataFormat::Json, text(SchemaId::split(&framed)?.1)),
+        };
+        self.decoded_bytes += json.len();
+        Ok(Some(Data {
+            format,
+            text: Some(prefix(&json, self.max_bytes)),
+            truncated: json.len().max(part.bytes.len()) > self.max_bytes,
+            schema_id: Some(number),
+            ..binary(part.bytes, self.max_bytes)
+        }))
+    }
+}
+
+fn plain(bytes: &[u8], max_bytes: usize) -> Data {
+    let is_printable = |text: &&str| {
+        text.bytes()
+            .all(|byte| byte >= b' ' || byte.is_ascii_whitespace())
+    };
+    let Some(text) = std::str::from_utf8(bytes).ok().filter(is_printable) else {
+        return binary(bytes, max_bytes);
+    };
+    let is_json =
+        text.trim_start().starts_with(['{', '[']) && front_http_common::json::<IgnoredAny>(bytes).is_ok();
+    Data {
+        size: bytes.len(),
+        format: if is_json {
+            DataFormat::Json
+        } else {
+            DataFormat::Text
+        },
+        text: Some(prefix(text, max_bytes)),
+        truncated: bytes.len() > max_bytes,
+        ..Data::default()
+    }
+}
+
+fn binary(bytes: &[u8], max_bytes: usize) -> Data {
+    Data {
+        size: bytes.len(),
+        base64: Some(BASE64_STANDARD.encode(bytes.get(..max_bytes).unwrap_or(bytes))),
+        truncated: bytes.len() > max_bytes,
+        ..Data::default()
+    }
+}
+
+fn prefix(text: &str, max_bytes: usize) -> String {
+    (0..=max_bytes.min(text.len()))
+        .rev()
+        .find_map(|end| text.get(..end))
+        .unwrap_or_default()
+        .to_owned()
+}

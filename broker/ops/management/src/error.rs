@@ -1,0 +1,210 @@
+//! The service's error. Adapters translate its kind, and pass its message on.
+
+use axum::http::StatusCode;
+use front_http_common::Rejection;
+use mainstem_core::auth::{ChangeError, Outcome};
+use mainstem_core::budget::NoRoom;
+use mainstem_queues::QueueError;
+use mainstem_topology::Refusal;
+use serde::{Deserialize, Serialize};
+use wire_amqp::ReplyCode;
+use wire_kafka::ErrorCode;
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    pub kind: Kind,
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Kind {
+    Invalid,
+    Forbidden,
+    NotFound,
+    Conflict,
+    TooLarge,
+    /// A quota is exhausted, or a destination is full.
+    Limit,
+    Unavailable,
+    /// The outcome is unknown.
+    Timeout,
+}
+
+impl Kind {
+    pub fn with(self, message: impl ToString) -> Error {
+        Error {
+            kind: self,
+            message: message.to_string(),
+        }
+    }
+
+    pub fn status(self) -> StatusCode {
+        match self {
+            Self::Invalid => StatusCode::BAD_REQUEST,
+            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::NotFound => StatusCode::NOT_FOUND,
+            Self::Conflict => StatusCode::CONFLICT,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Limit => StatusCode::TOO_MANY_REQUESTS,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
+        }
+    }
+}
+
+impl Error {
+    pub(crate) fn not_found(what: &str, name: &str) -> Self {
+        Kind::NotFound.with(format!("{what} {name:?} not found"))
+    }
+}
+
+impl ChangeError for Error {
+    fn outcome(&self) -> Outcome {
+        match self.kind {
+            Kind::Forbidden => Outcome::Refused,
+            Kind::Timeout => Outcome::Unknown,
+            _ => Outcome::Failed,
+        }
+    }
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        Self::new(error.kind.status(), error.message)
+    }
+}
+
+impl From<NoRoom> for Error {
+    fn from(error: NoRoom) -> Self {
+        match error {
+            NoRoom::Exhausted => Kind::Unavailable.with(error),
+            NoRoom::TooLarge => Kind::TooLarge.with(error),
+        }
+    }
+}
+
+impl From<mainstem_core::auth::Denied> for Error {
+    fn from(denied: mainstem_core::auth::Denied) -> Self {
+        Kind::Forbidden.with(denied)
+    }
+}
+
+impl From<mainstem_queues::permissions::Denied> for Error {
+    fn from(denied: mainstem_queues::permissions::Denied) -> Self {
+        QueueError::Denied(denied).into()
+    }
+}
+
+impl From<tokio::time::error::Elapsed> for Error {
+    fn from(_: tokio::time::error::Elapsed) -> Self {
+        Kind::Timeout.with("request timed out")
+    }
+}
+
+impl From<front_clients::Error> for Error {
+    fn from(error: front_clients::Error) -> Self {
+        use front_clients::Kind as K;
+        let kind = match error.kind {
+            K::Invalid | K::Rejected => Kind::Invalid,
+            K::Forbidden => Kind::Forbidden,
+            K::NotFound => Kind::NotFound,
+            K::Conflict => Kind::Conflict,
+            K::TooLarge => Kind::TooLarge,
+            K::Limit => Kind::Limit,
+            K::Unavailable => Kind::Unavailable,
+            K::Timeout => Kind::Timeout,
+        };
+        kind.with(error)
+    }
+}
+
+impl From<mainstem_streams::Error> for Error {
+    fn from(error: mainstem_streams::Error) -> Self {
+        use mainstem_streams::Error as E;
+        match error {
+            E::StreamNotFound | E::ConsumerNotFound | E::NoMessageFound | E::SequenceNotFound { .. } => {
+                Kind::NotFound.with(error)
+            }
+            E::StreamNameInUse | E::SubjectsOverlap => Kind::Conflict.with(error),
+            E::BadRequest | E::InvalidStream(_) => Kind::Invalid.with(error),
+            E::MaximumStreams | E::StorageExceeded | E::MemoryExceeded => Kind::Limit.with(error),
+            _ => front_clients::Error::from(error).into(),
+        }
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Failed(error) => error.into(),
+            Refusal::NoExchange(_) => Kind::NotFound.with(refusal),
+            Refusal::Differs { .. } | Refusal::InUse(_) | Refusal::Clash(_) => Kind::Conflict.with(refusal),
+            Refusal::TooMany { .. } => Kind::Limit.with(refusal),
+            Refusal::Stale => Kind::Unavailable.with(refusal),
+            _ => Kind::Invalid.with(refusal),
+        }
+    }
+}
+
+impl From<QueueError> for Error {
+    fn from(error: QueueError) -> Self {
+        match error {
+            QueueError::Streams(error) => error.into(),
+            QueueError::Topology(refusal) => refusal.into(),
+            QueueError::Inequivalent(_) => Kind::Conflict.with(error),
+            QueueError::Denied(_) => Kind::Forbidden.with(error),
+            QueueError::Disabled => Kind::Unavailable.with(error),
+        }
+    }
+}
+
+impl From<front_amqp::Refusal> for Error {
+    fn from(refusal: front_amqp::Refusal) -> Self {
+        let kind = match (&refusal.cause, refusal.code) {
+            (Some(cause), _) => Self::from((**cause).clone()).kind,
+            (_, ReplyCode::NOT_FOUND) => Kind::NotFound,
+            (_, ReplyCode::ACCESS_REFUSED) => Kind::Forbidden,
+            (_, ReplyCode::PRECONDITION_FAILED | ReplyCode::RESOURCE_LOCKED) => Kind::Conflict,
+            (_, ReplyCode::RESOURCE_ERROR | ReplyCode::INTERNAL_ERROR) => Kind::Unavailable,
+            _ => Kind::Invalid,
+        };
+        kind.with(refusal)
+    }
+}
+
+impl From<mainstem_topics::error::Refused> for Error {
+    fn from(refused: mainstem_topics::error::Refused) -> Self {
+        let kind = match refused.0 {
+            ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::GROUP_ID_NOT_FOUND => Kind::NotFound,
+            ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::GROUP_AUTHORIZATION_FAILED => Kind::Forbidden,
+            ErrorCode::TOPIC_ALREADY_EXISTS | ErrorCode::NON_EMPTY_GROUP => Kind::Conflict,
+            ErrorCode::MESSAGE_TOO_LARGE => Kind::TooLarge,
+            ErrorCode::REQUEST_TIMED_OUT => Kind::Timeout,
+            ErrorCode::LEADER_NOT_AVAILABLE
+            | ErrorCode::NOT_LEADER_OR_FOLLOWER
+            | ErrorCode::NOT_COORDINATOR
+            | ErrorCode::COORDINATOR_NOT_AVAILABLE
+            | ErrorCode::KAFKA_STORAGE_ERROR => Kind::Unavailable,
+            _ => Kind::Invalid,
+        };
+        kind.with(mainstem_topics::error::describe(refused))
+    }
+}
+
+impl From<ErrorCode> for Error {
+    fn from(code: ErrorCode) -> Self {
+        let why = match code {
+            ErrorCode::GROUP_ID_NOT_FOUND => "group not found",
+            ErrorCode::GROUP_AUTHORIZATION_FAILED => "permission denied",
+            ErrorCode::NON_EMPTY_GROUP => "the group has members: stop its consumers first",
+            ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE => {
+                "the group coordinator is unavailable"
+            }
+            _ => "",
+        };
+        (code, why.to_owned()).into()
+    }
+}

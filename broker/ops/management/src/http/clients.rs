@@ -1,0 +1,202 @@
+//! Connections, MQTT sessions, consumers and consumer groups.
+
+use axum::extract::Query;
+use axum::response::NoContent;
+use front_http_common::Acting;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{Admin, Id, Json, List, Name, Routes};
+use crate::Result;
+use crate::model::{Connection, ConnectionFilter, Consumer, Group, ListQuery, MqttSession, Page};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(connections))
+        .routes(routes!(connection, disconnect))
+        .routes(routes!(mqtt_sessions))
+        .routes(routes!(mqtt_session, delete_mqtt_session))
+        .routes(routes!(consumers))
+        .routes(routes!(consumer, delete_consumer))
+        .routes(routes!(groups))
+        .routes(routes!(group, delete_group))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SessionFilter {
+    connected: Option<bool>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ConsumerFilter {
+    stream: Option<String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ConsumerName {
+    stream: String,
+    name: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct GroupFilter {
+    /// Only groups with offsets in this topic.
+    topic: Option<String>,
+}
+
+/// List connections
+///
+/// Sort keys: `since`, `name`, `messages_in`, `messages_out`, `pending_bytes`, `subscriptions`.
+#[utoipa::path(
+    get, path = "/api/v1/connections", tag = "connections", params(ListQuery, ConnectionFilter),
+    responses((status = 200, body = Page<Connection>))
+)]
+async fn connections(
+    service: Admin,
+    Acting(actor): Acting,
+    List(query): List,
+    Query(filter): Query<ConnectionFilter>,
+) -> Result<Json<Page<Connection>>> {
+    service.connections(&actor, &query, &filter).await.map(Json)
+}
+
+/// Describe a connection
+#[utoipa::path(
+    get, path = "/api/v1/connection", tag = "connections", params(Id),
+    responses((status = 200, body = Connection))
+)]
+async fn connection(service: Admin, Acting(actor): Acting, Query(of): Query<Id>) -> Result<Json<Connection>> {
+    service.connection(&actor, &of.id).await.map(Json)
+}
+
+/// Disconnect a client
+#[utoipa::path(delete, path = "/api/v1/connection", tag = "connections", params(Id), responses((status = 204)))]
+async fn disconnect(service: Admin, Acting(actor): Acting, Query(of): Query<Id>) -> Result<NoContent> {
+    service.disconnect(&actor, &of.id).await.map(|_| NoContent)
+}
+
+/// List MQTT sessions
+///
+/// Sort keys: `name`.
+#[utoipa::path(
+    get, path = "/api/v1/mqtt/sessions", tag = "mqtt_sessions", params(ListQuery, SessionFilter),
+    responses((status = 200, body = Page<MqttSession>))
+)]
+async fn mqtt_sessions(
+    service: Admin,
+    Acting(actor): Acting,
+    List(query): List,
+    Query(filter): Query<SessionFilter>,
+) -> Result<Json<Page<MqttSession>>> {
+    service
+        .mqtt_sessions(&actor, &query, filter.connected)
+        .await
+        .map(Json)
+}
+
+/// Describe an MQTT session
+#[utoipa::path(
+    get, path = "/api/v1/mqtt/session", tag = "mqtt_sessions", params(Name),
+    responses((status = 200, body = MqttSession))
+)]
+async fn mqtt_session(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<Name>,
+) -> Result<Json<MqttSession>> {
+    service.mqtt_session(&actor, &of.name).await.map(Json)
+}
+
+/// Delete an MQTT session
+#[utoipa::path(delete, path = "/api/v1/mqtt/session", tag = "mqtt_sessions", params(Name), responses((status = 204)))]
+async fn delete_mqtt_session(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<Name>,
+) -> Result<NoContent> {
+    service
+        .delete_mqtt_session(&actor, &of.name)
+        .await
+        .map(|_| NoContent)
+}
+
+/// List JetStream consumers
+///
+/// Sort keys: `name`, `lag`, `unacknowledged`.
+#[utoipa::path(
+    get, path = "/api/v1/consumers", tag = "consumers", params(ListQuery, ConsumerFilter),
+    responses((status = 200, body = Page<Consumer>))
+)]
+async fn consumers(
+    service: Admin,
+    Acting(actor): Acting,
+    List(query): List,
+    Query(filter): Query<ConsumerFilter>,
+) -> Result<Json<Page<Consumer>>> {
+    service
+        .consumers(&actor, &query, filter.stream.as_deref())
+        .await
+        .map(Json)
+}
+
+/// Describe a JetStream consumer
+#[utoipa::path(
+    get, path = "/api/v1/consumer", tag = "consumers", params(ConsumerName),
+    responses((status = 200, body = Consumer))
+)]
+async fn consumer(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<ConsumerName>,
+) -> Result<Json<Consumer>> {
+    service.consumer(&actor, &of.stream, &of.name).await.map(Json)
+}
+
+/// Delete a JetStream consumer
+#[utoipa::path(delete, path = "/api/v1/consumer", tag = "consumers", params(ConsumerName), responses((status = 204)))]
+async fn delete_consumer(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<ConsumerName>,
+) -> Result<NoContent> {
+    service
+        .delete_consumer(&actor, &of.stream, &of.name)
+        .await
+        .map(|_| NoContent)
+}
+
+/// List Kafka consumer groups
+///
+/// Sort keys: `name`, `lag`.
+#[utoipa::path(
+    get, path = "/api/v1/groups", tag = "groups", params(ListQuery, GroupFilter),
+    responses((status = 200, body = Page<Group>))
+)]
+async fn groups(
+    service: Admin,
+    Acting(actor): Acting,
+    List(query): List,
+    Query(filter): Query<GroupFilter>,
+) -> Result<Json<Page<Group>>> {
+    service
+        .groups(&actor, &query, filter.topic.as_deref())
+        .await
+        .map(Json)
+}
+
+/// Describe a Kafka consumer group
+#[utoipa::path(get, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 200, body = Group)))]
+async fn group(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Group>> {
+    service.group(&actor, &of.name).await.map(Json)
+}
+
+/// Delete a Kafka consumer group
+#[utoipa::path(delete, path = "/api/v1/group", tag = "groups", params(Name), responses((status = 204)))]
+async fn delete_group(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
+    service.delete_group(&actor, &of.name).await.map(|_| NoContent)
+}

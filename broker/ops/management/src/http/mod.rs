@@ -1,0 +1,137 @@
+//! The admin API: the service over HTTP, and the OpenAPI document that is generated from its routes.
+//!
+//! Names are query parameters, because a path cannot carry all of them: clients and proxies rewrite `..` and `%2F`.
+
+mod clients;
+mod json;
+mod queues;
+mod streams;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{FromRequestParts, Query};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::request;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use front_http_common::{Acting, Rejection};
+use mainstem_core::auth::Role;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+pub(crate) use self::json::Json;
+use crate::model::{ListQuery, Overview};
+use crate::paging::MAX_LIMIT;
+use crate::{Error, Kind, Result, Service};
+
+pub(crate) type Routes = OpenApiRouter<Arc<Service>>;
+pub(crate) type Admin = axum::extract::State<Arc<Service>>;
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Name {
+    pub(crate) name: String,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Id {
+    id: String,
+}
+
+/// The parameters of a list, with a bounded page size.
+pub(crate) struct List(pub(crate) ListQuery);
+
+impl<S: Sync> FromRequestParts<S> for List {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut request::Parts, _: &S) -> Result<Self> {
+        let Query(query) = Query::<ListQuery>::try_from_uri(&parts.uri)
+            .map_err(|error| Kind::Invalid.with(error.body_text()))?;
+        match query.limit > Some(MAX_LIMIT) {
+            true => Err(Kind::Invalid.with(format!("limit must be at most {MAX_LIMIT}"))),
+            false => Ok(Self(query)),
+        }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+struct Problem {
+    status: u16,
+    error: String,
+}
+
+pub fn router(service: Arc<Service>) -> Router {
+    let (router, api) = Routes::new()
+        .routes(routes!(overview))
+        .merge(streams::routes())
+        .merge(queues::routes())
+        .merge(clients::routes())
+        .merge(crate::data::routes())
+        .merge(crate::access::routes())
+        .split_for_parts();
+    let document = Bytes::from(complete(json!(api)).to_string());
+    router
+        .route(
+            "/api/v1/openapi.json",
+            get(([(CONTENT_TYPE, "application/json")], document)),
+        )
+        .with_state(service)
+}
+
+/// Of an operator's requests, only a publish or an import has a large body.
+pub fn body_role(head: &request::Parts) -> Role {
+    if matches!(head.uri.path(), "/api/v1/messages" | "/api/v1/messages/import") {
+        Role::Operator
+    } else {
+        Role::Administrator
+    }
+}
+
+pub fn error(Rejection { status, message }: Rejection) -> Response {
+    (
+        status,
+        Json(Problem {
+            status: status.as_u16(),
+            error: message,
+        }),
+    )
+        .into_response()
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        error(self.into())
+    }
+}
+
+/// Adds what all operations share.
+fn complete(mut document: Value) -> Value {
+    let scheme = |name| json!({ "type": "http", "scheme": name });
+    document["info"] = json!({ "title": "Mainstem admin API", "version": env!("CARGO_PKG_VERSION") });
+    // Relative to the document, so that it holds under a path prefix.
+    document["servers"] = json!([{ "url": "../.." }]);
+    document["security"] = json!([{}, { "basic": [] }, { "bearer": [] }]);
+    document["components"]["securitySchemes"] =
+        json!({ "basic": scheme("basic"), "bearer": scheme("bearer") });
+    document["components"]["schemas"]["Problem"] = json!(Problem::schema());
+    let problem = json!({ "application/json": { "schema": { "$ref": "#/components/schemas/Problem" } } });
+    for (_, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        for (_, operation) in item.as_object_mut().into_iter().flatten() {
+            operation["responses"]["default"] = json!({ "description": "An error", "content": problem });
+        }
+        item["parameters"] = json!([{ "name": "account", "in": "query", "description": "By default the user's own.", "schema": { "type": "string" } }]);
+    }
+    document
+}
+
+/// Traffic counters, nodes, replication health and alarms
+#[utoipa::path(get, path = "/api/v1/overview", tag = "cluster", responses((status = 200, body = Overview)))]
+async fn overview(service: Admin, Acting(actor): Acting) -> Result<Json<Overview>> {
+    service.overview(&actor).await.map(Json)
+}

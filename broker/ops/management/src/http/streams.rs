@@ -1,0 +1,191 @@
+//! Streams, buckets and topics.
+
+use axum::extract::Query;
+use axum::response::NoContent;
+use front_http_common::Acting;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use super::{Admin, Json, List, Name, Routes};
+use crate::Result;
+use crate::model::{
+    Bucket, BucketKind, ListQuery, NewBucket, NewStream, NewTopic, Page, Removed, Stream, Topic,
+};
+
+pub(super) fn routes() -> Routes {
+    Routes::new()
+        .routes(routes!(streams, create_stream))
+        .routes(routes!(stream, delete_stream))
+        .routes(routes!(purge_stream))
+        .routes(routes!(buckets, create_bucket))
+        .routes(routes!(bucket, delete_bucket))
+        .routes(routes!(purge_bucket))
+        .routes(routes!(topics, create_topic))
+        .routes(routes!(topic, delete_topic))
+        .routes(routes!(purge_topic))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct StreamFilter {
+    /// Include the broker's own streams.
+    #[serde(default)]
+    internal: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BucketName {
+    name: String,
+    #[serde(default)]
+    kind: BucketKind,
+}
+
+/// List streams
+///
+/// Sort keys: `name`, `messages`, `bytes`.
+#[utoipa::path(
+    get, path = "/api/v1/streams", tag = "streams", params(ListQuery, StreamFilter),
+    responses((status = 200, body = Page<Stream>))
+)]
+async fn streams(
+    service: Admin,
+    Acting(actor): Acting,
+    List(query): List,
+    Query(filter): Query<StreamFilter>,
+) -> Result<Json<Page<Stream>>> {
+    service.streams(&actor, &query, filter.internal).await.map(Json)
+}
+
+/// Create a stream
+#[utoipa::path(post, path = "/api/v1/streams", tag = "streams", request_body = NewStream, responses((status = 204)))]
+async fn create_stream(
+    service: Admin,
+    Acting(actor): Acting,
+    Json(new): Json<NewStream>,
+) -> Result<NoContent> {
+    service.create_stream(&actor, &new).await.map(|_| NoContent)
+}
+
+/// Describe a stream
+#[utoipa::path(get, path = "/api/v1/stream", tag = "streams", params(Name), responses((status = 200, body = Stream)))]
+async fn stream(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Stream>> {
+    service.stream(&actor, &of.name).await.map(Json)
+}
+
+/// Delete a stream
+#[utoipa::path(delete, path = "/api/v1/stream", tag = "streams", params(Name), responses((status = 204)))]
+async fn delete_stream(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
+    service.delete_stream(&actor, &of.name).await.map(|_| NoContent)
+}
+
+/// Remove the messages of a stream
+#[utoipa::path(
+    post, path = "/api/v1/stream/purge", tag = "streams", params(Name),
+    responses((status = 200, body = Removed))
+)]
+async fn purge_stream(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<Name>,
+) -> Result<Json<Removed>> {
+    service
+        .purge_stream(&actor, &of.name)
+        .await
+        .map(|messages| Json(Removed { messages }))
+}
+
+/// List buckets
+///
+/// Sort keys: `name`, `messages`, `bytes`.
+#[utoipa::path(
+    get, path = "/api/v1/buckets", tag = "buckets", params(ListQuery),
+    responses((status = 200, body = Page<Bucket>))
+)]
+async fn buckets(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Bucket>>> {
+    service.buckets(&actor, &query).await.map(Json)
+}
+
+/// Create a bucket
+#[utoipa::path(post, path = "/api/v1/buckets", tag = "buckets", request_body = NewBucket, responses((status = 204)))]
+async fn create_bucket(
+    service: Admin,
+    Acting(actor): Acting,
+    Json(new): Json<NewBucket>,
+) -> Result<NoContent> {
+    service.create_bucket(&actor, &new).await.map(|_| NoContent)
+}
+
+/// Describe a bucket
+#[utoipa::path(get, path = "/api/v1/bucket", tag = "buckets", params(BucketName), responses((status = 200, body = Bucket)))]
+async fn bucket(service: Admin, Acting(actor): Acting, Query(of): Query<BucketName>) -> Result<Json<Bucket>> {
+    service.bucket(&actor, of.kind, &of.name).await.map(Json)
+}
+
+/// Delete a bucket
+#[utoipa::path(delete, path = "/api/v1/bucket", tag = "buckets", params(BucketName), responses((status = 204)))]
+async fn delete_bucket(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<BucketName>,
+) -> Result<NoContent> {
+    service
+        .delete_bucket(&actor, of.kind, &of.name)
+        .await
+        .map(|_| NoContent)
+}
+
+/// Remove the messages of a bucket
+#[utoipa::path(
+    post, path = "/api/v1/bucket/purge", tag = "buckets", params(BucketName),
+    responses((status = 200, body = Removed))
+)]
+async fn purge_bucket(
+    service: Admin,
+    Acting(actor): Acting,
+    Query(of): Query<BucketName>,
+) -> Result<Json<Removed>> {
+    service
+        .purge_bucket(&actor, of.kind, &of.name)
+        .await
+        .map(|messages| Json(Removed { messages }))
+}
+
+/// List topics
+///
+/// Sort keys: `name`, `messages`, `bytes`.
+#[utoipa::path(
+    get, path = "/api/v1/topics", tag = "topics", params(ListQuery),
+    responses((status = 200, body = Page<Topic>))
+)]
+async fn topics(service: Admin, Acting(actor): Acting, List(query): List) -> Result<Json<Page<Topic>>> {
+    service.topics(&actor, &query).await.map(Json)
+}
+
+/// Create a topic
+#[utoipa::path(post, path = "/api/v1/topics", tag = "topics", request_body = NewTopic, responses((status = 204)))]
+async fn create_topic(service: Admin, Acting(actor): Acting, Json(new): Json<NewTopic>) -> Result<NoContent> {
+    service.create_topic(&actor, &new).await.map(|_| NoContent)
+}
+
+/// Describe a topic
+#[utoipa::path(get, path = "/api/v1/topic", tag = "topics", params(Name), responses((status = 200, body = Topic)))]
+async fn topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Topic>> {
+    service.topic(&actor, &of.name).await.map(Json)
+}
+
+/// Delete a topic
+#[utoipa::path(delete, path = "/api/v1/topic", tag = "topics", params(Name), responses((status = 204)))]
+async fn delete_topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<NoContent> {
+    service.delete_topic(&actor, &of.name).await.map(|_| NoContent)
+}
+
+/// Remove the messages of a topic
+#[utoipa::path(post, path = "/api/v1/topic/purge", tag = "topics", params(Name), responses((status = 200, body = Removed)))]
+async fn purge_topic(service: Admin, Acting(actor): Acting, Query(of): Query<Name>) -> Result<Json<Removed>> {
+    service
+        .purge_topic(&actor, &of.name)
+        .await
+        .map(|messages| Json(Removed { messages }))
+}

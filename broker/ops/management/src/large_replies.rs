@@ -1,0 +1,70 @@
+//! Large replies between nodes, which the caller fetches in chunks.
+//!
+//! Replies share a bounded queue with those to forwarded publishes. A whole large reply would delay these, or overflow the queue and
+//! fail them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use front_clients::lock;
+use mainstem_rpc::management::Request;
+use mainstem_streams::{Error, Streams};
+
+/// The name of the call for one chunk. Its request is `[ID, offset]`.
+pub(crate) const CHUNK: &str = "reply.chunk";
+const CHUNK_BYTES: usize = 256 << 10;
+/// How long a reply is kept for a caller that may have given up.
+const LIFETIME: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct LargeReplies(Arc<Mutex<HashMap<u64, Bytes>>>);
+
+impl LargeReplies {
+    /// Returns what to send: a small reply itself, which is a JSON object, or `[ID, length]` for a large one.
+    pub(crate) fn offer(&self, reply: Bytes) -> Bytes {
+        if reply.len() <= CHUNK_BYTES {
+            return reply;
+        }
+        let (id, length, held) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
+        lock(&held).insert(id, reply);
+        tokio::spawn(async move {
+            tokio::time::sleep(LIFETIME).await;
+            lock(&held).remove(&id);
+        });
+        format!("[{id},{length}]").into()
+    }
+
+    /// The last chunk releases the reply.
+    pub(crate) fn chunk(&self, request: &[u8]) -> Option<Bytes> {
+        let (id, offset): (u64, usize) = serde_json::from_slice(request).ok()?;
+        let mut held = lock(&self.0);
+        let mut rest = held
+            .get(&id)
+            .filter(|reply| offset < reply.len())?
+            .slice(offset..);
+        if rest.len() <= CHUNK_BYTES {
+            held.remove(&id);
+        }
+        rest.truncate(CHUNK_BYTES);
+        Some(rest)
+    }
+}
+
+/// Calls another node, and returns its whole reply.
+pub(crate) async fn fetch(streams: &Streams, node: u64, request: &Request) -> Result<Bytes, Error> {
+    let first = streams.call_if_upgraded(node, request).await?.json;
+    let Ok((id, length)) = serde_json::from_slice::<(u64, usize)>(&first) else {
+        return Ok(first);
+    };
+    let mut reply = Vec::new();
+    while reply.len() < length {
+        let request = Request {
+            name: CHUNK.to_owned(),
+            json: format!("[{id},{}]", reply.len()).into(),
+        };
+        reply.extend_from_slice(&streams.call_if_upgraded(node, &request).await?.json);
+    }
+    Ok(reply.into())
+}

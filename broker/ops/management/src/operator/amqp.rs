@@ -1,0 +1,233 @@
+//! `$JS.API.AMQP.`: queues, exchanges, bindings and policies. The requester's node answers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use front_common::desk::{self, Asked, Desk};
+use mainstem_core::auth::{Actor, Principal};
+use mainstem_queues::{Wish, permissions};
+use mainstem_topology::Place;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{actor, ambiguous, invalid, own_account, queue_list, read};
+use crate::model::{Binding, DestinationType, Exchange, ListQuery, NewQueue};
+use crate::{Result, Service, exchanges, queues};
+
+const BINDINGS_PER_PAGE: usize = 1_000;
+
+pub(super) struct Clerk(pub(super) Arc<Service>);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Scope {
+    account: Option<String>,
+}
+
+/// The fields of all changes to queues, exchanges and bindings.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Change {
+    name: String,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+    durable: Option<bool>,
+    auto_delete: bool,
+    internal: bool,
+    arguments: BTreeMap<String, Value>,
+    if_unused: bool,
+    if_empty: bool,
+    source: String,
+    destination: String,
+    destination_type: Option<String>,
+    routing_key: String,
+}
+
+impl Change {
+    fn queue(self) -> NewQueue {
+        NewQueue {
+            name: self.name,
+            durable: self.durable != Some(false),
+            auto_delete: self.auto_delete,
+            arguments: self.arguments,
+        }
+    }
+
+    fn exchange(self) -> Exchange {
+        Exchange {
+            name: self.name,
+            kind: self.kind.unwrap_or_else(|| "direct".to_owned()),
+            durable: self.durable != Some(false),
+            auto_delete: self.auto_delete,
+            internal: self.internal,
+            arguments: self.arguments,
+        }
+    }
+
+    fn binding(self) -> Result<Binding> {
+        let destination_type = match self.destination_type.as_deref() {
+            None | Some("queue") => DestinationType::Queue,
+            Some("exchange") => DestinationType::Exchange,
+            Some(other) => {
+                return Err(invalid(format!(
+                    "invalid binding destination type {other:?}; allowed: queue, exchange"
+                )));
+            }
+        };
+        Ok(Binding {
+            id: String::new(),
+            source: self.source,
+            destination: self.destination,
+            destination_type,
+            routing_key: self.routing_key,
+            arguments: self.arguments,
+        })
+    }
+
+    fn authorize(self, who: &Principal, verb: &str) -> Result<bool> {
+        let decision = match verb {
+            "QUEUE.DECLARE" => permissions::declare_queue(who, &queues::wish(&self.queue())?),
+            "QUEUE.PURGE" => permissions::read_queue(who, &self.name),
+            "QUEUE.DELETE" => permissions::delete_queue(who, &Wish::named(&self.name)),
+            "EXCHANGE.DECLARE" => permissions::declare_exchange(
+                who,
+                &self.name,
+                self.arguments.get("alternate-exchange").and_then(Value::as_str),
+            ),
+            "EXCHANGE.DELETE" => permissions::delete_exchange(who, &self.name),
+            "BINDING.ADD" => permissions::bind(who, self.binding()?.link()?),
+            _ => permissions::unbind(who, self.binding()?.link()?),
+        };
+        Ok(decision.is_ok())
+    }
+
+    async fn apply(self, service: &Service, actor: &Actor, verb: &str) -> Result<Value> {
+        match verb {
+            "QUEUE.DECLARE" => {
+                let queue = self.queue();
+                service.create_queue(actor, &queue).await?;
+                return Ok(queue_list::named(
+                    &*service.store()?,
+                    std::slice::from_ref(&actor.account().name),
+                    &queue.name,
+                )
+                .await);
+            }
+            "QUEUE.PURGE" => return service.purge_queue(actor, &self.name).await.map(removed),
+            "QUEUE.DELETE" => {
+                return service
+                    .delete_queue(actor, &self.name, self.if_unused, self.if_empty)
+                    .await
+                    .map(removed);
+            }
+            "EXCHANGE.DECLARE" => service.create_exchange(actor, &self.exchange()).await?,
+            "EXCHANGE.DELETE" => service.delete_exchange(actor, &self.name, self.if_unused).await?,
+            "POLICY.REMOVE" => service.delete_policy(actor, &self.name).await?,
+            "BINDING.ADD" => service.create_binding(actor, &self.binding()?).await?,
+            _ => service.unbind(actor, &self.binding()?).await?,
+        }
+        Ok(json!({}))
+    }
+}
+
+fn removed(messages: u64) -> Value {
+    json!({ "messages": messages })
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct BindingPage {
+    source: Option<String>,
+    after: Option<(u64, u64)>,
+}
+
+impl desk::Clerk for Clerk {
+    const PREFIX: &'static str = "$JS.API.AMQP.";
+    const VERBS: &'static [&'static str] = &[
+        "QUEUE.LIST",
+        "QUEUE.DECLARE",
+        "QUEUE.DELETE",
+        "QUEUE.PURGE",
+        "EXCHANGE.LIST",
+        "EXCHANGE.DECLARE",
+        "EXCHANGE.DELETE",
+        "BINDING.LIST",
+        "BINDING.ADD",
+        "BINDING.REMOVE",
+        "POLICY.LIST",
+        "POLICY.SET",
+        "POLICY.REMOVE",
+        "VHOST.ADD",
+    ];
+    const ASKS_ALL: bool = false;
+    /// An unreachable node delays changes to exchanges.
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    /// Lists show no messages, and a broker with users ignores `VHOST.ADD`. A malformed request passes, to be answered with its error.
+    fn permits(principal: &Principal, verb: &str, body: &[u8]) -> bool {
+        match verb.split_once('.') {
+            Some((_, "LIST") | ("VHOST", _)) => true,
+            Some(("POLICY", _)) => permissions::change_policies(principal).is_ok(),
+            _ => read::<Change>(body)
+                .and_then(|change| change.authorize(principal, verb))
+                .unwrap_or(true),
+        }
+    }
+
+    async fn answer(&self, desk: &Desk<Self>, asked: &Asked) -> Option<Result<Value, String>> {
+        Some(respond(&self.0, desk, asked).await.map_err(|error| error.message))
+    }
+}
+
+async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result<Value> {
+    let store = service.store().map_err(|_| front_amqp::Refusal::no_queues())?;
+    let wanted = read::<Scope>(&asked.body)?.account;
+    if asked.verb == "VHOST.ADD" {
+        service
+            .create_vhost(
+                &actor(service, asked, own_account(service, asked)?)?,
+                &wanted.unwrap_or_default(),
+            )
+            .await?;
+        return Ok(json!({}));
+    }
+    let account = match wanted.as_deref().and_then(|name| store.queues.enter_vhost(name)) {
+        Some(anonymous) => Some(Arc::clone(anonymous.account())),
+        None => desk.scope(asked.account, wanted.as_deref()).map_err(invalid)?,
+    };
+    if asked.verb == "QUEUE.LIST" {
+        return Ok(queue_list::page(&store, account.as_deref(), read(&asked.body)?).await);
+    }
+    let actor = actor(service, asked, account.ok_or_else(ambiguous)?)?;
+    match asked.verb {
+        "EXCHANGE.LIST" => {
+            // An export must fail rather than be stale.
+            service.topology(&actor).await?;
+            let page = service.exchanges(&actor, &ListQuery::all()).await?;
+            Ok(json!({ "exchanges": page.items }))
+        }
+        "BINDING.LIST" => {
+            let BindingPage { source, after } = read(&asked.body)?;
+            let page = service
+                .topology(&actor)
+                .await?
+                .bindings(after.map(Place::from), BINDINGS_PER_PAGE);
+            let bindings = page.iter().map(|found| Binding {
+                id: String::new(),
+                ..exchanges::binding(found)
+            });
+            let bindings: Vec<_> = bindings
+                .filter(|binding| source.as_ref().is_none_or(|source| *source == binding.source))
+                .collect();
+            let next = page.last().map(|(place, _)| <(u64, u64)>::from(*place));
+            Ok(json!({ "bindings": bindings, "next": next }))
+        }
+        "POLICY.LIST" => Ok(json!({ "policies": service.policies(&actor)? })),
+        "POLICY.SET" => service
+            .set_policy(&actor, read(&asked.body)?)
+            .await
+            .map(|()| json!({})),
+        verb => read::<Change>(&asked.body)?.apply(service, &actor, verb).await,
+    }
+}

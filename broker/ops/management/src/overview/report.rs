@@ -1,0 +1,168 @@
+//! What one node says of itself.
+
+use std::collections::BTreeMap;
+
+use front_common::census::{self, Source};
+use mainstem_core::Worker;
+use mainstem_core::account::AccountId;
+use serde::{Deserialize, Serialize};
+
+use super::health::{self, GroupView};
+use crate::calls::NodeCall;
+use crate::catalog::Class;
+use crate::model::{Alarm, NodeStats, Protocol, Totals, Traffic};
+use crate::{Result, Service, Store};
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(crate) struct Report {
+    pub(super) account: String,
+    /// `None`: the clients of all accounts.
+    pub(super) clients_of: Option<String>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Reply {
+    pub(super) name: String,
+    pub(super) stats: NodeStats,
+    /// In the streams that it leads.
+    pub(super) stored: Totals,
+    pub(super) groups: Vec<GroupView>,
+    pub(super) alarms: Vec<Alarm>,
+}
+
+impl NodeCall for Report {
+    const NAME: &'static str = "node.report";
+    type Reply = Reply;
+
+    async fn run(self, service: &Service) -> Result<Reply> {
+        let clients_of = self
+            .clients_of
+            .map(|name| service.node.accounts.get_or_create(&name).id);
+        let (protocols, now) = (traffic(service, clients_of).await, jiff::Timestamp::now());
+        let usage = mainstem_monitoring::process::usage().unwrap_or_default();
+        let stats = NodeStats {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started: format!("{:.3}", service.started),
+            time_ms: now.as_millisecond() as u64,
+            protocols,
+            cpu_seconds: usage.cpu_seconds,
+            cores: std::thread::available_parallelism().map_or(1, usize::from),
+            memory_bytes: usage.resident_bytes,
+            max_memory_bytes: service.max_memory_bytes,
+            open_files: usage.open_fds,
+            max_open_files: usage.max_fds,
+            ..NodeStats::default()
+        };
+        let (store, mut reply) = (
+            service.store().ok(),
+            Reply {
+                name: service.node_name.clone(),
+                stats,
+                ..Reply::default()
+            },
+        );
+        if let Some(store) = &store {
+            let groups = store.streams.groups();
+            reply.stats.disk_free_bytes = store.storage.metrics().free_bytes;
+            (reply.stats.groups, reply.stats.groups_led) =
+                (groups.len(), groups.iter().filter(|group| group.leads).count());
+            reply.groups = groups.iter().map(GroupView::of).collect();
+            reply.stored = stored(service, store, &self.account);
+        }
+        reply.alarms = health::local(&reply, store.as_deref());
+        Ok(reply)
+    }
+}
+
+fn stored(service: &Service, store: &Store, account: &str) -> Totals {
+    let totals = service.caches.stored.get(account).unwrap_or_else(|| {
+        let (mut totals, mut scanned) = (Totals::default(), 0);
+        store.streams.visit_led(account, |stream| {
+            scanned += 1;
+            if let Some(class) = (stream.msgs > 0)
+                .then(|| Class::of(&stream.config))
+                .filter(|class| *class != Class::Internal)
+            {
+                totals.messages += stream.msgs;
+                totals.bytes += stream.bytes;
+                totals.queue_messages += if class == Class::Queue { stream.msgs } else { 0 };
+            }
+        });
+        service.caches.stored.offer(account, scanned, totals)
+    });
+    Totals::clone(&totals)
+}
+
+async fn traffic(service: &Service, account: Option<AccountId>) -> BTreeMap<Protocol, Traffic> {
+    let sources = service.sources.clone();
+    let mut parts = service
+        .node
+        .ask_all(move |worker| of_worker(worker, &sources, account))
+        .await
+        .concat();
+    for (protocol, source) in &service.sources {
+        if let Source::Tasks(registry) = source {
+            parts.push((*protocol, registry.totals(account)));
+        }
+    }
+    let mut all = BTreeMap::<Protocol, Traffic>::new();
+    for (
+        protocol,
+        census::Totals {
+            connections, traffic, ..
+        },
+    ) in parts
+    {
+        let sum = all.entry(protocol).or_default();
+        sum.connections += connections;
+        sum.messages_in += traffic.in_msgs;
+        sum.messages_out += traffic.out_msgs;
+        sum.bytes_in += traffic.in_bytes;
+        sum.bytes_out += traffic.out_bytes;
+    }
+    // The REST proxy and fixtures produce without a Kafka connection. A captured message counts for its own protocol.
+    let kafka = all.entry(Protocol::Kafka).or_default();
+    kafka.messages_in = 0;
+    for of in service
+        .node
+        .accounts
+        .all()
+        .iter()
+        .filter(|of| account.is_none_or(|id| id == of.id))
+    {
+        for records in of.topics.snapshot(std::time::Instant::now()).values() {
+            kafka.messages_in += records.produced - records.routed;
+        }
+    }
+    all
+}
+
+/// NATS clients inside the broker belong to no frontend, so NATS gets all of the core's traffic that no other protocol claims.
+fn of_worker(
+    worker: &Worker,
+    sources: &[(Protocol, Source)],
+    account: Option<AccountId>,
+) -> Vec<(Protocol, census::Totals)> {
+    let mut nats = census::Totals {
+        traffic: account.map_or_else(|| worker.traffic(), |id| worker.account_traffic(id)),
+        ..census::Totals::default()
+    };
+    let mut parts = Vec::new();
+    for (protocol, source) in sources {
+        let Source::Workers { totals, .. } = source else {
+            continue;
+        };
+        let (totals, rest) = (totals(account), &mut nats.traffic);
+        if *protocol == Protocol::Nats {
+            nats.connections = totals.connections;
+            continue;
+        }
+        rest.in_msgs = rest.in_msgs.saturating_sub(totals.core.in_msgs);
+        rest.out_msgs = rest.out_msgs.saturating_sub(totals.core.out_msgs);
+        rest.in_bytes = rest.in_bytes.saturating_sub(totals.core.in_bytes);
+        rest.out_bytes = rest.out_bytes.saturating_sub(totals.core.out_bytes);
+        parts.push((*protocol, totals));
+    }
+    parts.push((Protocol::Nats, nats));
+    parts
+}

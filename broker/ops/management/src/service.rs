@@ -1,0 +1,117 @@
+//! A node's service, and the parts of the broker that it works on.
+
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwapOption;
+use front_clients::Clients;
+use front_common::census::Source;
+use front_nats::jetstream::Republisher;
+use mainstem_bridge::Bridges;
+use mainstem_core::Node;
+use mainstem_core::auth::Access;
+use mainstem_queues::Queues;
+use mainstem_routing::Router;
+use mainstem_routing::sources::Sources;
+use mainstem_storage::Storage;
+use mainstem_streams::{Guest, Streams};
+use mainstem_topics::Topics;
+use tokio::runtime::Handle;
+
+use crate::access::audit::AuditLog;
+use crate::access::logins::Logins;
+use crate::cache::Caches;
+use crate::large_replies::LargeReplies;
+use crate::model::Protocol;
+use crate::{Kind, Result, calls};
+
+pub struct Parts {
+    pub node_name: String,
+    pub system_account: String,
+    pub max_memory_bytes: u64,
+    pub clients: Arc<Clients>,
+    pub mqtt: Arc<front_mqtt::Front>,
+    pub kafka: Arc<front_kafka::Front>,
+    pub connections: Vec<(Protocol, Source)>,
+}
+
+/// The parts that exist only while streams are enabled.
+pub struct Store {
+    pub storage: Arc<Storage>,
+    pub streams: Arc<Streams>,
+    pub router: Arc<Router>,
+    pub sources: Arc<Sources>,
+    pub republisher: Arc<Republisher>,
+    pub queues: Arc<Queues>,
+    pub topics: Arc<Topics>,
+    pub amqp: Arc<front_amqp::Store>,
+}
+
+pub struct Service {
+    pub(crate) node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
+    pub(crate) node_name: String,
+    pub(crate) system_account: String,
+    pub(crate) max_memory_bytes: u64,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) mqtt: Arc<front_mqtt::Front>,
+    pub(crate) kafka: Arc<front_kafka::Front>,
+    pub(crate) sources: Vec<(Protocol, Source)>,
+    pub(crate) bridges: OnceLock<Arc<Bridges>>,
+    pub(crate) runtime: Handle,
+    /// Tells this process from the node's earlier ones, whose connections had the same numbers.
+    pub(crate) process: u32,
+    pub(crate) started: jiff::Timestamp,
+    pub(crate) caches: Caches,
+    pub(crate) large_replies: LargeReplies,
+    pub(crate) logins: Logins,
+    pub(crate) audit: AuditLog,
+    store: ArcSwapOption<Store>,
+}
+
+impl Service {
+    /// Other nodes' calls run on the current runtime.
+    pub fn new(parts: Parts) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(&parts.clients.node),
+            access: Arc::clone(&parts.clients.access),
+            node_name: parts.node_name,
+            system_account: parts.system_account,
+            max_memory_bytes: parts.max_memory_bytes,
+            clients: parts.clients,
+            mqtt: parts.mqtt,
+            kafka: parts.kafka,
+            sources: parts.connections,
+            bridges: OnceLock::new(),
+            runtime: Handle::current(),
+            process: rand::random(),
+            started: jiff::Timestamp::now(),
+            caches: Caches::default(),
+            large_replies: LargeReplies::default(),
+            logins: Logins::default(),
+            audit: AuditLog::default(),
+            store: ArcSwapOption::empty(),
+        })
+    }
+
+    pub fn set_bridges(&self, bridges: &Arc<Bridges>) {
+        self.bridges.get_or_init(|| Arc::clone(bridges));
+    }
+
+    pub fn set_store(self: &Arc<Self>, store: Option<Store>) {
+        self.store.store(store.map(Arc::new));
+        if let Ok(store) = self.store() {
+            store.streams.serve_call(self, calls::serve);
+        }
+    }
+
+    /// A cluster node without streams still reports its connections.
+    pub fn serve_as_guest(self: &Arc<Self>, guest: &Guest) {
+        guest.serve_call(self, calls::serve);
+    }
+
+    pub(crate) fn store(&self) -> Result<Arc<Store>> {
+        self.store
+            .load_full()
+            .ok_or_else(|| Kind::Unavailable.with("streams are disabled (streams.enabled)"))
+    }
+}

@@ -1,0 +1,289 @@
+//! Streams and buckets. Changes go through the JetStream API, under the actor's permissions.
+
+use front_clients::nats::Client;
+use mainstem_core::auth::{Actor, Role};
+use mainstem_streams::config::{Retention, Storage, StreamConfig};
+use serde_json::{Value, json};
+
+use crate::catalog::{Class, Entry, Figures};
+use crate::model::{Bucket, BucketKind, ListQuery, NewBucket, NewStream, Page, Stream, U64, time};
+use crate::{Error, Kind, Result, Service};
+
+const MAX_HISTORY: u8 = 64;
+
+impl BucketKind {
+    pub(crate) fn prefix(self) -> &'static str {
+        match self {
+            Self::Kv => "KV_",
+            Self::Object => "OBJ_",
+        }
+    }
+
+    fn stream(self, name: &str) -> String {
+        format!("{}{name}", self.prefix())
+    }
+}
+
+impl Service {
+    /// Without those of queues, topics and buckets.
+    pub async fn streams(
+        &self,
+        actor: &Actor,
+        query: &ListQuery,
+        with_internal: bool,
+    ) -> Result<Page<Stream>> {
+        let is_wanted =
+            |entry: &Entry| entry.class == Class::Stream || (with_internal && entry.class == Class::Internal);
+        self.list_entries(actor, query, is_wanted, stream).await
+    }
+
+    pub async fn stream(&self, actor: &Actor, name: &str) -> Result<Stream> {
+        let entry = self.store()?.entry(actor, name, ("stream", name)).await?;
+        Ok(stream(&entry, &self.figures_of(&entry).await?))
+    }
+
+    pub async fn create_stream(&self, actor: &Actor, new: &NewStream) -> Result<()> {
+        let config = json!({
+            "subjects": new.subjects,
+            "description": new.description,
+            "storage": new.storage,
+            "retention": new.retention,
+            "max_msgs": new.max_messages.map(|limit| limit.0),
+            "max_bytes": new.max_bytes.map(|limit| limit.0),
+            "max_age": nanoseconds(new.max_age_seconds),
+        });
+        let work = async {
+            match Class::of(&StreamConfig {
+                name: new.name.as_str().into(),
+                ..StreamConfig::default()
+            }) {
+                Class::Stream => self.create(actor, &new.name, new.replicas, config).await,
+                _ => Err(Kind::Invalid.with(format!("stream name {:?} has a reserved prefix", new.name))),
+            }
+        };
+        actor
+            .change(Role::Administrator, "stream.create", &new.name, work)
+            .await
+    }
+
+    pub async fn purge_stream(&self, actor: &Actor, name: &str) -> Result<u64> {
+        actor
+            .change(
+                Role::Operator,
+                "stream.purge",
+                name,
+                self.remove(actor, "PURGE", Class::Stream, name),
+            )
+            .await
+    }
+
+    pub async fn delete_stream(&self, actor: &Actor, name: &str) -> Result<()> {
+        actor
+            .change(
+                Role::Administrator,
+                "stream.delete",
+                name,
+                self.remove(actor, "DELETE", Class::Stream, name),
+            )
+            .await
+            .map(drop)
+    }
+
+    pub async fn buckets(&self, actor: &Actor, query: &ListQuery) -> Result<Page<Bucket>> {
+        self.list_entries(
+            actor,
+            query,
+            |entry| matches!(entry.class, Class::Bucket(_)),
+            bucket,
+        )
+        .await
+    }
+
+    pub async fn bucket(&self, actor: &Actor, kind: BucketKind, name: &str) -> Result<Bucket> {
+        let entry = self
+            .store()?
+            .entry(actor, &kind.stream(name), ("bucket", name))
+            .await?;
+        if entry.class != Class::Bucket(kind) {
+            return Err(Error::not_found("bucket", name));
+        }
+        Ok(bucket(&entry, &self.figures_of(&entry).await?))
+    }
+
+    pub async fn create_bucket(&self, actor: &Actor, new: &NewBucket) -> Result<()> {
+        let stream = new.kind.stream(&new.name);
+        let work = async {
+            self.create(actor, &stream, new.replicas, bucket_config(new)?)
+                .await
+        };
+        actor
+            .change(Role::Administrator, "bucket.create", &stream, work)
+            .await
+    }
+
+    pub async fn purge_bucket(&self, actor: &Actor, kind: BucketKind, name: &str) -> Result<u64> {
+        let stream = kind.stream(name);
+        actor
+            .change(
+                Role::Operator,
+                "bucket.purge",
+                &stream,
+                self.remove(actor, "PURGE", Class::Bucket(kind), &stream),
+            )
+            .await
+    }
+
+    pub async fn delete_bucket(&self, actor: &Actor, kind: BucketKind, name: &str) -> Result<()> {
+        let stream = kind.stream(name);
+        actor
+            .change(
+                Role::Administrator,
+                "bucket.delete",
+                &stream,
+                self.remove(actor, "DELETE", Class::Bucket(kind), &stream),
+            )
+            .await
+            .map(drop)
+    }
+
+    /// Calls `$JS.API.<operation>.<names>`.
+    pub(crate) async fn jetstream(
+        &self,
+        actor: &Actor,
+        operation: &str,
+        names: &[&str],
+        body: &Value,
+    ) -> Result<Value> {
+        let is_invalid = |name: &&&str| {
+            name.is_empty() || name.contains(|c: char| ".*>".contains(c) || c.is_ascii_whitespace())
+        };
+        if let Some(name) = names.iter().find(is_invalid) {
+            return Err(Kind::Invalid.with(format!(
+                "invalid name {name:?}: it must not be empty, or contain white space, '.', '*' or '>'"
+            )));
+        }
+        let client = Client::connect(&self.clients, actor.principal());
+        Ok(client
+            .api(&format!("{operation}.{}", names.join(".")), body)
+            .await?)
+    }
+
+    async fn create(
+        &self,
+        actor: &Actor,
+        name: &str,
+        replicas: Option<i32>,
+        mut config: Value,
+    ) -> Result<()> {
+        let store = self.store()?;
+        let usual = Some(store.streams.usual_replicas())
+            .filter(|usual| *usual as usize <= store.streams.node_ids().len());
+        config["name"] = name.into();
+        config["num_replicas"] = replicas.or(usual).into();
+        config
+            .as_object_mut()
+            .into_iter()
+            .for_each(|fields| fields.retain(|_, value| !value.is_null()));
+        self.jetstream(actor, "STREAM.CREATE", &[name], &config)
+            .await
+            .map(drop)
+    }
+
+    /// Purges or deletes a stream, unless it is of another class: that would damage a topic, a queue or the broker's own state.
+    async fn remove(&self, actor: &Actor, verb: &str, class: Class, name: &str) -> Result<u64> {
+        if self.store()?.entry(actor, name, ("stream", name)).await?.class != class {
+            return Err(Kind::Conflict.with(format!(
+                "stream {name:?} is internal, or belongs to a queue, topic or bucket"
+            )));
+        }
+        let response = self
+            .jetstream(actor, &format!("STREAM.{verb}"), &[name], &Value::Null)
+            .await?;
+        Ok(response["purged"].as_u64().unwrap_or_default())
+    }
+}
+
+/// The stream configuration that NATS clients expect of a bucket.
+fn bucket_config(new: &NewBucket) -> Result<Value> {
+    let (name, history) = (&new.name, new.history.unwrap_or(1));
+    if name.is_empty()
+        || !name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+    {
+        return Err(Kind::Invalid.with("bucket names may contain only ASCII letters, digits, '_' and '-'"));
+    }
+    if !(1..=MAX_HISTORY).contains(&history) {
+        return Err(Kind::Invalid.with(format!("history must be between 1 and {MAX_HISTORY}")));
+    }
+    let (subjects, history) = match new.kind {
+        BucketKind::Kv => (vec![format!("$KV.{name}.>")], Some(history)),
+        BucketKind::Object => (vec![format!("$O.{name}.C.>"), format!("$O.{name}.M.>")], None),
+    };
+    Ok(json!({
+        "subjects": subjects,
+        "max_msgs_per_subject": history,
+        "deny_delete": new.kind == BucketKind::Kv,
+        "discard": "new",
+        "allow_rollup_hdrs": true,
+        "allow_direct": true,
+        "storage": new.storage,
+        "max_bytes": new.max_bytes.map(|limit| limit.0),
+        "max_age": nanoseconds(new.ttl_seconds),
+    }))
+}
+
+fn stream(entry: &Entry, figures: &Figures) -> Stream {
+    let config = &entry.stream.config;
+    let retention = match config.retention {
+        Retention::Limits => "limits",
+        Retention::Interest => "interest",
+        Retention::WorkQueue => "workqueue",
+    };
+    Stream {
+        name: config.name.to_string(),
+        description: config.description.to_string(),
+        internal: entry.class == Class::Internal,
+        subjects: config.subjects.iter().map(ToString::to_string).collect(),
+        sources: config.origins().map(|source| source.name.to_string()).collect(),
+        storage: if config.storage == Storage::File {
+            "file"
+        } else {
+            "memory"
+        }
+        .to_owned(),
+        retention: retention.to_owned(),
+        replicas: config.num_replicas.max(1),
+        max_messages: limit(config.max_msgs).map(U64),
+        max_bytes: limit(config.max_bytes).map(U64),
+        max_age_seconds: limit(config.max_age_ns).map(|ns| ns as f64 / 1e9),
+        created: time(entry.stream.created_ns),
+        stats: figures.stats(entry.stream.id).cloned(),
+    }
+}
+
+fn bucket(entry: &Entry, figures: &Figures) -> Bucket {
+    let stream = stream(entry, figures);
+    Bucket {
+        name: entry.name.clone(),
+        kind: if let Class::Bucket(kind) = entry.class {
+            kind
+        } else {
+            BucketKind::Kv
+        },
+        stream: stream.name,
+        history: limit(entry.stream.config.max_msgs_per_subject),
+        ttl_seconds: stream.max_age_seconds,
+        storage: stream.storage,
+        replicas: stream.replicas,
+        stats: stream.stats,
+    }
+}
+
+fn limit(value: i64) -> Option<u64> {
+    (value > 0).then_some(value as u64)
+}
+
+fn nanoseconds(seconds: Option<u32>) -> Option<u64> {
+    seconds.map(|seconds| u64::from(seconds) * 1_000_000_000)
+}

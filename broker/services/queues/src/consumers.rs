@@ -1,0 +1,351 @@
+//! The queue consumers of a connection: inboxes, flow control and acknowledgements. A frontend implements [`Host`], which
+//! encodes deliveries and reports events in its protocol.
+
+mod maintenance;
+mod readers;
+
+use std::ops::Deref;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use front_common::{Connection, Session};
+use mainstem_core::auth::Principal;
+use mainstem_core::{Conn, Picked, Run, SubscribeError};
+use mainstem_message::reply;
+use mainstem_streams::StreamRef;
+
+pub use self::maintenance::Maintenance;
+use self::maintenance::{Task, defer};
+pub use self::readers::Readers;
+use crate::cleanup::keeper_subject;
+use crate::delivery::{Held, Word};
+use crate::inboxes::{self, Side};
+use crate::logs::{Offset, StreamFilter};
+use crate::permissions::Denied;
+use crate::queues::{Backend, Wish};
+use crate::reader::Reader;
+
+/// No messages are requested while more than this is buffered for the client.
+const AHEAD_BYTES: usize = 1 << 20;
+
+/// A session that consumes from queues.
+pub trait Host: Session {
+    /// The frontend's state of one consumer.
+    type Reader: AsMut<Reader>;
+    type Store: Deref<Target = Backend>;
+
+    fn store(front: &Self::Front) -> Option<Arc<Self::Store>>;
+    /// Makes inboxes unique to this start of the process.
+    fn process_id(front: &Self::Front) -> u64;
+    fn maintenance(own: &Self::Own) -> &Maintenance;
+    /// The ID of the subscription whose runs the frontend passes to [`arrive`].
+    fn inbox_id(reader: u32) -> Vec<u8>;
+
+    /// `None` before the login.
+    fn readers(&mut self) -> Option<(&mut Readers<Self::Reader>, &Principal)>;
+    /// Visits each reader with its number and demand.
+    fn demands(&mut self, visit: impl FnMut(u32, &mut Reader, Demand));
+    /// Passes a delivery to [`Reader::arrived`] and encodes it. Returns whether the client gets it.
+    fn deliver(&mut self, own: &Self::Own, reader: u32, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> bool;
+    fn notify(connection: &Connection<Self>, conn: &Rc<Conn>, event: Event);
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Demand {
+    /// A limit in addition to the reader's prefetch.
+    UpTo(usize),
+    /// The frontend requests single messages.
+    Manual,
+    /// No more messages; [`Event::Drained`] follows the last acknowledgement.
+    Cancelled,
+}
+
+/// Readers are identified by number, acknowledgements by the frame given to [`Readers::settle`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The reader's request has ended without a message.
+    Empty(u32),
+    Drained(u32),
+    /// The reader's queue was deleted.
+    Deleted(u32),
+    /// The client has held a message of the reader for longer than this consumer timeout.
+    TimedOut(u32, Duration),
+    /// An acknowledgement is committed.
+    Confirmed(u64),
+    /// The outcome of an acknowledgement is unknown. The connection must close.
+    Unconfirmed(u64),
+    /// A delivery arrived while the session was borrowed. The connection must close, which requeues it.
+    Undeliverable,
+    /// The queue holds a durable subscription's copy of a denied subject. The connection must close, which requeues it.
+    Denied,
+    /// Twice a second while the connection has readers.
+    Tick,
+}
+
+pub struct Delivery<'a> {
+    pub held: Held,
+    /// Messages behind it in the queue.
+    pub left: u64,
+    /// The client has acknowledged it to a former leader.
+    pub is_acknowledged: bool,
+    pub subject: &'a [u8],
+    pub headers: &'a [u8],
+    pub payload: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options<'a> {
+    /// Messages count as acknowledged once the socket has taken them.
+    pub auto_ack: bool,
+    pub prefetch: u32,
+    /// Consumers with a lower priority get what this one has no room for.
+    pub priority: i64,
+    /// Where to start in a stream queue.
+    pub offset: Offset,
+    pub filter: Option<&'a StreamFilter>,
+    /// Applied by the queue's leader, unless empty.
+    pub selector: &'a str,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ConsumeError {
+    #[error("permission denied: {0}")]
+    Denied(#[from] Denied),
+    #[error("cannot create the subscription: {0:?}")]
+    Inbox(SubscribeError),
+    #[error("queues are unavailable")]
+    Unavailable,
+}
+
+fn with_readers<H: Host, T>(
+    connection: &Connection<H>,
+    visit: impl FnOnce(&mut Readers<H::Reader>) -> Option<T>,
+) -> Option<T> {
+    visit(connection.session.borrow_mut().readers()?.0)
+}
+
+/// Starts a reader of the queue that `wish` has found, and returns its number. Messages come after the next [`pump`].
+pub fn begin<H: Host>(
+    connection: &Connection<H>,
+    conn: &Rc<Conn>,
+    (wish, queue): (Wish, StreamRef),
+    side: Side,
+    options: &Options<'_>,
+    wrap: impl FnOnce(Reader) -> H::Reader,
+) -> Result<u32, ConsumeError> {
+    let local = &connection.local;
+    let store = H::store(&local.front).ok_or(ConsumeError::Unavailable)?;
+    let number = {
+        let mut session = connection.session.borrow_mut();
+        let (readers, principal) = session.readers().ok_or(ConsumeError::Unavailable)?;
+        store.queues.check_consume(principal, &wish)?;
+        readers.last += 1;
+        readers.last
+    };
+    let inbox = inboxes::inbox_of(
+        side,
+        H::process_id(&local.front),
+        conn.id(),
+        (number, options.priority, options.selector),
+    );
+    local
+        .worker
+        .subscribe_internal(conn, inbox.as_bytes(), None, &H::inbox_id(number))
+        .map_err(ConsumeError::Inbox)?;
+    if side != Side::AmqpGet && store.queues.life_of(&queue).is_auto_delete {
+        local
+            .worker
+            .subscribe_internal(
+                conn,
+                keeper_subject(&queue).as_bytes(),
+                None,
+                &keeper_id::<H>(number),
+            )
+            .map_err(ConsumeError::Inbox)?;
+    }
+    let reader = wrap(Reader::new(&store, wish, queue, inbox.into(), options));
+    with_readers(connection, |readers| readers.insert(number, reader));
+    maintenance::watch(local, conn.id());
+    Ok(number)
+}
+
+fn keeper_id<H: Host>(reader: u32) -> Vec<u8> {
+    [&H::inbox_id(reader)[..], b"k"].concat()
+}
+
+/// Removes and [closes](Reader::close) a reader.
+pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Option<H::Reader> {
+    for subscription in [H::inbox_id(number), keeper_id::<H>(number)]
+        .iter()
+        .filter_map(|id| conn.subscription(id))
+    {
+        connection.local.worker.unsubscribe(&subscription);
+    }
+    let mut reader = with_readers(connection, |readers| readers.remove(&number))?;
+    if let Some(store) = H::store(&connection.local.front) {
+        reader.as_mut().close(&store, conn.pending_bytes() == 0);
+    }
+    Some(reader)
+}
+
+/// The readers to end before a disconnect is confirmed: all but those that wait for the socket to acknowledge.
+pub fn closable<H: Host>(connection: &Connection<H>) -> Vec<u32> {
+    let mut numbers = Vec::new();
+    connection.session.borrow_mut().demands(|number, reader, _| {
+        numbers.extend((!reader.auto_ack || reader.open_count() == 0).then_some(number))
+    });
+    numbers
+}
+
+/// Call it from [`Session::sent`].
+pub fn sent<H: Host>(connection: &Connection<H>) {
+    let mut blocked = H::maintenance(&connection.local.own).blocked.borrow_mut();
+    if !blocked.is_empty()
+        && let Some(conn) = connection.conn().filter(|conn| blocked.remove(&conn.id()))
+    {
+        defer(&connection.local, conn.id(), Task::Pump);
+    }
+}
+
+/// Checks all readers against the principal's permissions after a reload. On an error the connection must close.
+pub fn recheck<H: Host>(connection: &Connection<H>) -> Result<(), Denied> {
+    let mut session = connection.session.borrow_mut();
+    let (Some(store), Some((readers, principal))) = (H::store(&connection.local.front), session.readers())
+    else {
+        return Ok(());
+    };
+    readers
+        .values_mut()
+        .try_for_each(|reader| store.queues.check_consume(principal, reader.as_mut().wish()))
+}
+
+/// Handles a run that came to a reader's inbox.
+pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, out: &mut Vec<u8>) -> Picked {
+    let Some(conn) = connection.conn() else {
+        return Picked::Written(0);
+    };
+    let Ok(mut session) = connection.session.try_borrow_mut() else {
+        H::notify(connection, &conn, Event::Undeliverable);
+        return Picked::Written(0);
+    };
+    if session
+        .readers()
+        .is_some_and(|(_, principal)| principal.denies_collected(run.subject))
+    {
+        H::notify(connection, &conn, Event::Denied);
+        return Picked::Written(0);
+    }
+    let (local, was_paused) = (&connection.local, session.is_paused());
+    let mut written = 0;
+    let max_buffered = (local.worker.node().limits.max_pending_bytes / 4).max(AHEAD_BYTES);
+    for entry in run.entries {
+        let Some((readers, _)) = session.readers() else {
+            break;
+        };
+        let Some(reader) = readers.all.get_mut(&number).map(AsMut::as_mut) else {
+            break;
+        };
+        match Word::read(run.reply(entry)) {
+            Some(Word::Message {
+                held,
+                left,
+                timestamp_ns,
+            }) => {
+                reader.fence.detect_restart(held.lead, timestamp_ns);
+                // Many readers together can exceed what each is limited to.
+                reader.is_overrun |=
+                    readers.buffered > max_buffered && inboxes::is_of_consumer(reader.inbox());
+                readers.buffered += run.body(entry).len();
+                let (headers, payload) = run.body(entry).split_at(entry.header_len as usize);
+                let is_acknowledged = readers.unconfirmed.has(reader.stream(), held.seq);
+                let delivery = Delivery {
+                    held,
+                    left,
+                    is_acknowledged,
+                    subject: run.subject,
+                    headers,
+                    payload,
+                };
+                if session.deliver(&local.own, number, &delivery, out) {
+                    conn.expect_responses(|| reply::subject(headers));
+                    written += 1;
+                }
+            }
+            Some(Word::Again) => {
+                reader.request_ended();
+                defer(local, conn.id(), Task::Empty(number));
+            }
+            Some(Word::Gone) => {
+                reader.has_no_consumer();
+                defer(local, conn.id(), Task::Empty(number));
+                defer(local, conn.id(), Task::Restore(number));
+            }
+            None => {}
+        }
+    }
+    if was_paused && !session.is_paused() {
+        connection.wake();
+    }
+    defer(local, conn.id(), Task::Pump);
+    Picked::Written(written)
+}
+
+/// Sends outstanding acknowledgements, and requests what the client has room for. Call it after deliveries were flushed, and
+/// on the connection's timer.
+pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
+    let Some(store) = H::store(&connection.local.front).filter(|_| !conn.is_closed()) else {
+        return;
+    };
+    let buffered = conn.pending_bytes();
+    if let Some((readers, _)) = connection.session.borrow_mut().readers() {
+        readers.buffered = buffered;
+    }
+    let (mut is_waiting, mut drained) = (false, Vec::new());
+    connection.session.borrow_mut().demands(|number, reader, demand| {
+        reader.say_passed(&store.streams);
+        if reader.auto_ack && buffered == 0 {
+            reader.acknowledge_all(&store.streams);
+        }
+        match demand {
+            Demand::UpTo(room) if buffered <= AHEAD_BYTES => reader.ask_up_to(&store.streams, room),
+            Demand::Cancelled if reader.open_count() == 0 => drained.push(number),
+            Demand::Cancelled => reader.withdraw(&store.streams),
+            _ => {}
+        }
+        is_waiting |= buffered > AHEAD_BYTES || (reader.auto_ack && reader.open_count() > 0);
+    });
+    for number in drained {
+        H::notify(connection, conn, Event::Drained(number));
+    }
+    if is_waiting {
+        H::maintenance(&connection.local.own)
+            .blocked
+            .borrow_mut()
+            .insert(conn.id());
+    }
+}
+
+/// Subscribes to the confirmations of acknowledgements. The frontend passes the runs of `id` to [`confirmed`].
+pub fn expect_confirmations<H: Host>(
+    connection: &Connection<H>,
+    conn: &Rc<Conn>,
+    side: Side,
+    id: &[u8],
+) -> Result<(), ConsumeError> {
+    if conn.subscription(id).is_some() {
+        return Ok(());
+    }
+    let local = &connection.local;
+    let filter = inboxes::confirmations_of(side, H::process_id(&local.front), conn.id());
+    local
+        .worker
+        .subscribe_internal(conn, filter.as_bytes(), None, id)
+        .map_err(ConsumeError::Inbox)
+}
+
+pub fn confirmed<H: Host>(connection: &Connection<H>, run: &Run<'_>) {
+    if let Some((conn, number)) = inboxes::confirmed(run) {
+        defer(&connection.local, conn, Task::Confirm(number));
+    }
+}

@@ -1,0 +1,161 @@
+//! Work for consumers outside a delivery: what a delivery defers, and following changes of a queue's leader.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use front_common::{Local, Pair};
+
+use super::{Demand, Event, Host, pump, with_readers};
+use crate::queues::Backend;
+
+/// A new leader waits longer than this for consumers to claim their messages.
+const TICK: Duration = Duration::from_millis(500);
+
+/// A frontend's state on one worker.
+#[derive(Default)]
+pub struct Maintenance {
+    /// Connections with readers or unconfirmed acknowledgements. A timer task runs while there are any.
+    watched: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
+    deferred: RefCell<Vec<(u64, Task)>>,
+    /// Connections to pump when their socket has taken more.
+    pub(super) blocked: RefCell<HashSet<u64, foldhash::fast::RandomState>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Task {
+    Pump,
+    Empty(u32),
+    /// The reader's queue has no consumer, or was deleted.
+    Restore(u32),
+    Confirm(u64),
+}
+
+/// Runs a task after the current deliveries have been flushed.
+pub(super) fn defer<H: Host>(local: &Local<H>, conn: u64, task: Task) {
+    let mut deferred = H::maintenance(&local.own).deferred.borrow_mut();
+    if deferred.is_empty() {
+        local.worker.node().call(local.worker.index(), |worker| {
+            worker.finish_batch();
+            if let Some(local) = Local::<H>::current() {
+                run_deferred(&local);
+            }
+            worker.finish_batch();
+        });
+    }
+    if deferred.last() != Some(&(conn, task)) {
+        deferred.push((conn, task));
+    }
+}
+
+fn run_deferred<H: Host>(local: &Local<H>) {
+    for (conn, task) in H::maintenance(&local.own).deferred.take() {
+        let Some(pair) = local.pair(conn) else { continue };
+        let Pair { connection, conn } = &pair;
+        match task {
+            Task::Pump => pump(connection, conn),
+            Task::Empty(number) => H::notify(connection, conn, Event::Empty(number)),
+            Task::Restore(number) => restore(&pair, number),
+            Task::Confirm(number) => {
+                if let Some(frame) = with_readers(connection, |readers| readers.unconfirmed.confirmed(number))
+                {
+                    H::notify(connection, conn, Event::Confirmed(frame));
+                }
+            }
+        }
+    }
+}
+
+/// Recreates a queue's consumer, or reports that the queue was deleted.
+fn restore<H: Host>(Pair { connection, conn }: &Pair<H>, number: u32) {
+    let queue = with_readers(connection, |readers| {
+        Some(readers.get_mut(&number)?.as_mut().stream().clone())
+    });
+    let (Some(queue), Some(store)) = (queue, H::store(&connection.local.front)) else {
+        return;
+    };
+    let (backend, worker, conn) = (Backend::clone(&store), connection.local.worker.index(), conn.id());
+    store.runtime.spawn(async move {
+        let exists = backend.queues.restore_consumer(&queue).await;
+        backend.node.call(worker, move |worker| {
+            let Some(Pair { connection, conn }) = Local::<H>::current().and_then(|local| local.pair(conn))
+            else {
+                return;
+            };
+            let is_reading = with_readers(&connection, |readers| {
+                readers
+                    .get_mut(&number)
+                    .map(|reader| reader.as_mut().request_ended())
+            })
+            .is_some();
+            if is_reading && !exists {
+                H::notify(&connection, &conn, Event::Deleted(number));
+            }
+            if !connection.is_closing() {
+                pump(&connection, &conn);
+            }
+            worker.finish_batch();
+        });
+    });
+}
+
+pub(super) fn watch<H: Host>(local: &Rc<Local<H>>, conn: u64) {
+    let mut watched = H::maintenance(&local.own).watched.borrow_mut();
+    if watched.is_empty() {
+        tokio::task::spawn_local(tick(Rc::clone(local)));
+    }
+    watched.insert(conn);
+}
+
+async fn tick<H: Host>(local: Rc<Local<H>>) {
+    let watched = &H::maintenance(&local.own).watched;
+    while !watched.borrow().is_empty() {
+        tokio::time::sleep(TICK).await;
+        let conns: Vec<u64> = watched.borrow().iter().copied().collect();
+        for conn in conns {
+            if !local.pair(conn).is_some_and(|pair| follow_leaders(&pair)) {
+                watched.borrow_mut().remove(&conn);
+                H::maintenance(&local.own).blocked.borrow_mut().remove(&conn);
+            }
+        }
+        local.worker.finish_batch();
+    }
+}
+
+/// Repeats claims, requests and acknowledgements that a new leader does not know. Returns whether to keep watching.
+fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
+    let local = &connection.local;
+    let Some(store) = H::store(&local.front) else {
+        return true;
+    };
+    let (mut needs_pump, mut overdue) = (false, None);
+    connection.session.borrow_mut().demands(|number, reader, demand| {
+        needs_pump |= reader.follow(&store.streams);
+        if let Some(timeout) = reader.timed_out(&store.streams) {
+            overdue = Some(Event::TimedOut(number, timeout));
+        }
+        if matches!(demand, Demand::UpTo(_)) && reader.is_of_deleted(&store.streams) {
+            defer(local, conn.id(), Task::Restore(number));
+        }
+    });
+    let timed_out = with_readers(connection, |readers| {
+        for number in readers.unconfirmed.of_deleted(&store.streams) {
+            defer(local, conn.id(), Task::Confirm(number));
+        }
+        readers.unconfirmed.say_again(&store.streams)
+    });
+    match timed_out {
+        Some(frame) => H::notify(connection, conn, Event::Unconfirmed(frame)),
+        None if needs_pump => pump(connection, conn),
+        None => {}
+    }
+    if let Some(event) = overdue {
+        H::notify(connection, conn, event);
+    }
+    H::notify(connection, conn, Event::Tick);
+    with_readers(connection, |readers| {
+        Some(!readers.is_empty() || !readers.unconfirmed.is_empty())
+    })
+    .unwrap_or(false)
+}

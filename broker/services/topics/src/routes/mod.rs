@@ -1,0 +1,337 @@
+//! The topic settings `mainstem.from` and `mainstem.to`, which connect topics to subjects.
+//!
+//! The metadata of partition 0 decides for the whole topic. Every node derives its routes from it and from the owners' current permissions.
+
+mod capture;
+mod chunk;
+pub(crate) mod forwarder;
+mod partitioner;
+mod pattern;
+pub(crate) mod position;
+pub(crate) mod rules;
+mod stats;
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use foldhash::HashMap;
+use mainstem_core::Node;
+use mainstem_core::auth::{Access, Principal};
+use mainstem_routing::Router;
+use mainstem_rpc::http::Identity;
+use mainstem_schema_registry::Registry;
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::{StreamRef, Streams};
+use tokio::sync::{Semaphore, watch};
+
+use self::capture::Capture;
+pub use self::partitioner::Partitioner;
+use self::pattern::Pattern;
+use self::rules::{FROM, Route, TO};
+use self::stats::{Skip, Stats};
+use crate::schemas::SchemaSource;
+use crate::topic::{self, Topic};
+
+/// Chunks in flight on a node, which bounds memory, and of one topic, so that its stalled destination leaves room for others.
+const NODE_CHUNKS: usize = 64;
+const TOPIC_CHUNKS: usize = 16;
+/// Position requests in flight on a node. The coordinator serves those of one topic in turn.
+const POSITION_REQUESTS: usize = 16;
+
+/// A node's routed topics. It is created before the stream service starts, to learn of the existing ones.
+pub struct TopicRoutes {
+    router: Arc<Router>,
+    node: Arc<Node>,
+    access: Arc<Access>,
+    streams: Arc<OnceLock<Weak<Streams>>>,
+    pub(crate) registry: Registry,
+    stats: Stats,
+    accounts: Mutex<HashMap<Arc<str>, Entries>>,
+    changes: watch::Sender<()>,
+    chunks: Semaphore,
+    position_requests: Semaphore,
+    /// Each stalled forwarder holds a clone.
+    stalled: Arc<()>,
+}
+
+/// An account's routed topics, by name.
+type Entries = HashMap<String, Entry>;
+
+struct Entry {
+    route: Arc<Route>,
+    /// `None` if `mainstem.to` is absent or suspended.
+    outbound: Option<Arc<Outbound>>,
+    suspended: Vec<&'static str>,
+}
+
+struct Outbound {
+    template: Pattern,
+    /// The topic's ID, if it also captures or has sources: its records are marked with it, in case they return.
+    via: Option<u64>,
+    owner: Principal,
+    chunks: Semaphore,
+}
+
+impl Outbound {
+    fn subject_for(&self, key: Option<&[u8]>) -> Result<Vec<u8>, Skip> {
+        let subject = self.template.subject_for(key)?;
+        self.owner
+            .may_publish(&subject)
+            .then_some(subject)
+            .ok_or(Skip::Denied)
+    }
+}
+
+/// Figures for monitoring.
+pub struct Report {
+    pub forwarded: u64,
+    /// By reason.
+    pub skipped: Vec<(&'static str, u64)>,
+    pub stalled: u64,
+    pub suspended: u64,
+}
+
+impl TopicRoutes {
+    /// The principal of a client that another node has authenticated. One without a user was authorized there.
+    pub(crate) fn principal(&self, identity: &Identity) -> Option<Principal> {
+        let account = self.node.accounts.get_or_create(&identity.account);
+        match &identity.user {
+            Some(user) => self.access.owner(user, &account, None),
+            None => Some(Principal::service("reader", account, None)),
+        }
+    }
+
+    pub fn new(router: &Arc<Router>, node: &Arc<Node>, access: &Arc<Access>) -> Arc<Self> {
+        Arc::new(Self {
+            router: Arc::clone(router),
+            node: Arc::clone(node),
+            access: Arc::clone(access),
+            streams: Arc::default(),
+            registry: Registry::default(),
+            stats: Stats::default(),
+            accounts: Mutex::default(),
+            changes: watch::Sender::default(),
+            chunks: Semaphore::new(NODE_CHUNKS),
+            position_requests: Semaphore::new(POSITION_REQUESTS),
+            stalled: Arc::default(),
+        })
+    }
+
+    pub(crate) fn open(&self, streams: &Arc<Streams>) {
+        self.streams.get_or_init(|| Arc::downgrade(streams));
+        self.registry.open(streams);
+    }
+
+    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
+        if config.is_some() && stream.name()[..] == *mainstem_schema_registry::STREAM {
+            let source = SchemaSource(self.registry.validator(stream.account()));
+            self.router
+                .routes(stream.account())
+                .set_source(stream, Arc::new(source));
+        }
+        let Some((name, _)) = topic::partition_of(stream.name()) else {
+            return;
+        };
+        let (account, mut accounts) = (stream.account(), self.lock());
+        let entries = accounts.entry(Arc::clone(account)).or_default();
+        let topic = config
+            .filter(|config| rules::is_routed(config))
+            .and_then(|config| Topic::of(stream, config))
+            .filter(Topic::is_own);
+        let before = entries.get(&name).map(|entry| Arc::clone(&entry.route));
+        let mut is_suspended = false;
+        match (topic, &before) {
+            (None, None) => return,
+            (Some(topic), Some(before))
+                if (topic.id, &topic.config) == (before.topic.id, &before.topic.config) =>
+            {
+                return;
+            }
+            (Some(topic), _) => {
+                let suspended = entries
+                    .remove(&name)
+                    .map(|entry| entry.suspended)
+                    .unwrap_or_default();
+                let mut entry = Entry {
+                    route: Arc::new(Route::new(topic)),
+                    outbound: None,
+                    suspended,
+                };
+                let relays = if entry.route.is_relay() {
+                    relays(entries)
+                } else {
+                    Vec::new()
+                };
+                self.apply(account, &mut entry, &relays);
+                is_suspended = entry.route.is_relay() && entry.outbound.is_none();
+                entries.insert(name, entry);
+            }
+            (None, Some(before)) if topic::first_of(&before.topic.id) == stream.id() => {
+                self.router.routes(account).unset(&route_key(&name));
+                entries.remove(&name);
+            }
+            // Another partition, which may need a forwarder.
+            (None, Some(_)) => return self.changes.send_replace(()),
+        }
+        // The change may have closed or broken a cycle. Nodes learn of topics in any order, so each suspends all of a cycle's topics.
+        if is_suspended || before.is_some_and(|before| before.is_relay()) {
+            let relays = relays(entries);
+            entries
+                .values_mut()
+                .filter(|entry| entry.route.is_relay())
+                .for_each(|entry| self.apply(account, entry, &relays));
+        }
+        self.changes.send_replace(());
+    }
+
+    /// Suspends and resumes routes after a reload of the users.
+    pub(crate) fn reauthorize(&self) {
+        for (account, entries) in self.lock().iter_mut() {
+            let relays = relays(entries);
+            entries
+                .values_mut()
+                .for_each(|entry| self.apply(account, entry, &relays));
+        }
+        self.changes.send_replace(());
+    }
+
+    /// The subject to which `mainstem.to` sends a record with this key, or why it does not. `None` without that setting.
+    pub fn destination(
+        &self,
+        account: &str,
+        topic: &Topic,
+        key: Option<&[u8]>,
+    ) -> Option<Result<Vec<u8>, &'static str>> {
+        topic.config.metadata.get(TO)?;
+        let Some(outbound) = self.outbound(account, topic) else {
+            return Some(Err("it is suspended"));
+        };
+        Some(outbound.subject_for(key).map_err(|reason| match reason {
+            Skip::NoKey => "its subject needs a record key",
+            Skip::Denied => "its owner lacks permission",
+            _ => "the key is not valid in a subject",
+        }))
+    }
+
+    pub fn report(&self) -> Report {
+        Report {
+            forwarded: self.stats.forwarded.load(Ordering::Relaxed),
+            skipped: self.stats.skipped(),
+            stalled: Arc::strong_count(&self.stalled) as u64 - 1,
+            suspended: self
+                .lock()
+                .values()
+                .flat_map(HashMap::values)
+                .map(|entry| entry.suspended.len() as u64)
+                .sum(),
+        }
+    }
+
+    /// Puts a topic's settings in force on this node, or suspends them.
+    fn apply(&self, account: &str, entry: &mut Entry, relays: &[Arc<Route>]) {
+        let (route, was_suspended) = (&entry.route, std::mem::take(&mut entry.suspended));
+        let topic = &route.topic.name;
+        let [capturer, sender] = [FROM, TO].map(|setting| {
+            route.topic.config.metadata.get(setting)?;
+            let (authorized, owner) = (
+                self.authorize(account, route, setting, relays),
+                rules::owner(&route.topic.config, setting),
+            );
+            match (&authorized, was_suspended.contains(&setting)) {
+                (Err(why), false) => tracing::warn!(account, topic, owner, "{setting} is suspended: {why}"),
+                (Ok(_), true) => tracing::info!(account, topic, owner, "{setting} is resumed"),
+                _ => {}
+            }
+            entry.suspended.extend(authorized.is_err().then_some(setting));
+            authorized.ok()
+        });
+        let (table, filters) = (
+            self.router.routes(account),
+            route.from.iter().map(|from| from.filter.clone()),
+        );
+        match capturer.filter(|_| !route.topic.config.metadata.contains_key(rules::INCOMPLETE)) {
+            Some(_) => table.set(
+                &route_key(topic),
+                filters.collect(),
+                Arc::new(Capture::new(self, account, route)),
+            ),
+            None => table.unset(&route_key(topic)),
+        }
+        entry.outbound = route.to.clone().zip(sender).map(|(template, owner)| {
+            Arc::new(Outbound {
+                template,
+                owner,
+                via: (route.is_relay() || route.topic.config.origins().next().is_some())
+                    .then(|| topic::first_of(&route.topic.id).0),
+                chunks: Semaphore::new(TOPIC_CHUNKS),
+            })
+        });
+    }
+
+    /// The principal that a setting acts as, or why it is suspended.
+    fn authorize(
+        &self,
+        account: &str,
+        route: &Route,
+        setting: &str,
+        relays: &[Arc<Route>],
+    ) -> Result<Principal, &'static str> {
+        // Concurrent changes, and changes through the JetStream API, get past the validation.
+        if rules::patterns(&route.topic.config, setting).is_empty() {
+            return Err("its value is invalid");
+        }
+        if setting == TO && route.is_relay() && route.cycle(relays).is_some() {
+            return Err("it is part of a routing cycle");
+        }
+        let account = self.node.accounts.get_or_create(account);
+        let owner = match rules::owner(&route.topic.config, setting) {
+            Some(user) => self.access.owner(user, &account, None),
+            None => Some(Principal::service(setting, account, None)),
+        };
+        owner
+            .filter(|owner| rules::permits(owner, &route.topic, setting))
+            .ok_or("its owner lacks permission")
+    }
+
+    fn relays(&self, account: &str) -> Vec<Arc<Route>> {
+        self.lock().get(account).map(relays).unwrap_or_default()
+    }
+
+    fn outbound(&self, account: &str, topic: &Topic) -> Option<Arc<Outbound>> {
+        self.lock()
+            .get(account)?
+            .get(&topic.name)
+            .filter(|entry| entry.route.topic.id == topic.id)?
+            .outbound
+            .clone()
+    }
+
+    /// The topics with `mainstem.to`, with their accounts.
+    fn forwarded(&self) -> Vec<(Arc<str>, Arc<Route>)> {
+        let accounts = self.lock();
+        let all = accounts
+            .iter()
+            .flat_map(|(account, entries)| entries.values().map(move |entry| (account, &entry.route)));
+        all.filter(|(_, route)| route.to.is_some())
+            .map(|(account, route)| (Arc::clone(account), Arc::clone(route)))
+            .collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Entries>> {
+        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn relays(entries: &Entries) -> Vec<Arc<Route>> {
+    entries
+        .values()
+        .map(|entry| &entry.route)
+        .filter(|route| route.is_relay())
+        .cloned()
+        .collect()
+}
+
+fn route_key(topic: &str) -> String {
+    format!("topic/{topic}")
+}

@@ -1,0 +1,199 @@
+//! A node's topic service and its background tasks.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use mainstem_core::auth::Principal;
+use mainstem_schema_registry::Registry;
+use mainstem_streams::{Published, Streams};
+use tokio::task::JoinSet;
+
+use crate::orders::Turns;
+use crate::records::{compaction, reader, retention, tickets::Tickets};
+use crate::routes::{TopicRoutes, forwarder, position};
+use crate::scope::Scope;
+use crate::{groups, transactions};
+
+const TRANSACTIONS_EVERY: Duration = Duration::from_secs(1);
+const MAINTENANCE_EVERY: Duration = Duration::from_secs(5);
+/// How far another node's clock is assumed to be ahead at most.
+const CLOCK_SKEW_MS: i64 = 60_000;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Default of `max.message.bytes`.
+    pub max_batch_bytes: usize,
+    /// Default partition count.
+    pub partitions: u32,
+    pub max_transaction_ms: u64,
+    /// Session timeout of KIP-848 group members.
+    pub session_timeout_ms: u64,
+    /// Bounds of the session timeout that a classic group member asks for.
+    pub min_session_ms: u64,
+    pub max_session_ms: u64,
+    /// Default retention of new topics; 0: unlimited.
+    pub retention_ms: u64,
+    pub retention_bytes: u64,
+    /// How long unused committed offsets are kept; 0: forever.
+    pub offsets_retention_ms: u64,
+}
+
+/// Totals since the process started.
+#[derive(Debug, Default)]
+pub struct Counts {
+    pub records_in: AtomicU64,
+    pub bytes_in: AtomicU64,
+    /// Records that could not be converted for other protocols.
+    pub unreadable: AtomicU64,
+    /// Transactions.
+    pub committed: AtomicU64,
+    pub aborted: AtomicU64,
+    /// Records that compaction removed.
+    pub compacted: AtomicU64,
+}
+
+pub fn count(counter: &AtomicU64, more: u64) {
+    counter.fetch_add(more, Ordering::Relaxed);
+}
+
+/// A node's ID among brokers, which has 31 bits instead of 64. A standalone node has no ID yet, and will be the first.
+pub fn broker_id(node: u64) -> i32 {
+    ((node.max(1) ^ (node >> 32)) & i32::MAX as u64) as i32
+}
+
+pub fn cluster_id(streams: &Streams) -> String {
+    match streams.cluster_name() {
+        "" => "mainstem".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// The topics of all accounts.
+pub struct Topics {
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) routes: Arc<TopicRoutes>,
+    pub(crate) options: ArcSwap<Options>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) groups: groups::Coordinator,
+    pub(crate) transactions: transactions::Coordinator,
+    pub(crate) tickets: Tickets,
+    pub(crate) turns: Turns,
+    /// Batches stored after this time were validated when they were produced.
+    pub(crate) validated_since_ms: OnceLock<i64>,
+}
+
+impl Topics {
+    pub fn new(
+        streams: Arc<Streams>,
+        routes: Arc<TopicRoutes>,
+        options: Options,
+        counts: Arc<Counts>,
+    ) -> Arc<Self> {
+        routes.open(&streams);
+        Arc::new(Self {
+            streams,
+            routes,
+            options: ArcSwap::from_pointee(options),
+            counts,
+            groups: groups::Coordinator::default(),
+            transactions: transactions::Coordinator::default(),
+            tickets: Tickets::default(),
+            turns: Turns::default(),
+            validated_since_ms: OnceLock::new(),
+        })
+    }
+
+    /// Notes that this node validates a produced batch. Once format 5 is active, all nodes do.
+    pub(crate) fn note_validation(&self, now_ms: i64) {
+        if self.validated_since_ms.get().is_none() && self.streams.load_level() >= 5 {
+            let skew_ms = if self.streams.is_clustered() {
+                CLOCK_SKEW_MS
+            } else {
+                0
+            };
+            self.validated_since_ms.get_or_init(|| now_ms + skew_ms);
+        }
+    }
+
+    /// Starts the background tasks on the current runtime. They run until the result is dropped.
+    pub fn start(self: &Arc<Self>) -> JoinSet<()> {
+        let (mut tasks, one, other) = (JoinSet::new(), Arc::clone(self), Arc::clone(self));
+        tasks.spawn(async move {
+            loop {
+                tokio::time::sleep(TRANSACTIONS_EVERY).await;
+                one.tend_transactions().await;
+            }
+        });
+        tasks.spawn(async move {
+            let mut jobs: [JoinSet<()>; 3] = Default::default();
+            loop {
+                tokio::time::sleep(MAINTENANCE_EVERY).await;
+                start_unless_running(&mut jobs[0], compaction::tend(Arc::clone(&other)));
+                start_unless_running(&mut jobs[1], retention::tend(Arc::clone(&other)));
+                start_unless_running(&mut jobs[2], groups::expiry::tend(Arc::clone(&other)));
+            }
+        });
+        self.streams.serve_call(self, position::serve);
+        self.streams.serve_call(self, reader::serve_read);
+        self.streams.serve_call(self, reader::serve_offset);
+        tasks.spawn(forwarder::supervise(Arc::clone(self)));
+        tasks
+    }
+
+    /// The operations available to a principal, in its account.
+    pub fn scope<'a>(&'a self, principal: &'a Principal) -> Scope<'a> {
+        Scope {
+            store: self,
+            principal,
+            is_enabled: self.streams.is_enabled(&principal.account().name),
+        }
+    }
+
+    /// Applies new options, and the current permissions of route owners.
+    pub fn reload(&self, options: Options) {
+        self.options.store(Arc::new(options));
+        self.routes.reauthorize();
+    }
+
+    pub fn routes(&self) -> &TopicRoutes {
+        &self.routes
+    }
+
+    /// The node's schema registry.
+    pub fn registry(&self) -> &Registry {
+        &self.routes.registry
+    }
+
+    pub fn streams(&self) -> &Streams {
+        &self.streams
+    }
+
+    pub fn cluster_id(&self) -> String {
+        cluster_id(&self.streams)
+    }
+
+    /// Milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> i64 {
+        (self.streams.wall_ns() / 1_000_000) as i64
+    }
+
+    /// Start times of the open transactions that this node coordinates.
+    pub fn open_transactions(&self) -> Vec<i64> {
+        self.transactions.open()
+    }
+
+    /// As [`Outlet::published`](mainstem_streams::Outlet::published).
+    pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        self.tickets.published(outcomes);
+    }
+}
+
+/// Keeps a slow job from delaying the others.
+fn start_unless_running(running: &mut JoinSet<()>, job: impl Future<Output = ()> + Send + 'static) {
+    running.try_join_next();
+    if running.is_empty() {
+        running.spawn(job);
+    }
+}

@@ -1,0 +1,414 @@
+//! Topic settings, stored in the metadata of each partition's stream as `kafka.<name>`.
+//!
+//! Three of them are also limits of the stream. Those can be changed through the JetStream API, and then take precedence.
+
+mod table;
+
+use std::ops::{Bound, RangeInclusive};
+
+use mainstem_schema_registry::Strategy;
+use mainstem_streams::config::{SOFT_LIMIT_KEY, StreamConfig};
+use wire_kafka::Compression;
+use wire_kafka::messages::{ConfigSynonym, DescribedConfig};
+
+use self::table::{Kind, Setting, items};
+use crate::routes::rules;
+use crate::service::Options;
+
+/// The source of a value.
+const OF_TOPIC: i8 = 1;
+const OF_BROKER: i8 = 4;
+const DEFAULT: i8 = 5;
+
+const PREFIX: &str = "kafka.";
+/// Key suffix of a value that was set and equals the default. Older nodes take any plain key for a different value.
+const EXPLICIT: &str = ".explicit";
+/// Key suffix of the broker's default at the topic's creation.
+const INHERITED: &str = ".inherited";
+
+const NS_PER_MS: i64 = 1_000_000;
+/// The shortest `max_age` of a stream.
+const MIN_AGE_MS: i64 = 100;
+/// Caps `max.message.bytes`.
+const MAX_BATCH_BYTES: usize = 64 << 20;
+/// Records are not compacted before this age unless the topic asks for it, so consumers that keep up see all of them.
+const GRACE_MS: i64 = 600_000;
+
+impl Setting {
+    /// Does not allocate: it runs for each produced batch.
+    fn stored<'a>(&self, config: &'a StreamConfig, suffix: &str) -> Option<&'a str> {
+        let keys = config
+            .metadata
+            .range::<str, _>((Bound::Included(PREFIX), Bound::Unbounded));
+        keys.map_while(|(key, value)| Some((key.strip_prefix(PREFIX)?, &**value)))
+            .find_map(|(key, value)| (key.strip_prefix(self.name) == Some(suffix)).then_some(value))
+    }
+
+    /// The value and its source.
+    fn get<'a>(&self, config: &'a StreamConfig) -> (&'a str, i8) {
+        let own = self.stored(config, "").filter(|value| *value != self.default);
+        match own.or_else(|| self.stored(config, EXPLICIT)) {
+            Some(value) => (value, OF_TOPIC),
+            None => self
+                .stored(config, INHERITED)
+                .map_or((self.default, DEFAULT), |value| (value, OF_BROKER)),
+        }
+    }
+
+    fn number(&self, config: &StreamConfig) -> Option<i64> {
+        self.get(config).0.parse().ok()
+    }
+
+    fn key(&self, suffix: &str) -> Box<str> {
+        [PREFIX, self.name, suffix].concat().into()
+    }
+
+    fn set(&self, config: &mut StreamConfig, value: Option<&str>) {
+        config.metadata.remove(&self.key(""));
+        config.metadata.remove(&self.key(EXPLICIT));
+        if let Some(value) = value {
+            let suffix = if value == self.default { EXPLICIT } else { "" };
+            config.metadata.insert(self.key(suffix), value.into());
+        }
+    }
+}
+
+/// The stream's `max_age` in milliseconds, `max_bytes` and `max_msg_size` according to the settings; 0: none.
+fn limits(config: &StreamConfig) -> [i64; 3] {
+    let limit = |setting: Setting, min| {
+        setting
+            .number(config)
+            .filter(|limit| *limit >= 0)
+            .map_or(0, |limit| limit.max(min))
+    };
+    let retention = |setting, min| {
+        if has_policy(config, "delete") {
+            limit(setting, min)
+        } else {
+            0
+        }
+    };
+    // A very large number also means forever.
+    let age_ms = Some(retention(table::RETENTION_MS, MIN_AGE_MS)).filter(|ms| *ms <= i64::MAX / NS_PER_MS);
+    [
+        age_ms.unwrap_or(0),
+        retention(table::RETENTION_BYTES, 1),
+        limit(table::MAX_MESSAGE, 1),
+    ]
+}
+
+/// Records the stream's limits as settings where they differ.
+fn import_limits(config: &mut StreamConfig) {
+    let settings = [table::RETENTION_MS, table::RETENTION_BYTES, table::MAX_MESSAGE];
+    let actual = [
+        config.max_age_ns / NS_PER_MS,
+        config.max_bytes,
+        config.max_msg_size.into(),
+    ];
+    for ((setting, actual), expected) in settings.iter().zip(actual).zip(limits(config)) {
+        if actual.max(0) != expected {
+            let value = if actual > 0 { actual } else { -1 };
+            setting.set(config, Some(&value.to_string()));
+        }
+    }
+}
+
+fn export_limits(config: &mut StreamConfig) {
+    let [age_ms, bytes, message_bytes] = limits(config);
+    (config.max_age_ns, config.max_bytes) = (age_ms * NS_PER_MS, bytes);
+    config.max_msg_size = message_bytes.try_into().unwrap_or(i32::MAX);
+}
+
+/// Gives a new topic the broker's default retention.
+pub(crate) fn inherit(config: &mut StreamConfig, options: &Options) {
+    for (setting, value) in [
+        (table::RETENTION_MS, options.retention_ms),
+        (table::RETENTION_BYTES, options.retention_bytes),
+    ] {
+        if value > 0 {
+            config
+                .metadata
+                .insert(setting.key(INHERITED), value.to_string().into());
+        }
+    }
+    export_limits(config);
+}
+
+pub(crate) fn has_policy(config: &StreamConfig, policy: &str) -> bool {
+    table::POLICY.get(config).0.contains(policy)
+}
+
+/// Records get the time at which they are stored.
+pub(crate) fn has_append_time(config: &StreamConfig) -> bool {
+    table::TIME.get(config).0 == "LogAppendTime"
+}
+
+/// The timestamps that producers may give to records.
+pub(crate) fn valid_timestamps(config: &StreamConfig, now_ms: i64) -> RangeInclusive<i64> {
+    let limit = |setting: Setting| {
+        setting
+            .stored(config, "")
+            .filter(|_| !has_append_time(config))?
+            .parse()
+            .ok()
+    };
+    let first = limit(table::MAX_BEFORE).map_or(i64::MIN, |ms| now_ms.saturating_sub(ms));
+    first..=limit(table::MAX_AFTER).map_or(i64::MAX, |ms| now_ms.saturating_add(ms))
+}
+
+/// The codec of stored batches and its level; `None`: the producer's.
+pub(crate) fn compression(config: &StreamConfig) -> Option<(Compression, Option<i32>)> {
+    let level = |setting: Setting| setting.get(config).0.parse().ok();
+    Some(match table::COMPRESSION.stored(config, "")? {
+        "uncompressed" => (Compression::None, None),
+        "gzip" => (Compression::Gzip, level(table::GZIP_LEVEL)),
+        "snappy" => (Compression::Snappy, None),
+        "lz4" => (Compression::Lz4, None),
+        "zstd" => (Compression::Zstd, level(table::ZSTD_LEVEL)),
+        _ => return None,
+    })
+}
+
+/// The largest batch that a topic accepts, given the broker's default.
+pub fn max_batch_bytes(config: &StreamConfig, default: usize) -> usize {
+    match config.max_msg_size {
+        bytes @ 1.. => MAX_BATCH_BYTES.min(bytes as usize),
+        _ => default,
+    }
+}
+
+/// How the schema IDs of keys and of values are validated; `None` if neither are.
+pub(crate) fn schema_strategies(config: &StreamConfig) -> Option<[Option<Strategy>; 2]> {
+    let settings = [
+        (table::KEY_VALIDATION, table::KEY_STRATEGY),
+        (table::VALUE_VALIDATION, table::VALUE_STRATEGY),
+    ];
+    let strategies = settings.map(|(validation, strategy)| {
+        (validation.stored(config, "") == Some("true")).then(|| match strategy.get(config).0 {
+            name if name == table::STRATEGIES[1] => Strategy::Record,
+            name if name == table::STRATEGIES[2] => Strategy::TopicRecord,
+            _ => Strategy::Topic,
+        })
+    });
+    (strategies != [None; 2]).then_some(strategies)
+}
+
+/// When a topic is compacted.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Compaction {
+    pub(crate) min_lag_ms: i64,
+    pub(crate) max_lag_ms: i64,
+    pub(crate) tombstones_ms: i64,
+    pub(crate) dirty_ratio: f64,
+}
+
+impl Compaction {
+    /// `None`: it is not.
+    pub(crate) fn of(config: &StreamConfig) -> Option<Self> {
+        if !has_policy(config, "compact") || config.sealed || config.deny_delete {
+            return None;
+        }
+        let ms = |setting: Setting| setting.number(config).filter(|ms| *ms >= 0);
+        let max_lag_ms = ms(table::MAX_LAG)?;
+        Some(Self {
+            min_lag_ms: GRACE_MS
+                .min(ms(table::SEGMENT)?)
+                .min(max_lag_ms)
+                .max(ms(table::MIN_LAG)?),
+            max_lag_ms,
+            tombstones_ms: ms(table::TOMBSTONES)?,
+            dirty_ratio: table::DIRTY.get(config).0.parse().ok()?,
+        })
+    }
+}
+
+/// A list setting after appending or subtracting `values`; `None`: it is not a list.
+pub fn listed(config: &StreamConfig, name: &str, values: &str, adds: bool) -> Option<String> {
+    let setting =
+        table::all().find(|setting| setting.name == name && matches!(setting.kind, Kind::List(_)))?;
+    let mut skipped = foldhash::HashSet::from_iter(items(values).filter(|_| !adds));
+    let all = items(setting.get(config).0).chain(items(values));
+    Some(Vec::from_iter(all.filter(|item| skipped.insert(*item))).join(","))
+}
+
+/// The replicas that store each record before it is acknowledged.
+fn majority(config: &StreamConfig) -> i32 {
+    config.num_replicas.max(1) / 2 + 1
+}
+
+/// Validates a setting on its own.
+pub fn check(name: &str, value: &str) -> Result<(), String> {
+    take(&mut StreamConfig::default(), name, Some(value))
+}
+
+/// Changes a setting; `None` restores its default.
+pub(crate) fn take(config: &mut StreamConfig, name: &str, value: Option<&str>) -> Result<(), String> {
+    if rules::is_stored(name) || name == SOFT_LIMIT_KEY {
+        return rules::take(config, name, value);
+    }
+    let Some(setting) = table::all().find(|setting| setting.name == name) else {
+        // MirrorMaker resets all settings that its source knows.
+        return value.map_or(Ok(()), |_| Err(format!("unknown topic config {name:.100}")));
+    };
+    let invalid = |value: &str| format!("invalid value for {name}: {:?}", format!("{value:.100}"));
+    let value = value
+        .map(|value| setting.kind.normalize(value).ok_or_else(|| invalid(value)))
+        .transpose()?;
+    if name == table::MIN_IN_SYNC.name
+        && let Some(Ok(count)) = value.as_deref().map(str::parse)
+        && config.num_replicas.min(count) > majority(config)
+    {
+        return Err(format!(
+            "{name} cannot exceed {}, a majority of the replicas",
+            majority(config)
+        ));
+    }
+    import_limits(config);
+    setting.set(config, value.as_deref());
+    export_limits(config);
+    Ok(())
+}
+
+/// Restores all defaults.
+pub(crate) fn reset(config: &mut StreamConfig) {
+    table::all().for_each(|setting| setting.set(config, None));
+    config.metadata.retain(|key, _| !rules::is_stored(key));
+    export_limits(config);
+}
+
+/// The settings of a topic. `max_batch_bytes` is the broker's default.
+pub fn show(config: &StreamConfig, max_batch_bytes: usize) -> Vec<DescribedConfig> {
+    let mut config = config.clone();
+    import_limits(&mut config);
+    let one = |setting: &Setting| {
+        let (value, source) = match setting.get(&config) {
+            ("-1", _) if setting.name == table::MAX_MESSAGE.name => (max_batch_bytes.to_string(), DEFAULT),
+            (_, DEFAULT) if setting.name == table::MIN_IN_SYNC.name => {
+                (majority(&config).to_string(), DEFAULT)
+            }
+            (value, source) => (value.to_owned(), source),
+        };
+        described(setting.name, value, setting.kind, source)
+    };
+    // Tools send back what they are shown, possibly to a broker that does not know these.
+    let optional = table::OPTIONAL
+        .iter()
+        .filter(|setting| setting.get(&config).1 == OF_TOPIC);
+    let routing = rules::SETTINGS.into_iter().filter_map(|name| {
+        Some(described(
+            name,
+            config.metadata.get(name)?.to_string(),
+            Kind::Text,
+            OF_TOPIC,
+        ))
+    });
+    table::STANDARD
+        .iter()
+        .chain(optional)
+        .map(one)
+        .chain(routing)
+        .collect()
+}
+
+/// A setting of the broker's own, which its configuration file has.
+pub fn of_broker(name: &str, value: impl ToString) -> DescribedConfig {
+    DescribedConfig {
+        is_read_only: true,
+        ..described(name, value.to_string(), Kind::Text, OF_BROKER)
+    }
+}
+
+fn described(name: &str, value: String, kind: Kind, source: i8) -> DescribedConfig {
+    DescribedConfig {
+        name: name.to_owned(),
+        synonyms: vec![ConfigSynonym {
+            name: name.to_owned(),
+            value: Some(value.clone()),
+            source,
+        }],
+        value: Some(value),
+        source,
+        kind: kind.code(),
+        ..DescribedConfig::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_that_is_only_compacted_loses_nothing_by_age() {
+        let settings = [("retention.ms", "500"), ("cleanup.policy", "compact")];
+        for first in [0, 1] {
+            let mut config = StreamConfig::default();
+            for (name, value) in [settings[first], settings[1 - first]] {
+                take(&mut config, name, Some(value)).unwrap();
+            }
+            assert_eq!(
+                (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+                (0, Some("500"))
+            );
+            let both = listed(&config, "cleanup.policy", "delete", true);
+            take(&mut config, "cleanup.policy", both.as_deref()).unwrap();
+            assert_eq!(config.max_age_ns, 500_000_000);
+            assert_eq!(Compaction::of(&config).unwrap().min_lag_ms, GRACE_MS);
+        }
+    }
+
+    #[test]
+    fn stream_limits_take_precedence_over_stored_settings() {
+        let mut config = StreamConfig::default();
+        take(&mut config, "retention.ms", Some("0")).unwrap();
+        assert_eq!(
+            (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+            (100_000_000, Some("0"))
+        );
+        config.max_age_ns = 0;
+        take(&mut config, "message.timestamp.type", Some("CreateTime")).unwrap();
+        assert_eq!(
+            (config.max_age_ns, show(&config, 7)[0].value.as_deref()),
+            (0, Some("-1"))
+        );
+        assert!(!config.metadata.contains_key("kafka.message.timestamp.type"));
+    }
+
+    #[test]
+    fn what_is_shown_is_taken_again() {
+        let mut config = StreamConfig {
+            num_replicas: 3,
+            ..StreamConfig::default()
+        };
+        for (name, value) in [
+            ("retention.ms", "60000"),
+            ("retention.bytes", "1000"),
+            ("max.message.bytes", "500"),
+        ] {
+            assert_eq!(take(&mut config, name, Some(value)), Ok(()));
+        }
+        assert_eq!(
+            (config.max_age_ns, config.max_bytes, config.max_msg_size),
+            (60_000_000_000, 1000, 500)
+        );
+        for shown in [show(&config, 7), show(&StreamConfig::default(), 7)] {
+            let mut again = config.clone();
+            for setting in &shown {
+                assert_eq!(take(&mut again, &setting.name, setting.value.as_deref()), Ok(()));
+            }
+            let own = shown.iter().filter(|setting| setting.source == OF_TOPIC).count();
+            assert!(own == 3 || own == 0);
+        }
+        for (name, value) in [
+            ("cleanup.policy", "keep"),
+            ("retention.ms", "-2"),
+            ("min.insync.replicas", "3"),
+            ("x", "1"),
+        ] {
+            assert!(take(&mut config, name, Some(value)).is_err(), "{name}");
+        }
+        assert_eq!(take(&mut config, "retention.ms", None), Ok(()));
+        assert_eq!((config.max_age_ns, config.max_bytes), (0, 1000));
+        reset(&mut config);
+        assert!(show(&config, 7).iter().all(|setting| setting.source == DEFAULT));
+    }
+}
