@@ -73,7 +73,7 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     Inequivalent(Box<Inequivalent>),
     #[error(transparent)]
-    Exchange(#[from] mainstem_topology::Refusal),
+    Exchange(#[from] mainstem_exchanges::Refusal),
     #[error("{0}")]
     Session(Cow<'static, str>),
     #[error("queue is unavailable: {0}")]

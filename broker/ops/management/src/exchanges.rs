@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use front_amqp::Asker;
 use mainstem_core::auth::{Actor, Role};
+use mainstem_exchanges::{self as topology, Destination, Link, Place, Topology};
 use mainstem_queues::permissions;
-use mainstem_topology::{self as topology, Destination, Link, Place, Topology};
 use serde_json::Value;
 use tokio::time::timeout;
 use wire_amqp::Table;

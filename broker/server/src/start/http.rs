@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use front_confluent::rest::KafkaSettings;
 use front_http_common::{Api, Front, Relay};
-use front_rest::KafkaSettings;
 use mainstem_management::{Service, console_app, rabbitmq};
 use mainstem_streams::Streams;
 
@@ -33,8 +33,8 @@ pub(super) fn attach(
                 address: kafka.address(),
             }
         };
-        registry.mount(front_registry::app(topics.registry().clone()));
-        rest.mount(front_rest::app(topics, Arc::clone(&relay), settings));
+        registry.mount(front_confluent::registry::app(topics.registry().clone()));
+        rest.mount(front_confluent::rest::app(topics, Arc::clone(&relay), settings));
     }
     fronts.iter().for_each(|front| front.set_relay(Some(&relay)));
 }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use front_nats::Front;
 use front_nats::jetstream::{GuestFront, JetStream, Republisher};
+use mainstem_exchanges::Topologies;
 use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Inboxes, Queues};
 use mainstem_routing::Router;
 use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
-use mainstem_topology::Topologies;
 use tokio::runtime::{Handle, Runtime};
 
 use self::settings::{

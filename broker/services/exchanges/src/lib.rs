@@ -1,251 +1,197 @@
-//! Exchanges and bindings of a virtual host, as AMQP 0-9-1 and RabbitMQ know them: a message in, the queues that get it out.
+//! Exchanges and bindings of each account (a virtual host, to AMQP), which all nodes know.
 //!
-//! Owns which binding fits which message. It must never know about connections, permissions, storage or what a queue is: queues
-//! and exchanges are numbers, which must be the same on every node. The default exchange, which sends to the queue that the
-//! routing key names, is the caller's.
+//! Owns where they are kept, how a node follows them, and by what it routes. It must never know about connections, permissions or
+//! frames, nor what a queue is: queues are names. Which binding fits which message is `mainstem-exchanges`' business.
 //!
-//! | type | finds bindings by | a message costs |
+//! Bindings and alternate exchanges record their [`Owners`]. Those that the [`Authorizer`] rejects are listed, but route nothing.
+//!
+//! Each exchange and each binding is a message of the account's stream `$EXCHANGES` ([`row`]). A node reads it whole once, when it
+//! learns of the stream, and then [follows](follow) it; messages are routed in memory ([`view`]).
+//!
+//! **What was answered holds on all nodes.** A [change](change) returns when its row is safe on a majority, and when each other node
+//! has said that it routes by it. A node that can not be reached stops routing by itself ([`lease`]): whoever changes something waits
+//! for that, 6.5 s at most, and not at all where it has stopped already.
+//!
+//! | what | bound | at the bound |
 //! |---|---|---|
-//! | `direct` | the whole key | one look-up |
-//! | `fanout` | | its targets |
-//! | `topic` | the whole key; patterns with `*` and `#` in a trie of words | one look-up, and one for each pattern that fits so far, a word |
-//! | `headers` | one condition of each binding, the rarest | one look-up a header, and the bindings that share a condition |
-//! | `x-consistent-hash` | a hash of the routing key, a header or a property, on a ring | one search |
+//! | exchanges, bindings of an account | [`Limits`] | [`Refusal::TooMany`]; changes that are on their way at once may go beyond |
+//! | names, binding keys; arguments | 255 bytes; 16 KiB | [`Refusal::TooLong`] |
+//! | changes of an account that are on their way on a node | 1,024 | the others wait |
+//! | a node that does not hear of the stream's leader | 5 s | [`Refusal::Stale`] |
+//! | a change while nobody leads the stream | 10 s | [`Refusal::Failed`] |
 //!
-//! `x-delayed-message` is whichever of these it names; that its messages wait is their publisher's business.
-//!
-//! Exchanges may be bound to each other in any way, also in circles: each gets a message once, and so does each queue. What
-//! an exchange has no binding for goes to its alternate exchange.
+//! A million bindings on two cores, by `cargo run --release -p mainstem-exchanges --example million`: a message to `amq.direct` is
+//! routed in 0.4 µs, one to `amq.topic` in 0.6 µs. A thousand clients bind 26,000 a second. They take half a gigabyte, and a node that
+//! starts reads them in 20 s.
 
-mod direct;
-mod headers;
-mod kind;
-mod ring;
-mod targets;
-#[cfg(test)]
-mod tests;
+mod catalog;
+mod change;
+mod exchange;
+mod follow;
+mod hub;
+mod lease;
+pub mod matching;
+mod others;
+mod owners;
+mod question;
+mod refusal;
+mod row;
+mod rows;
+mod sweep;
 mod topic;
+mod topology;
+mod view;
 
-use foldhash::{HashMap, HashSet};
-use thiserror::Error;
-use wire_amqp::{Properties, Table};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-pub use kind::{DELAYED, HashOn, Kind, KindError};
-pub use ring::MAX_WEIGHT;
+pub use crate::matching::Message;
+use bytes::Bytes;
+use foldhash::HashMap;
+use mainstem_record::Writer;
+use mainstem_streams::Streams;
+use mainstem_streams::error::Error;
+use mainstem_streams::table::{Mode, Query};
+use tokio::runtime::Handle;
 
-use direct::Direct;
-use headers::Headers;
-use ring::Ring;
-use targets::Targets;
-use topic::{MAX_WORDS_AFTER_HASH, Topic};
+pub use crate::exchange::{Binding, Destination, Exchange};
+pub use crate::hub::{Limits, STREAM};
+pub use crate::owners::{Authorizer, Link, Owners};
+pub use crate::refusal::Refusal;
+pub use crate::row::Place;
+pub use crate::topic::{TopicChange, TopicObserver};
+pub use crate::topology::Topology;
 
-/// What an exchange sends messages to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Target {
-    Queue(u64),
-    Exchange(u64),
+use crate::hub::Hub;
+use crate::question::Question;
+
+/// How long it may take until an account's exchanges are known, when they are asked for first.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The topologies of a node. There is one of this for each start of streams.
+pub struct Topologies {
+    hub: Arc<Hub>,
+    runtime: Handle,
+    known: Mutex<HashMap<Box<str>, Arc<Topology>>>,
 }
 
-/// What decides where a message goes.
-#[derive(Clone, Copy, Debug)]
-pub struct Message<'a> {
-    /// The routing key, and those of the headers `CC` and `BCC`.
-    pub keys: &'a [&'a [u8]],
-    pub properties: &'a Properties<'a>,
-}
-
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum BindingError {
-    #[error("no such exchange")]
-    NoExchange,
-    #[error("x-match must be all, any, all-with-x or any-with-x")]
-    Match,
-    #[error("the binding key of a consistent-hash exchange must be a weight from 1 to {MAX_WEIGHT}")]
-    Weight,
-    #[error("a topic binding key can have at most {MAX_WORDS_AFTER_HASH} words after its first #")]
-    Pattern,
-}
-
-#[derive(Debug, Default)]
-pub struct Exchanges {
-    numbers: HashMap<Box<str>, u64>,
-    exchanges: HashMap<u64, Exchange>,
-}
-
-#[derive(Debug)]
-struct Exchange {
-    name: Box<str>,
-    bindings: Bindings,
-    /// It need not exist.
-    alternate: Option<Box<str>>,
-}
-
-#[derive(Debug)]
-enum Bindings {
-    Direct(Direct),
-    Fanout(Targets),
-    Topic(Topic),
-    Headers(Headers),
-    ConsistentHash(HashOn, Ring),
-}
-
-impl Exchanges {
-    /// Adds an exchange, or puts it in the place of one with the same name. No other may ever have had its number.
-    pub fn declare(&mut self, name: &str, number: u64, kind: Kind, alternate: Option<&str>) {
-        self.delete(name);
-        let bindings = match kind {
-            Kind::Direct => Bindings::Direct(Direct::default()),
-            Kind::Fanout => Bindings::Fanout(Targets::default()),
-            Kind::Topic => Bindings::Topic(Topic::default()),
-            Kind::Headers => Bindings::Headers(Headers::default()),
-            Kind::ConsistentHash(on) => Bindings::ConsistentHash(on, Ring::default()),
-        };
-        let alternate = alternate.map(Into::into);
-        self.exchanges.insert(
-            number,
-            Exchange {
-                name: name.into(),
-                bindings,
-                alternate,
-            },
-        );
-        self.numbers.insert(name.into(), number);
+impl Topologies {
+    /// Tasks are run by `runtime`, for as long as this lives.
+    pub fn new(streams: Arc<Streams>, runtime: Handle) -> Arc<Self> {
+        Arc::new(Self {
+            hub: Arc::new(Hub::new(streams)),
+            runtime,
+            known: Mutex::default(),
+        })
     }
 
-    /// Changes the alternate exchange and keeps the bindings.
-    pub fn set_alternate(&mut self, name: &str, alternate: Option<&str>) {
-        if let Some(exchange) = self
-            .numbers
-            .get(name)
-            .and_then(|number| self.exchanges.get_mut(number))
-        {
-            exchange.alternate = alternate.map(Into::into);
+    /// Call it once, before any topology is loaded.
+    pub fn set_authorizer(&self, authorizer: Arc<dyn Authorizer>) {
+        self.hub.authorizer.get_or_init(|| authorizer);
+    }
+
+    /// Asks the authorizer again about all links that have owners. This node routes by the answers when it returns.
+    pub async fn reauthorize(&self) {
+        for topology in self.loaded() {
+            topology.reauthorize().await;
         }
     }
 
-    /// Removes an exchange and its bindings. Those of others to it lead nowhere until they are removed.
-    pub fn delete(&mut self, name: &str) {
-        if let Some(number) = self.numbers.remove(name) {
-            self.exchanges.remove(&number);
-        }
+    /// The number of suspended bindings and alternate exchanges.
+    pub fn suspended_count(&self) -> usize {
+        self.loaded()
+            .iter()
+            .map(|topology| topology.catalog().suspended_count())
+            .sum()
     }
 
-    /// Adds a binding. The caller knows which there are, and adds none twice.
+    fn loaded(&self) -> Vec<Arc<Topology>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.values().cloned().collect()
+    }
+
+    /// Accounts may have so much from now on. What they have stays.
+    pub fn set_limits(&self, limits: Limits) {
+        self.hub.set_limits(limits);
+    }
+
+    /// The exchanges and bindings of an account. They are read when they are asked for first, and followed from then on: whoever routes
+    /// by them keeps this.
     ///
     /// # Errors
-    /// There is no such exchange, or its type refuses the binding.
-    pub fn bind(
-        &mut self,
-        exchange: &str,
-        target: Target,
-        key: &[u8],
-        arguments: &Table<'_>,
-    ) -> Result<(), BindingError> {
-        match self.bindings(exchange).ok_or(BindingError::NoExchange)? {
-            Bindings::Direct(direct) => direct.add(key, target),
-            Bindings::Fanout(targets) => targets.add(target),
-            Bindings::Topic(topic) => topic.add(key, target),
-            Bindings::Headers(headers) => headers.add(arguments, target)?,
-            Bindings::ConsistentHash(_, ring) => ring.add(key, target)?,
+    /// [`Error::NotAvailable`]: nobody leads their stream.
+    pub async fn of(&self, account: &str) -> Result<Arc<Topology>, Error> {
+        if !self.hub.streams.is_enabled(account) {
+            // Fails at once if there is nothing to follow.
+            self.hub.stream(account).await?;
         }
-        Ok(())
+        let topology = self.follow(account);
+        let refreshed = tokio::time::timeout(PATIENCE, topology.refreshed()).await;
+        refreshed.map_err(|_| Error::NotAvailable)?;
+        Ok(topology)
     }
 
-    /// Removes a binding; `false`: there was none.
-    pub fn unbind(&mut self, exchange: &str, target: Target, key: &[u8], arguments: &Table<'_>) -> bool {
-        match self.bindings(exchange) {
-            None => false,
-            Some(Bindings::Direct(direct)) => direct.remove(key, target),
-            Some(Bindings::Fanout(targets)) => targets.remove(target),
-            Some(Bindings::Topic(topic)) => topic.remove(key, target),
-            Some(Bindings::Headers(headers)) => headers.remove(arguments, target),
-            Some(Bindings::ConsistentHash(_, ring)) => ring.remove(key, target),
-        }
+    /// Call it before any account is followed.
+    pub fn observe_topic(&self, observer: TopicObserver) {
+        self.hub.observer.get_or_init(|| observer);
     }
 
-    /// The total weight of all consistent-hash bindings, which determines their memory use.
-    pub fn hash_weight(&self) -> usize {
-        let weight = |exchange: &Exchange| match &exchange.bindings {
-            Bindings::ConsistentHash(_, ring) => ring.total_weight(),
-            _ => 0,
+    /// Like [`of`](Self::of), but does not wait until they are read.
+    pub fn follow(&self, account: &str) -> Arc<Topology> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(topology) = known.get(account) {
+            return Arc::clone(topology);
+        }
+        let topology = Arc::new(Topology::new(&self.hub, account));
+        known.insert(account.into(), Arc::clone(&topology));
+        self.runtime.spawn(follow::run(Arc::downgrade(&topology)));
+        self.runtime.spawn(sweep::run(Arc::downgrade(&topology)));
+        topology
+    }
+
+    fn known(&self, account: &str) -> Option<Arc<Topology>> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(account).cloned()
+    }
+
+    /// Answers the topologies of another node; `None`: they have to ask elsewhere.
+    pub async fn answer(self: Arc<Self>, question: Bytes) -> Option<Bytes> {
+        let Ok((account, question)) = Question::decode(&question) else {
+            tracing::warn!("cannot decode a topology request from another node");
+            return None;
         };
-        self.exchanges.values().map(weight).sum()
-    }
-
-    fn bindings(&mut self, exchange: &str) -> Option<&mut Bindings> {
-        let number = self.numbers.get(exchange)?;
-        self.exchanges
-            .get_mut(number)
-            .map(|exchange| &mut exchange.bindings)
-    }
-
-    /// The queues that get a message, in ascending order and each once; `None`: there is no such exchange.
-    pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
-        self.route_via(exchange, message, |_| (), |_| None)
-    }
-
-    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange on the way.
-    /// `fallback` names the alternate of an exchange that has none of its own.
-    pub fn route_via(
-        &self,
-        exchange: &str,
-        message: &Message<'_>,
-        mut visit: impl FnMut(u64),
-        fallback: impl Fn(&str) -> Option<Box<str>>,
-    ) -> Option<Vec<u64>> {
-        let first = *self.numbers.get(exchange)?;
-        let mut queues = Vec::new();
-        let mut found = Vec::new();
-        let mut waiting = vec![first];
-        let mut seen = HashSet::default();
-        while let Some(number) = waiting.pop() {
-            let Some(exchange) = self.exchanges.get(&number) else {
-                continue;
-            };
-            visit(number);
-            exchange.bindings.find(message, &mut found);
-            if found.is_empty() {
-                let alternate = match &exchange.alternate {
-                    Some(name) => self.numbers.get(name),
-                    None => fallback(&exchange.name).and_then(|name| self.numbers.get(&name)),
-                };
-                found.extend(alternate.map(|number| Target::Exchange(*number)));
-            }
-            for target in found.drain(..) {
-                match target {
-                    Target::Queue(queue) => queues.push(queue),
-                    Target::Exchange(next) if next != first && seen.insert(next) => waiting.push(next),
-                    Target::Exchange(_) => {}
+        match question {
+            Question::Routes { seq } => {
+                if let Some(topology) = self.known(account) {
+                    topology.routes(seq).await;
                 }
+                Some(Bytes::new())
+            }
+            Question::Confirm { node } => {
+                // Whoever leads the stream looks after it.
+                self.follow(account);
+                let height = self.hub.height_for(account, node).await;
+                height.ok().map(hub::Height::encode)
+            }
+            Question::Left { node } => {
+                let left = self.hub.left_here(account, node).ok()?;
+                let mut answer = Vec::new();
+                answer.put_varint(left.as_millis() as u64);
+                Some(answer.into())
+            }
+            Question::Read { from } => {
+                let query = Query {
+                    mode: Mode::Wait,
+                    from,
+                    most: rows::PAGE_ROWS,
+                    ..Query::default()
+                };
+                let page = rows::TABLE
+                    .of(&self.hub.streams, account)
+                    .read_local(&query)
+                    .await;
+                page.ok().as_ref().map(rows::encode)
             }
         }
-        queues.sort_unstable();
-        queues.dedup();
-        Some(queues)
-    }
-}
-
-impl Bindings {
-    fn find(&self, message: &Message<'_>, found: &mut Vec<Target>) {
-        match self {
-            Self::Direct(direct) => find_by_keys(message.keys, found, |key, found| direct.find(key, found)),
-            Self::Fanout(targets) => targets.copy_to(found),
-            Self::Topic(topic) => find_by_keys(message.keys, found, |key, found| topic.find(key, found)),
-            Self::Headers(headers) => headers.find(&message.properties.headers.unwrap_or_default(), found),
-            Self::ConsistentHash(on, ring) => ring.find(&on.read(message), found),
-        }
-    }
-}
-
-/// Removes duplicates as it goes, so that `found` does not grow with the number of keys times the number of targets.
-fn find_by_keys(keys: &[&[u8]], found: &mut Vec<Target>, find: impl Fn(&[u8], &mut Vec<Target>)) {
-    let mut distinct = 0;
-    for key in keys {
-        if found.len() > 2 * distinct {
-            found.sort_unstable();
-            found.dedup();
-            distinct = found.len();
-        }
-        find(key, found);
     }
 }

@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use mainstem_core::auth::Principal;
+use mainstem_exchanges::Refusal;
 use mainstem_message::amqp::Stored;
 use mainstem_message::deaths::{Death, Deaths};
 use mainstem_message::{more_keys, with_more_keys};
@@ -19,7 +20,6 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{
     Cause, DeadLetter, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
 };
-use mainstem_topology::Refusal;
 use tokio::sync::oneshot;
 use wire_amqp::Properties;
 
@@ -312,7 +312,7 @@ impl Queues {
         let topology = self.topologies().ok()?.of(account).await.ok()?;
         let stored = Stored::read(headers, "");
         let keys: Vec<&[u8]> = keys.iter().map(|key| key.as_bytes()).collect();
-        let message = mainstem_topology::Message {
+        let message = mainstem_exchanges::Message {
             keys: &keys,
             properties: &Properties::parse(&stored.properties).unwrap_or_default(),
         };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use mainstem_core::auth::Principal;
+use mainstem_exchanges::{Destination, Exchange, Link, Topology};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
-use mainstem_topology::{Destination, Exchange, Link, Topology};
 use wire_amqp::Table;
 
 use crate::arguments::DEAD_LETTER_EXCHANGE;

@@ -8,7 +8,7 @@ mod tests;
 use std::fmt;
 
 use mainstem_core::auth::{Principal, Reach};
-use mainstem_topology::{Destination, Link};
+use mainstem_exchanges::{Destination, Link};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::names::{subject_of, subject_of_exchange};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstem_core::auth::Principal;
+use mainstem_exchanges::Owners;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_topology::Owners;
 use tokio::time::Instant;
 
 use serde::{Deserialize, Serialize};

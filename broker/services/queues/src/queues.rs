@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_exchanges::{Owners, Topologies};
 use mainstem_routing::Router;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_streams::{Action, Asked, Level2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
-use mainstem_topology::{Owners, Topologies};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -83,7 +83,7 @@ pub enum QueueError {
     #[error("permission denied: {0}")]
     Denied(#[from] Denied),
     #[error(transparent)]
-    Topology(#[from] mainstem_topology::Refusal),
+    Topology(#[from] mainstem_exchanges::Refusal),
     #[error(
         "queues and exchanges are unavailable: streams are disabled for the account (streams.accounts[].enabled)"
     )]

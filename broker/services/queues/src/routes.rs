@@ -87,7 +87,7 @@ impl Queues {
     }
 
     pub(crate) fn update_routes(self: &Arc<Self>, stream: &StreamRef, config: Option<&StreamConfig>) {
-        if &**stream.name() == mainstem_topology::STREAM && config.is_some() {
+        if &**stream.name() == mainstem_exchanges::STREAM && config.is_some() {
             return self.route_bindings(stream);
         }
         if config.is_none() {

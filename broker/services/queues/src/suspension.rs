@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use mainstem_core::Node;
 use mainstem_core::auth::{Access, Principal};
+use mainstem_exchanges::{Authorizer, Destination, Link, Owners};
 use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
-use mainstem_topology::{Authorizer, Destination, Link, Owners};
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::orders::Order;

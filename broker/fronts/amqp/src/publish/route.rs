@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
+use mainstem_exchanges::{Message, Topology};
 use mainstem_queues::{MAX_SHORT_BLOCK_BYTES, stream_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
-use mainstem_topology::{Message, Topology};
 use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
 
 use crate::connection::{Connection, WithClient};
@@ -221,7 +221,7 @@ fn by_exchange(
             )
         }
         // It was cut off, and routes again when it knows what has changed.
-        Err(mainstem_topology::Refusal::Stale) => {
+        Err(mainstem_exchanges::Refusal::Stale) => {
             let topology = Arc::clone(topology);
             let work = async move {
                 topology.refreshed().await;

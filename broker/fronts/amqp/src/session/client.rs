@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::{Connected, Principal};
+use mainstem_exchanges::Topology;
 use mainstem_queues::consumers::Readers;
 use mainstem_routing::Routes;
-use mainstem_topology::Topology;
 
 use crate::consume::deliver::Reader;
 use crate::consume::get::Getting;

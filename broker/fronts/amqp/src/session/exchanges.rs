@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
+use mainstem_exchanges::{Destination, Exchange, Link, Topology};
 use mainstem_queues::{QueueError, permissions};
-use mainstem_topology::{Destination, Exchange, Link, Topology};
 use wire_amqp::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
     ExchangeUnbind, ExchangeUnbindOk, Method, MethodId, QueueBind, QueueBindOk, QueueUnbind, QueueUnbindOk,
@@ -284,10 +284,10 @@ fn differs(
         return None;
     };
     let (name, what) = match refusal {
-        mainstem_topology::Refusal::Kind(error) => {
+        mainstem_exchanges::Refusal::Kind(error) => {
             return Some(Refusal::precondition(format!("{error}: '{}'", wanted.kind)));
         }
-        mainstem_topology::Refusal::Differs { name, what } => (name, *what),
+        mainstem_exchanges::Refusal::Differs { name, what } => (name, *what),
         _ => return None,
     };
     let value = |of: &Exchange| match what {
@@ -306,8 +306,8 @@ fn differs(
 }
 
 /// Why exchanges or bindings can not be so, in RabbitMQ's words.
-pub(crate) fn refused(refusal: &mainstem_topology::Refusal, vhost: &str) -> Refusal {
-    use mainstem_topology::Refusal as Of;
+pub(crate) fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> Refusal {
+    use mainstem_exchanges::Refusal as Of;
     match refusal {
         Of::NoExchange(name) => {
             let text = format!("no exchange '{name}' in vhost '{vhost}'");

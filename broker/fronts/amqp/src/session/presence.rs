@@ -72,7 +72,7 @@ fn listen(connection: &Connection, conn: &Rc<Conn>, subject: &str, id: Id) -> Re
 /// Removes the bindings of queues that a node which is alone had in memory, and has no more.
 async fn forget_lost(store: &Store) {
     for account in store.streams.accounts() {
-        if store.streams.find(&account, mainstem_topology::STREAM).is_err() {
+        if store.streams.find(&account, mainstem_exchanges::STREAM).is_err() {
             continue;
         }
         let Ok(topology) = store.topologies.of(&account).await else {

@@ -4,9 +4,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use mainstem_core::Node;
+use mainstem_exchanges::Topologies;
 use mainstem_queues::{Backend, Queues};
 use mainstem_streams::Streams;
-use mainstem_topology::Topologies;
 use tokio::runtime::Handle;
 
 use crate::session::presence;

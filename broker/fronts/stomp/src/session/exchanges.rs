@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
+use mainstem_exchanges::{Message, Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
 use mainstem_queues::{DELAY, Life, QueueError, Wish, owner_subject, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
-use mainstem_topology::{Message, Refusal as Refused, Topology};
 use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
 use wire_stomp::Frame;
 

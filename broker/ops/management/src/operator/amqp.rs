@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use front_common::desk::{self, Asked, Desk};
 use mainstem_core::auth::{Actor, Principal};
+use mainstem_exchanges::Place;
 use mainstem_queues::{Wish, permissions};
-use mainstem_topology::Place;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use bytes::Bytes;
 use mainstem_core::account::Account;
 use mainstem_core::address;
+use mainstem_exchanges::{TopicChange, Topology};
 use mainstem_message::amqp::Stored;
 use mainstem_routing::{BoxFuture, Destination, Message, Source, Target};
 use mainstem_streams::{Error, StreamRef, Streams};
-use mainstem_topology::{TopicChange, Topology};
 use wire_amqp::Properties;
 
 use super::{lock, presence};
@@ -120,7 +120,7 @@ impl Bindings {
         let properties = stored
             .as_ref()
             .and_then(|stored| Properties::parse(&stored.properties).ok());
-        let message = mainstem_topology::Message {
+        let message = mainstem_exchanges::Message {
             keys: &[&key],
             properties: &properties.unwrap_or_default(),
         };

@@ -231,7 +231,7 @@ impl<'a> Trace<'a> {
         self.request.exchange = Some(name.to_owned());
         let reaches_topic = topology.route(
             name,
-            &mainstem_topology::Message {
+            &mainstem_exchanges::Message {
                 keys: &[key.as_bytes()],
                 properties,
             },

@@ -1,0 +1,141 @@
+//! Response bodies.
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use front_http_common::Rejection;
+use mainstem_schema_registry::{Code, Error, Format, Guid, Version, View};
+use serde_json::{Value, json};
+
+use crate::registry::call::Call;
+
+pub const MEDIA_TYPES: [&str; 3] = [
+    "application/vnd.schemaregistry.v1+json",
+    "application/vnd.schemaregistry+json",
+    "application/json",
+];
+const MAX_LIST_BYTES: usize = 32 << 20;
+
+pub type Reply = Result<String, Failure>;
+
+pub struct Failure {
+    status: StatusCode,
+    code: u32,
+    message: String,
+}
+
+impl From<Error> for Failure {
+    fn from(Error { code, message }: Error) -> Self {
+        let status = StatusCode::from_u16(code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self {
+            status,
+            code: code.number(),
+            message,
+        }
+    }
+}
+
+impl From<Rejection> for Failure {
+    fn from(Rejection { status, message }: Rejection) -> Self {
+        Self {
+            status,
+            code: status.as_u16().into(),
+            message,
+        }
+    }
+}
+
+impl From<StatusCode> for Failure {
+    fn from(status: StatusCode) -> Self {
+        Rejection::new(status, format!("HTTP {status}")).into()
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        let body = json!({"error_code": self.code, "message": self.message});
+        (self.status, [(CONTENT_TYPE, MEDIA_TYPES[0])], body.to_string()).into_response()
+    }
+}
+
+/// Omits an object's null members.
+pub fn reply(mut body: Value) -> Reply {
+    if let Some(object) = body.as_object_mut() {
+        object.retain(|_, value| !value.is_null());
+    }
+    Ok(body.to_string())
+}
+
+pub fn array(items: impl Iterator<Item = Reply>) -> Reply {
+    let mut out = String::from("[");
+    for item in items {
+        out.extend([if out.len() > 1 { "," } else { "" }, &item?]);
+        if out.len() > MAX_LIST_BYTES {
+            return Err(Code::TooLarge
+                .because(format!(
+                    "The list exceeds {MAX_LIST_BYTES} bytes: use offset and limit"
+                ))
+                .into());
+        }
+    }
+    Ok(out + "]")
+}
+
+pub fn parse_object(text: Option<&String>) -> Value {
+    text.and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default()
+}
+
+fn hyphenated(guid: Guid) -> String {
+    let hex = format!("{guid:032x}");
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+impl Call {
+    /// The requested page of a list.
+    pub fn list(&self, items: impl IntoIterator<Item: Into<Value>>) -> Reply {
+        array(self.page(items.into_iter())?.map(|item| reply(item.into())))
+    }
+
+    /// The schema in the requested `format`.
+    pub fn text(&self, view: &View, version: &Version) -> Reply {
+        Ok(match (version.definition.format, self.query("format")) {
+            (Format::Protobuf, Some("serialized")) => view.parse(version)?.serialized(),
+            _ => version.definition.schema.clone(),
+        })
+    }
+
+    pub fn schema(&self, view: &View, version: &Version) -> Result<Value, Failure> {
+        let definition = &version.definition;
+        Ok(json!({
+            "schema": self.text(view, version)?,
+            "schemaType": Some(definition.format).filter(|format| *format != Format::Avro || self.accepts_new_fields()),
+            "references": Some(&definition.references).filter(|references| !references.is_empty()),
+            "metadata": parse_object(definition.metadata.as_ref()),
+            "ruleSet": parse_object(definition.rule_set.as_ref()),
+            "guid": self.accepts_new_fields().then(|| hyphenated(version.guid)),
+        }))
+    }
+
+    pub fn version(&self, view: &View, version: &Version) -> Reply {
+        let mut body = self.schema(view, version)?;
+        body["subject"] = json!(version.subject);
+        body["version"] = json!(version.version);
+        body["id"] = json!(version.id);
+        body["deleted"] = json!(self.accepts_new_fields().then_some(version.deleted));
+        reply(body)
+    }
+
+    /// Without the schema, so that a client keeps its own form of it.
+    pub fn registered(
+        &self,
+        Version {
+            id, version, guid, ..
+        }: Version,
+    ) -> Reply {
+        reply(match self.accepts_new_fields() {
+            true => json!({"id": id, "version": version, "guid": hyphenated(guid)}),
+            false => json!({"id": id}),
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! `/config`, `/mode`, `/contexts` and `/v1/metadata`.
+
+use axum::http::StatusCode;
+use mainstem_schema_registry::{Code, Config, Error, Mode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::json;
+
+use crate::registry::call::Call;
+use crate::registry::render::{Failure, Reply, reply};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ConfigBody {
+    compatibility: Option<String>,
+    compatibility_policy: Option<String>,
+    compatibility_group: Option<String>,
+    normalize: Option<bool>,
+    // The rest is rejected: ignoring a rule set could leave fields unencrypted.
+    alias: Option<IgnoredAny>,
+    default_metadata: Option<IgnoredAny>,
+    override_metadata: Option<IgnoredAny>,
+    default_rule_set: Option<IgnoredAny>,
+    override_rule_set: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct ModeBody {
+    mode: Option<String>,
+}
+
+/// An enum's variant, in any case. The error lists the valid names.
+fn variant<T: DeserializeOwned>(name: Option<String>, what: &str, code: Code) -> Result<Option<T>, Error> {
+    let name = name.map(|name| format!("{name:.100}").to_uppercase());
+    serde_json::from_value(name.into()).map_err(|error| code.because(format!("Invalid {what}: {error}")))
+}
+
+/// The level has one name in requests and their echoes, and another elsewhere.
+fn show(config: &Config, level: &str) -> Reply {
+    reply(json!({
+        level: config.compatibility,
+        "compatibilityPolicy": config.policy,
+        "compatibilityGroup": config.group,
+        "normalize": config.normalize,
+    }))
+}
+
+pub async fn config(call: Call) -> Reply {
+    show(
+        &call
+            .scope
+            .view()
+            .await?
+            .config(call.subject(), call.flag("defaultToGlobal"))?,
+        "compatibilityLevel",
+    )
+}
+
+pub async fn set_config(call: Call) -> Reply {
+    let body: ConfigBody = call.body()?;
+    if [
+        body.alias,
+        body.default_metadata,
+        body.override_metadata,
+        body.default_rule_set,
+        body.override_rule_set,
+    ]
+    .iter()
+    .any(Option::is_some)
+    {
+        return Err(Code::NotPermitted
+            .because("Aliases, and default or override metadata and rule sets, are not supported")
+            .into());
+    }
+    let config = Config {
+        compatibility: variant(
+            body.compatibility,
+            "compatibility level",
+            Code::InvalidCompatibility,
+        )?,
+        policy: variant(
+            body.compatibility_policy,
+            "compatibility policy",
+            Code::InvalidCompatibility,
+        )?,
+        group: body.compatibility_group,
+        normalize: body.normalize,
+    };
+    if config == Config::default() {
+        return Err(Code::InvalidCompatibility
+            .because("Expected compatibility, compatibilityPolicy, compatibilityGroup or normalize")
+            .into());
+    }
+    call.scope.set_config(call.subject(), config.clone()).await?;
+    show(&config, "compatibility")
+}
+
+pub async fn delete_config(call: Call) -> Reply {
+    show(
+        &call.scope.delete_config(call.subject()).await?,
+        "compatibilityLevel",
+    )
+}
+
+fn show_mode(mode: Mode) -> Reply {
+    reply(json!({"mode": mode}))
+}
+
+pub async fn mode(call: Call) -> Reply {
+    show_mode(
+        call.scope
+            .view()
+            .await?
+            .mode(call.subject(), call.flag("defaultToGlobal"))?,
+    )
+}
+
+pub async fn set_mode(call: Call) -> Reply {
+    let mode = variant(call.body::<ModeBody>()?.mode, "mode", Code::InvalidMode)?;
+    let mode = mode.ok_or_else(|| Code::InvalidMode.because("Expected a mode"))?;
+    call.scope
+        .set_mode(call.subject(), mode, call.flag("force"))
+        .await?;
+    show_mode(mode)
+}
+
+pub async fn delete_mode(call: Call) -> Reply {
+    show_mode(call.scope.delete_mode(call.subject()).await?)
+}
+
+pub async fn contexts(call: Call) -> Reply {
+    call.read(|call, view| call.list(view.contexts())).await
+}
+
+pub async fn delete_context(call: Call) -> Result<StatusCode, Failure> {
+    call.scope.delete_context(call.path("context")).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub async fn cluster(call: Call) -> Reply {
+    let clusters =
+        json!({"kafka-cluster": call.scope.cluster_id()?, "schema-registry-cluster": "schema-registry"});
+    reply(json!({"id": "", "scope": {"path": [], "clusters": clusters}}))
+}

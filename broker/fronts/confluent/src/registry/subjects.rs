@@ -1,0 +1,114 @@
+//! `/subjects` and `/compatibility`.
+
+use mainstem_schema_registry::{Code, Error, Version, View, compute};
+use serde_json::json;
+
+use crate::registry::call::Call;
+use crate::registry::render::{Reply, parse_object, reply};
+
+fn addressed(call: &Call, view: &View, with_deleted: bool) -> Result<Version, Error> {
+    view.version(call.subject(), call.path("version").parse()?, with_deleted)
+}
+
+pub async fn list(call: Call) -> Reply {
+    call.read(|call, view| {
+        call.list(view.subjects(call.query("subjectPrefix").unwrap_or(":*:"), call.deleted()))
+    })
+    .await
+}
+
+pub async fn versions(call: Call) -> Reply {
+    call.read(|call, view| {
+        call.list(
+            view.versions(call.subject(), call.deleted())?
+                .iter()
+                .map(|found| found.version),
+        )
+    })
+    .await
+}
+
+pub async fn version(call: Call) -> Reply {
+    call.read(|call, view| call.version(view, &addressed(call, view, call.flag("deleted"))?))
+        .await
+}
+
+pub async fn text(call: Call) -> Reply {
+    call.read(|call, view| call.text(view, &addressed(call, view, call.flag("deleted"))?))
+        .await
+}
+
+pub async fn referenced_by(call: Call) -> Reply {
+    call.read(|call, view| call.list(view.referenced_by(&addressed(call, view, true)?)))
+        .await
+}
+
+pub async fn lookup(call: Call) -> Reply {
+    call.read(|call, view| {
+        call.version(
+            view,
+            &view.lookup(call.subject(), &call.submission()?, call.flag("deleted"))?,
+        )
+    })
+    .await
+}
+
+pub async fn latest_with_metadata(call: Call) -> Reply {
+    call.read(|call, view| {
+        let found = view
+            .versions(call.subject(), call.deleted())?
+            .into_iter()
+            .rfind(|version| {
+                let metadata = parse_object(version.definition.metadata.as_ref());
+                call.all("key")
+                    .zip(call.all("value"))
+                    .all(|(key, value)| metadata["properties"][key] == value)
+            });
+        call.version(
+            view,
+            &found.ok_or_else(|| Code::SchemaNotFound.because("No version has this metadata"))?,
+        )
+    })
+    .await
+}
+
+pub async fn check(call: Call) -> Reply {
+    call.read(|call, view| {
+        let version = Some(call.path("version")).filter(|text| !text.is_empty()).map(str::parse).transpose()?;
+        let messages = match view.conflicts(call.subject(), version, &call.submission()?) {
+            Err(error) if error.code == Code::InvalidSchema && call.flag("verbose") => vec![error.message],
+            conflicts => conflicts?,
+        };
+        reply(json!({"is_compatible": messages.is_empty(), "messages": call.flag("verbose").then_some(messages)}))
+    })
+    .await
+}
+
+pub async fn register(call: Call) -> Reply {
+    let version = call.scope.register(call.subject(), call.submission()?).await?;
+    // The client has to learn of inherited rules, because it executes them.
+    if version.definition.metadata.is_some() || version.definition.rule_set.is_some() {
+        let view = call.scope.view().await?;
+        return compute(move || call.version(&view, &version)).await?;
+    }
+    call.registered(version)
+}
+
+pub async fn delete(call: Call) -> Reply {
+    reply(
+        call.scope
+            .delete_subject(call.subject(), call.flag("permanent"))
+            .await?
+            .into(),
+    )
+}
+
+pub async fn delete_version(call: Call) -> Reply {
+    let version = call.path("version").parse()?;
+    reply(
+        call.scope
+            .delete_version(call.subject(), version, call.flag("permanent"))
+            .await?
+            .into(),
+    )
+}

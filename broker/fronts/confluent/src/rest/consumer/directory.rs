@@ -1,0 +1,192 @@
+//! The instances of the accounts that this node coordinates.
+
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mainstem_topics::groups::InstanceTable;
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
+
+use super::instance::{Instance, not_found};
+use super::membership;
+use super::stored::{self, Definition, Protocol, Stored};
+use crate::rest::error::{Code, Error, Result};
+use crate::rest::request::Context;
+
+const MAX_INSTANCES: usize = 1000;
+
+#[derive(Default)]
+pub(crate) struct Directory(Mutex<HashMap<String, Arc<Account>>>);
+
+/// Valid for one term as coordinator. Dropping it ends its instances' tasks.
+struct Account {
+    table: Arc<InstanceTable>,
+    loaded: OnceCell<()>,
+    instances: Mutex<HashMap<(String, String), Arc<Instance>>>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+/// Keeps an instance from expiring during a request.
+pub(crate) struct InUse(Arc<Instance>);
+
+impl InUse {
+    fn new(instance: Arc<Instance>) -> Self {
+        instance.requests.send_modify(|count| *count += 1);
+        Self(instance)
+    }
+}
+
+impl Deref for InUse {
+    type Target = Instance;
+
+    fn deref(&self) -> &Instance {
+        &self.0
+    }
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.requests.send_modify(|count| *count -= 1);
+    }
+}
+
+/// The instance that the request's path names.
+pub(crate) async fn find(context: &Context) -> Result<InUse> {
+    let instance = Account::open(context)
+        .await?
+        .get(&context.path.group, &context.path.consumer)
+        .ok_or_else(not_found)?;
+    if instance.definition.owner.as_deref() != context.caller.principal.user() {
+        return Err(Code::FORBIDDEN.with("the consumer instance belongs to another user"));
+    }
+    let instance = InUse::new(instance);
+    instance.resume().await?;
+    Ok(instance)
+}
+
+pub(crate) async fn create(context: &Context, definition: Definition, protocol: Protocol) -> Result<()> {
+    let account = Account::open(context).await?;
+    // Clients written for Confluent's proxy expect a restart to have deleted their instances.
+    if let Some(old) = account
+        .get(&definition.group, &definition.name)
+        .filter(|old| old.definition.owner == definition.owner)
+        && old.lock().await.is_ok_and(|state| !state.is_active)
+    {
+        old.delete().await?;
+    }
+    let instance = InUse::new(account.add(
+        context,
+        definition,
+        Stored {
+            protocol,
+            ..Stored::default()
+        },
+    )?);
+    let mut state = instance.lock().await?;
+    state.is_active = true;
+    instance
+        .save(&state.stored)
+        .await
+        .inspect_err(|_| instance.discard())
+}
+
+impl Account {
+    async fn open(context: &Context) -> Result<Arc<Self>> {
+        let (topics, name) = (&context.proxy.topics, &context.caller.principal.account().name);
+        let level = topics.streams().level_5().await.ok().flatten();
+        let level = level.ok_or_else(|| {
+            Code::RETRIABLE.with("consumer instances are unavailable until all nodes are upgraded")
+        })?;
+        let account = {
+            let mut accounts = lock(&context.proxy.instances.0);
+            if let Some(account) = accounts
+                .get(name)
+                .filter(|account| account.table.is_current(topics))
+            {
+                Arc::clone(account)
+            } else {
+                let table = Arc::new(InstanceTable::open(topics, level, name)?);
+                let account = Arc::new(Self {
+                    table,
+                    loaded: OnceCell::new(),
+                    instances: Mutex::default(),
+                    tasks: Mutex::default(),
+                });
+                accounts.insert(name.clone(), Arc::clone(&account));
+                account
+            }
+        };
+        account.loaded.get_or_try_init(|| account.load(context)).await?;
+        Ok(account)
+    }
+
+    async fn load(self: &Arc<Self>, context: &Context) -> Result<()> {
+        for row in self.table.load(&context.proxy.topics).await? {
+            if let Err(error) = stored::decode(&row)
+                .map_err(Error::from)
+                .and_then(|(definition, stored)| self.add(context, definition, stored))
+            {
+                tracing::warn!("cannot restore a REST consumer instance: {}", error.message);
+            }
+        }
+        Ok(())
+    }
+
+    fn get(&self, group: &str, name: &str) -> Option<Arc<Instance>> {
+        lock(&self.instances)
+            .get(&(group.to_owned(), name.to_owned()))
+            .filter(|instance| !instance.is_gone())
+            .cloned()
+    }
+
+    fn add(
+        self: &Arc<Self>,
+        context: &Context,
+        definition: Definition,
+        stored: Stored,
+    ) -> Result<Arc<Instance>> {
+        let (key, mut instances) = (
+            (definition.group.clone(), definition.name.clone()),
+            lock(&self.instances),
+        );
+        if instances.get(&key).is_some_and(|instance| !instance.is_gone()) {
+            return Err(
+                Code::INSTANCE_EXISTS.with("the group already has a consumer instance with this name")
+            );
+        } else if instances.len() >= MAX_INSTANCES {
+            return Err(Code::TOO_MANY.with(format!(
+                "the account has reached its limit of {MAX_INSTANCES} consumer instances"
+            )));
+        }
+        let instance = Arc::new(Instance::new(
+            context,
+            Arc::clone(&self.table),
+            definition,
+            stored,
+        ));
+        instances.insert(key, Arc::clone(&instance));
+        let (account, running) = (Arc::downgrade(self), Arc::clone(&instance));
+        let idle = Duration::from_millis(context.caller.config().instance_timeout_ms);
+        let mut tasks = lock(&self.tasks);
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
+            tokio::select! {
+                () = membership::maintain(&running) => {}
+                () = running.expire(idle) => {}
+            }
+            running.discard();
+            // Covers a join that was under way when the instance was deleted.
+            running.leave().await;
+            if let Some(account) = account.upgrade() {
+                lock(&account.instances).retain(|_, instance| !instance.is_gone());
+            }
+        });
+        Ok(instance)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,216 @@
+//! Polling. Positions advance only once the response is complete, so a cancelled poll consumes nothing.
+
+use std::time::Duration;
+
+use mainstem_core::budget::NoRoom;
+use mainstem_topics::Scope;
+use mainstem_topics::records::{Cursor, PartitionRecords};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use wire_kafka::ErrorCode;
+
+use super::instance::{Instance, State};
+use super::render::{record_bytes, render};
+use super::stored::{Partition, Source};
+use crate::rest::coordinator::IDEMPOTENCY_KEY;
+use crate::rest::error::{Code, Error, Result};
+use crate::rest::request::Context;
+
+const MAX_TIMEOUT_MS: u64 = 300_000;
+const MAX_BYTES: usize = 4 << 20;
+/// The size limit while the node's request memory is exhausted.
+const REDUCED_BYTES: usize = 32 << 10;
+/// A record is in memory as it was read, as text, and in the response.
+const COPIES: usize = 3;
+/// Between reads while a partition is unavailable, or `fetch.min.bytes` is not reached.
+const BACKOFF: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(super) struct LastPoll {
+    key: Vec<u8>,
+    /// The offsets before and after it.
+    moved: Vec<(Partition, i64, i64)>,
+    /// Rotates the partition that is read first.
+    turn: usize,
+}
+
+impl Instance {
+    pub(crate) async fn poll(
+        &self,
+        context: &mut Context,
+        timeout_ms: u64,
+        max_bytes: usize,
+    ) -> Result<Vec<u8>> {
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms.min(MAX_TIMEOUT_MS));
+        let Ok(mut last) = timeout_at(deadline, self.last_poll.lock()).await else {
+            return Ok(b"[]".into());
+        };
+        self.begin(context, &mut last).await?;
+        let (mut changes, mut charge) = (self.changes.subscribe(), context.caller.charge());
+        loop {
+            let mut state = self.lock().await?;
+            context.caller.refresh()?;
+            charge.set(max_bytes.min(MAX_BYTES));
+            let max_bytes = max_bytes.min(if charge.has_room() {
+                MAX_BYTES
+            } else {
+                REDUCED_BYTES
+            });
+            let found = self
+                .read(context.scope(), &mut state, last.turn, max_bytes)
+                .await?;
+            let bytes: usize = found
+                .iter()
+                .flat_map(|(_, found)| &found.records)
+                .map(record_bytes)
+                .sum();
+            // A read exceeds its limit by up to one record per leader, whose size is known only after decompression.
+            if bytes > 2 * MAX_BYTES {
+                charge.set(COPIES * bytes);
+                if !charge.has_room() {
+                    return Err(Code::TOO_MANY.with(NoRoom::Exhausted));
+                }
+            }
+            let is_due = Instant::now() >= deadline;
+            if bytes > 0 && (is_due || bytes >= self.definition.min_bytes.min(max_bytes)) {
+                let rendered = render(context, self.definition.format, found, max_bytes).await?;
+                for (partition, offset) in rendered.positions {
+                    if let Some(position) = state.stored.positions.get_mut(&partition) {
+                        position.unconfirmed = Some(position.offset);
+                        last.moved
+                            .push((partition, std::mem::replace(&mut position.offset, offset), offset));
+                    }
+                }
+                return rendered.body;
+            } else if is_due {
+                return Ok(b"[]".into());
+            }
+            let is_complete = state
+                .assigned
+                .as_ref()
+                .is_none_or(|assigned| assigned.len() == found.len());
+            drop(state);
+            let cursors: Vec<_> = found
+                .into_iter()
+                .map(|(cursor, found)| Cursor {
+                    offset: found.next_offset,
+                    ..cursor
+                })
+                .collect();
+            charge.set(0);
+            let (principal, retry) = (
+                context.caller.principal.clone(),
+                deadline.min(Instant::now() + BACKOFF),
+            );
+            let more = async {
+                if bytes > 0 {
+                    sleep_until(retry).await;
+                }
+                let until = if is_complete { deadline } else { retry };
+                self.topics
+                    .scope(&principal)
+                    .wait(&cursors, until - Instant::now())
+                    .await;
+            };
+            tokio::select! {
+                () = more => {}
+                _ = changes.changed() => {}
+                changed = context.caller.changed() => changed?,
+            }
+        }
+    }
+
+    /// A new poll confirms the previous one; a repeated one takes it back.
+    async fn begin(&self, context: &Context, last: &mut LastPoll) -> Result<()> {
+        let mut state = self.lock().await?;
+        let key = context
+            .headers
+            .get(IDEMPOTENCY_KEY)
+            .map(|key| key.as_bytes().to_vec())
+            .unwrap_or_default();
+        let moved = std::mem::take(&mut last.moved);
+        if key == last.key {
+            for (partition, before, after) in moved {
+                if let Some(position) = state
+                    .stored
+                    .positions
+                    .get_mut(&partition)
+                    .filter(|position| position.offset == after)
+                {
+                    position.offset = before;
+                }
+            }
+        } else {
+            (last.key, last.turn) = (key, last.turn.wrapping_add(1));
+        }
+        state.confirm();
+        self.auto_commit(context.scope(), &mut state).await;
+        Ok(())
+    }
+
+    /// Reads the assigned partitions that are available.
+    async fn read(
+        &self,
+        scope: Scope<'_>,
+        state: &mut State,
+        turn: usize,
+        max_bytes: usize,
+    ) -> Result<Vec<(Cursor, PartitionRecords)>> {
+        state.error.clone().map_or(Ok(()), Err)?;
+        let is_denied = |name: &String| {
+            scope
+                .topic(name)
+                .is_some_and(|topic| !scope.may(&topic, mainstem_topics::Topic::may_read))
+        };
+        let denied = match &state.stored.source {
+            Source::None => {
+                return Err(Code::ILLEGAL_STATE.with("the instance has no subscription or assignment"));
+            }
+            Source::Topics(names) => names.iter().any(is_denied),
+            Source::Partitions(partitions) => partitions.iter().any(|(name, _)| is_denied(name)),
+            Source::Pattern(_) => false,
+        };
+        if denied {
+            return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED.into());
+        }
+        self.locate(scope, state).await?;
+        let cursor = |key: &Partition| {
+            Some(Cursor {
+                topic: key.0.clone(),
+                partition: key.1,
+                offset: state.position(scope, key)?.offset,
+            })
+        };
+        let mut cursors: Vec<_> = state.assigned.iter().flatten().filter_map(cursor).collect();
+        let first = turn % cursors.len().max(1);
+        cursors.rotate_left(first);
+        let (mut available, mut failure) = (Vec::new(), None);
+        for (mut found, cursor) in scope.read(&cursors, max_bytes).await.into_iter().zip(cursors) {
+            match ErrorCode(found.error as i16) {
+                ErrorCode::NONE => {}
+                ErrorCode::OFFSET_OUT_OF_RANGE => {
+                    found.next_offset = self
+                        .reset(scope, &cursor.topic, cursor.partition, cursor.offset)
+                        .await?
+                }
+                error @ (ErrorCode::KAFKA_STORAGE_ERROR | ErrorCode::UNKNOWN_SERVER_ERROR) => {
+                    failure = Some(Error::from(error));
+                    continue;
+                }
+                _ => continue,
+            }
+            // Steps over transaction markers and deleted records.
+            if found.records.is_empty()
+                && let Some(position) = state
+                    .stored
+                    .positions
+                    .get_mut(&(cursor.topic.clone(), cursor.partition))
+            {
+                position.offset = found.next_offset;
+            }
+            available.push((cursor, found));
+        }
+        failure
+            .filter(|_| available.iter().all(|(_, found)| found.records.is_empty()))
+            .map_or(Ok(available), Err)
+    }
+}

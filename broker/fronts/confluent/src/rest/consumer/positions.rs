@@ -1,0 +1,313 @@
+//! Where an instance reads, and what it commits.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use mainstem_topics::records::{BEGINNING, END};
+use mainstem_topics::{Scope, Topic};
+use wire_kafka::ErrorCode;
+use wire_kafka::messages::{CommitPartition, CommitTopic, FoundOffset, OffsetCommitRequest, OffsetsTopic};
+
+use super::instance::{Instance, State};
+use super::stored::{Partition, Position, Reset};
+use crate::rest::error::{Code, Error, Result};
+
+/// Concurrent offset lookups.
+const LOOKUPS: usize = 64;
+
+pub(crate) struct Commit {
+    pub(crate) partition: Partition,
+    pub(crate) offset: i64,
+    pub(crate) metadata: Option<String>,
+}
+
+pub(crate) enum Target {
+    Offset(i64),
+    /// As for [`Scope::offset`].
+    Time(i64),
+}
+
+/// On an instance's routes, the usual code for an unknown partition would mean that the instance is gone.
+pub(crate) fn partition_error(error: ErrorCode) -> Error {
+    match error {
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => Code::PARTITION_NOT_FOUND.with("unknown topic or partition"),
+        error => error.into(),
+    }
+}
+
+impl State {
+    /// The positions that can be read from and committed.
+    pub(super) fn position(&self, scope: Scope<'_>, partition: &Partition) -> Option<&Position> {
+        let position = self
+            .stored
+            .positions
+            .get(partition)
+            .filter(|position| position.is_verified)?;
+        (scope.topic(&partition.0)?.id == position.topic_id).then_some(position)
+    }
+
+    /// The client has processed its last poll.
+    pub(super) fn confirm(&mut self) {
+        for position in self.stored.positions.values_mut() {
+            position.unconfirmed = None;
+        }
+    }
+
+    /// Includes the last poll.
+    pub(crate) fn uncommitted(&self, scope: Scope<'_>) -> Vec<Commit> {
+        self.commits(scope, |position| position.offset)
+    }
+
+    fn commits(&self, scope: Scope<'_>, offset: fn(&Position) -> i64) -> Vec<Commit> {
+        let commit = |partition: &Partition| {
+            let position = self
+                .position(scope, partition)
+                .filter(|position| offset(position) >= 0 && offset(position) != position.committed)?;
+            Some(Commit {
+                partition: partition.clone(),
+                offset: offset(position),
+                metadata: None,
+            })
+        };
+        self.stored.positions.keys().filter_map(commit).collect()
+    }
+}
+
+impl Instance {
+    pub(crate) async fn committed(
+        &self,
+        scope: Scope<'_>,
+        partitions: Vec<Partition>,
+        must_be_stable: bool,
+    ) -> Result<BTreeMap<Partition, FoundOffset>> {
+        let wanted = partitions
+            .into_iter()
+            .map(|(name, partition)| OffsetsTopic {
+                name,
+                partitions: vec![partition],
+            })
+            .collect();
+        let topics = scope
+            .committed(&self.definition.group, Some(wanted), must_be_stable)
+            .await?;
+        Ok(topics
+            .into_iter()
+            .filter_map(|mut topic| {
+                topic
+                    .partitions
+                    .pop()
+                    .map(|found| ((topic.name, found.partition), found))
+            })
+            .collect())
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        scope: Scope<'_>,
+        state: &mut State,
+        commits: Vec<Commit>,
+    ) -> Result<()> {
+        if state.assigned.is_none() {
+            return Err(ErrorCode::REBALANCE_IN_PROGRESS.into());
+        } else if commits.is_empty() {
+            return Ok(());
+        }
+        let (member, generation) = state.membership.clone().unwrap_or((String::new(), -1));
+        let mut request = OffsetCommitRequest {
+            group: self.definition.group.clone(),
+            generation,
+            member,
+            ..OffsetCommitRequest::default()
+        };
+        request.topics.extend(commits.iter().map(|commit| CommitTopic {
+            name: commit.partition.0.clone(),
+            partitions: vec![CommitPartition {
+                partition: commit.partition.1,
+                offset: commit.offset,
+                metadata: commit.metadata.clone(),
+                ..CommitPartition::default()
+            }],
+        }));
+        let (response, mut outcome, mut went_back) = (scope.commit(request).await, Ok(()), false);
+        for (commit, result) in commits
+            .iter()
+            .zip(response.topics.iter().flat_map(|topic| &topic.partitions))
+        {
+            if !result.error.is_none() {
+                outcome = Err(partition_error(result.error));
+            } else if let Some(position) = state
+                .stored
+                .positions
+                .get_mut(&commit.partition)
+                .filter(|position| position.is_verified)
+            {
+                went_back |= commit.offset < position.committed;
+                position.committed = commit.offset;
+                position.unconfirmed = position.unconfirmed.and(Some(commit.offset));
+            }
+        }
+        // Otherwise later commits could reach the stored `committed` again, which would revive an old seek.
+        if went_back {
+            self.save(&state.stored).await?;
+        }
+        outcome
+    }
+
+    /// Commits the polls that the client has confirmed. After a failure, the next call tries again.
+    pub(super) async fn auto_commit(&self, scope: Scope<'_>, state: &mut State) {
+        if self.definition.auto_commit {
+            let commits = state.commits(scope, Position::confirmed);
+            if let Err(error) = self.commit(scope, state, commits).await {
+                tracing::debug!(group = ?self.definition.group, "REST auto-commit failed: {}", error.message);
+            }
+        }
+    }
+
+    /// Gives the assigned partitions a position. One that has no leader, or offsets in an open transaction, stays without for now.
+    pub(super) async fn locate(&self, scope: Scope<'_>, state: &mut State) -> Result<()> {
+        let missing: Vec<_> = state
+            .assigned
+            .iter()
+            .flatten()
+            .filter(|partition| state.position(scope, partition).is_none())
+            .cloned()
+            .collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let (found, mut was_reset) = (Vec::from_iter(self.committed(scope, missing, true).await?), false);
+        for some in found.chunks(LOOKUPS) {
+            let mut lookups = Vec::new();
+            for (partition, found) in some {
+                lookups.push(self.start(
+                    scope,
+                    partition,
+                    found,
+                    state.stored.positions.get(partition).copied(),
+                ));
+            }
+            for (position, (partition, _)) in join_all(lookups).await.into_iter().zip(some) {
+                was_reset |= position.is_some_and(|position| position.committed < 0);
+                state
+                    .stored
+                    .positions
+                    .extend(position.map(|position| (partition.clone(), position)));
+            }
+        }
+        // Looking for the end again after a restart would skip records.
+        if was_reset && self.definition.reset == Reset::Latest {
+            self.save(&state.stored).await?;
+        }
+        Ok(())
+    }
+
+    async fn start(
+        &self,
+        scope: Scope<'_>,
+        (name, partition): &Partition,
+        found: &FoundOffset,
+        before: Option<Position>,
+    ) -> Option<Position> {
+        let (topic_id, committed) = (
+            scope.topic(name).filter(|_| found.error.is_none())?.id,
+            found.offset,
+        );
+        let offset = match (before, self.definition.reset) {
+            (Some(before), _) if (before.topic_id, before.committed) == (topic_id, committed) => {
+                return Some(Position {
+                    is_verified: true,
+                    ..before
+                });
+            }
+            _ if committed >= 0 => committed,
+            (_, Reset::None) => -1,
+            (None, Reset::Latest) => scope.offset(name, *partition, END).await.ok()?,
+            _ => scope.offset(name, *partition, BEGINNING).await.ok()?,
+        };
+        Some(Position {
+            topic_id,
+            offset,
+            committed,
+            is_verified: true,
+            unconfirmed: None,
+        })
+    }
+
+    /// Replaces an offset that is out of range. One that retention has overtaken moves to the oldest record.
+    pub(super) async fn reset(
+        &self,
+        scope: Scope<'_>,
+        name: &str,
+        partition: i32,
+        offset: i64,
+    ) -> Result<i64> {
+        let first = scope
+            .offset(name, partition, BEGINNING)
+            .await
+            .map_err(partition_error)?;
+        match self.definition.reset {
+            Reset::None => Err(Code::ILLEGAL_STATE.with(format!(
+                "{name}-{partition} has no valid offset, and auto.offset.reset is none"
+            ))),
+            Reset::Latest if offset >= first => {
+                scope.offset(name, partition, END).await.map_err(partition_error)
+            }
+            _ => Ok(first),
+        }
+    }
+
+    /// Moves all positions or none.
+    pub(crate) async fn seek(&self, scope: Scope<'_>, targets: Vec<(Partition, Target)>) -> Result<()> {
+        let mut state = self.settled().await?;
+        self.locate(scope, &mut state).await?;
+        let (assigned, mut stored) = (
+            state.assigned.as_ref().ok_or(ErrorCode::REBALANCE_IN_PROGRESS)?,
+            state.stored.clone(),
+        );
+        for (key, target) in BTreeMap::from_iter(targets) {
+            let (name, partition) = (&key.0, key.1);
+            if !assigned.contains(&key) {
+                return Err(
+                    Code::ILLEGAL_STATE.with(format!("{name}-{partition} is not assigned to this instance"))
+                );
+            }
+            scope
+                .partition(scope.topic(name).as_ref(), partition, Topic::may_read)
+                .map_err(partition_error)?;
+            let offset = match target {
+                Target::Offset(offset @ 0..) => offset,
+                Target::Offset(_) => return Err(Code::UNPROCESSABLE.with("offset must not be negative")),
+                Target::Time(time) => {
+                    // Read first, so that a record that arrives between the two lookups is not skipped.
+                    let end = scope
+                        .offset(name, partition, END)
+                        .await
+                        .map_err(partition_error)?;
+                    Some(
+                        scope
+                            .offset(name, partition, time)
+                            .await
+                            .map_err(partition_error)?,
+                    )
+                    .filter(|offset| *offset >= 0)
+                    .unwrap_or(end)
+                }
+            };
+            let position = *state
+                .position(scope, &key)
+                .ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?;
+            stored.positions.insert(
+                key,
+                Position {
+                    offset,
+                    unconfirmed: None,
+                    ..position
+                },
+            );
+        }
+        self.save(&stored).await?;
+        state.stored = stored;
+        self.notify();
+        Ok(())
+    }
+}

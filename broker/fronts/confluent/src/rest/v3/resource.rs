@@ -1,0 +1,126 @@
+//! The envelope of v3 resources: kind, links and resource name.
+
+use std::fmt::Display;
+
+use axum::Json;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+use crate::rest::error::{Code, Result};
+use crate::rest::request::{Context, segment};
+
+const MAX_LIST_BYTES: usize = 64 << 20;
+
+pub(super) type Reply = Result<Json<Box<RawValue>>>;
+
+/// A resource's URL and name, and the IDs of it and its parents.
+#[derive(Clone)]
+pub(super) struct Resource {
+    pub(super) url: String,
+    name: String,
+    ids: Vec<(&'static str, Value)>,
+}
+
+impl Resource {
+    pub(super) fn root(context: &Context) -> Self {
+        Self {
+            url: format!("{}/v3", context.base_url()),
+            name: "crn://".into(),
+            ids: Vec::new(),
+        }
+    }
+
+    pub(super) fn cluster(context: &Context) -> Self {
+        let id = context.proxy.topics.cluster_id();
+        Self {
+            name: format!("crn:///kafka={}", segment(&id)),
+            ..Self::root(context).child("cluster", "cluster_id", id)
+        }
+    }
+
+    /// The item `id` of the collection whose name is the plural of `noun`.
+    pub(super) fn child(&self, noun: &str, field: &'static str, id: impl Display + Into<Value>) -> Self {
+        let escaped = segment(&id.to_string()).to_string();
+        Self {
+            url: format!("{}/{noun}s/{escaped}", self.url),
+            name: format!("{}/{noun}={escaped}", self.name),
+            ids: self.ids.iter().cloned().chain([(field, id.into())]).collect(),
+        }
+    }
+
+    pub(super) fn singleton(self, noun: &str) -> Self {
+        Self {
+            url: format!("{}/{noun}", self.url),
+            name: format!("{}/{noun}", self.name),
+            ids: self.ids,
+        }
+    }
+
+    pub(super) fn broker(&self, id: i32) -> Self {
+        self.child("broker", "broker_id", id)
+    }
+
+    pub(super) fn topic(&self, name: &str) -> Self {
+        self.child("topic", "topic_name", name)
+    }
+
+    pub(super) fn partition(&self, id: i32) -> Self {
+        self.child("partition", "partition_id", id)
+    }
+
+    pub(super) fn link(&self, path: &str) -> Value {
+        json!({"related": format!("{}{path}", self.url)})
+    }
+
+    /// `fields` is an object.
+    pub(super) fn describe(&self, kind: &str, mut fields: Value) -> Value {
+        fields["kind"] = kind.into();
+        fields["metadata"] = json!({"self": self.url, "resource_name": self.name});
+        self.ids
+            .iter()
+            .for_each(|(field, id)| fields[*field] = id.clone());
+        fields
+    }
+
+    /// A collection below this resource, or its first item if the request names one.
+    pub(super) fn list(
+        &self,
+        path: &str,
+        kind: &str,
+        is_item: bool,
+        mut items: impl Iterator<Item = Value>,
+    ) -> Reply {
+        #[derive(Serialize)]
+        struct Collection {
+            kind: String,
+            metadata: Value,
+            data: Vec<Box<RawValue>>,
+        }
+        if is_item {
+            return reply(
+                &items
+                    .next()
+                    .ok_or_else(|| Code::NOT_FOUND.with(format!("{kind} not found")))?,
+            );
+        }
+        let (mut data, mut bytes) = (Vec::new(), 0);
+        for item in items {
+            let item = to_raw_value(&item)?;
+            bytes += item.get().len();
+            if bytes > MAX_LIST_BYTES {
+                return Err(Code::UNPROCESSABLE.with("the list is too large: request its items individually"));
+            }
+            data.push(item);
+        }
+        reply(&Collection {
+            kind: format!("{kind}List"),
+            metadata: json!({"self": format!("{}{path}", self.url), "next": null}),
+            data,
+        })
+    }
+}
+
+pub(super) fn reply(body: &impl Serialize) -> Reply {
+    Ok(Json(to_raw_value(body)?))
+}

@@ -1,0 +1,244 @@
+//! Whoever reads the stream late knows the same as those who followed it.
+
+use std::collections::BTreeMap;
+
+use crate::matching::Message;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use wire_amqp::{Properties, Table};
+
+use super::*;
+use crate::row::{bindings_of, subject};
+use crate::view::View;
+
+/// The stream: one message a subject.
+#[derive(Default)]
+struct Stream {
+    last_seq: u64,
+    rows: BTreeMap<u64, (String, Vec<u8>)>,
+}
+
+impl Stream {
+    fn write(&mut self, row: &Row<'_>) {
+        let bytes = row.encode();
+        let subject = subject(&bytes).unwrap();
+        self.rows.retain(|_, (other, _)| *other != subject);
+        self.last_seq += 1;
+        self.rows.insert(self.last_seq, (subject, bytes));
+    }
+
+    /// As whoever leads the stream does in the end: some of these rows.
+    fn sweep(&mut self, dead: &[Place]) {
+        for place in dead {
+            self.rows.remove(&place.seq);
+            if let Some(exchange) = place.exchange() {
+                let bindings = bindings_of(exchange);
+                self.rows
+                    .retain(|_, (subject, _)| !subject.starts_with(&bindings));
+            }
+        }
+    }
+
+    fn subject_of_last(&self) -> Option<&str> {
+        self.rows.get(&self.last_seq).map(|(subject, _)| &**subject)
+    }
+}
+
+/// Somebody who follows the stream.
+struct Follower {
+    catalog: Catalog,
+    view: View,
+    waste: Vec<(u64, Vec<Place>)>,
+}
+
+impl Follower {
+    fn new() -> Self {
+        let mut changes = Vec::new();
+        let mut follower = Self {
+            catalog: Catalog::new(&mut changes),
+            view: View::default(),
+            waste: Vec::new(),
+        };
+        changes.iter().for_each(|change| follower.view.apply(change));
+        follower
+    }
+
+    fn follow(&mut self, stream: &Stream) {
+        for (seq, (_, row)) in stream.rows.range(self.catalog.last_seq + 1..) {
+            let mut changes = Vec::new();
+            let dead = self.catalog.apply(*seq, row, &mut changes);
+            self.waste.push((*seq, dead));
+            changes.iter().for_each(|change| self.view.apply(change));
+        }
+        self.waste.retain(|(_, dead)| !dead.is_empty());
+        self.catalog.last_seq = stream.last_seq;
+    }
+
+    /// All that can be seen from outside.
+    fn knows(&self) -> String {
+        let exchanges: Vec<_> = self.catalog.exchanges().collect();
+        let bindings = self.catalog.page(None, usize::MAX);
+        let routes = NAMES
+            .iter()
+            .flat_map(|name| KEYS.map(|key| self.route(name, key)));
+        format!("{exchanges:?} {bindings:?} {:?}", routes.collect::<Vec<_>>())
+    }
+
+    fn route(&self, exchange: &str, key: &str) -> Option<Vec<String>> {
+        let message = Message {
+            keys: &[key.as_bytes()],
+            properties: &Properties::default(),
+        };
+        let mut queues = Vec::new();
+        let is_there = self
+            .view
+            .route(
+                exchange,
+                &message,
+                |queue| queues.push(queue.to_owned()),
+                |_| None,
+            )
+            .is_some();
+        is_there.then_some(queues)
+    }
+}
+
+const NAMES: [&str; 4] = ["a", "b", "c", "amq.direct"];
+const QUEUES: [&str; 3] = ["p", "q", "r"];
+const KEYS: [&str; 2] = ["x", "y"];
+
+#[derive(Clone, Debug)]
+enum Action {
+    Declare {
+        name: usize,
+        auto_delete: bool,
+    },
+    Delete {
+        name: usize,
+    },
+    /// Queues come before exchanges.
+    Bind {
+        source: usize,
+        to: usize,
+        key: usize,
+    },
+    Unbind {
+        at: prop::sample::Index,
+    },
+    ForgetQueue {
+        queue: usize,
+    },
+    /// Whoever does it may be gone in the middle.
+    Sweep {
+        up_to: prop::sample::Index,
+        is_done: bool,
+    },
+    /// Somebody else begins to follow.
+    Join,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    let bind = (0..4_usize, 0..7_usize, 0..2_usize);
+    prop_oneof![
+        4 => (0..3_usize, any::<bool>()).prop_map(|(name, auto_delete)| Action::Declare { name, auto_delete }),
+        1 => (0..3_usize).prop_map(|name| Action::Delete { name }),
+        8 => bind.prop_map(|(source, to, key)| Action::Bind { source, to, key }),
+        3 => any::<prop::sample::Index>().prop_map(|at| Action::Unbind { at }),
+        1 => (0..3_usize).prop_map(|queue| Action::ForgetQueue { queue }),
+        1 => any::<(prop::sample::Index, bool)>().prop_map(|(up_to, is_done)| Action::Sweep { up_to, is_done }),
+        1 => Just(Action::Join),
+    ]
+}
+
+/// The row that does it; `None`: there is nothing to do. Where `is_late`, somebody else has written something since.
+fn decide(catalog: &Catalog, action: &Action, is_late: bool) -> Option<Vec<u8>> {
+    let remove = |places: Vec<Place>| {
+        let all = catalog.with_what_follows(places.clone());
+        let is_refused = places.is_empty() || (is_late && all.len() > places.len());
+        (!is_refused).then(|| Row::Removal(all).encode())
+    };
+    match *action {
+        Action::Declare { name, auto_delete } => {
+            let exchange = Exchange {
+                auto_delete,
+                ..Exchange::new("direct", &Table::default())
+            };
+            let is_new = catalog.exchange(NAMES[name]).is_none();
+            is_new.then(|| Row::Exchange(NAMES[name], exchange).encode())
+        }
+        Action::Delete { name } => {
+            let number = catalog.exchange(NAMES[name])?.number;
+            remove(vec![Place::of_exchange(seq_of(number)?)])
+        }
+        Action::Bind { source, to, key } => {
+            let binding = BindingRow {
+                source: catalog.exchange(NAMES[source])?.number,
+                to: match QUEUES.get(to) {
+                    Some(queue) => To::Queue(queue),
+                    None => To::Exchange(catalog.exchange(NAMES[to - QUEUES.len()])?.number),
+                },
+                key: KEYS[key].as_bytes(),
+                arguments: b"",
+            };
+            let row = Row::Binding(binding).encode();
+            catalog.find(binding.source, &row).is_none().then_some(row)
+        }
+        Action::Unbind { at } => {
+            let all = catalog.page(None, usize::MAX);
+            remove((!all.is_empty()).then(|| at.get(&all).0).into_iter().collect())
+        }
+        Action::ForgetQueue { queue } => {
+            let target = To::Queue(QUEUES[queue]).target();
+            remove(catalog.bindings_to(target).collect())
+        }
+        Action::Sweep { .. } | Action::Join => None,
+    }
+}
+
+proptest! {
+    #[test]
+    fn who_comes_late_knows_the_same(actions in vec((action(), any::<bool>()), 1..60)) {
+        let mut stream = Stream::default();
+        let mut followers = vec![Follower::new()];
+        for (action, is_followed) in &actions {
+            let is_late = followers[0].catalog.last_seq < stream.last_seq;
+            match action {
+                Action::Sweep { up_to, is_done } => {
+                    let waste = &mut followers[0].waste;
+                    let dead: Vec<Place> = waste.iter().flat_map(|(_, dead)| dead.clone()).collect();
+                    let some = if *is_done { dead.len() } else { up_to.index(dead.len() + 1) };
+                    stream.sweep(&dead[..some]);
+                    if *is_done {
+                        waste.drain(..).for_each(|(said, _)| drop(stream.rows.remove(&said)));
+                    }
+                }
+                Action::Join => followers.push(Follower::new()),
+                _ => {}
+            }
+            if let Some(row) = decide(&followers[0].catalog, action, is_late)
+                && !(is_late && subject(&row).as_deref() == stream.subject_of_last())
+            {
+                stream.write(&Row::decode(&row).unwrap());
+            }
+            // At most one row is written by somebody who does not know the one before.
+            if *is_followed || is_late {
+                followers.iter_mut().for_each(|follower| follower.follow(&stream));
+                let knows = followers[0].knows();
+                for follower in &followers[1..] {
+                    prop_assert_eq!(&follower.knows(), &knows);
+                }
+            }
+        }
+        followers[0].follow(&stream);
+        let mut late = Follower::new();
+        late.follow(&stream);
+        prop_assert_eq!(late.knows(), followers[0].knows());
+        // Nothing is left over that counts no more.
+        for (said, dead) in &late.waste {
+            stream.sweep(dead);
+            stream.rows.remove(said);
+        }
+        let known = late.catalog.exchange_count() + late.catalog.binding_count();
+        prop_assert_eq!(stream.rows.len(), known - PREDECLARED.len());
+    }
+}

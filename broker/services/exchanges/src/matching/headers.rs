@@ -1,0 +1,150 @@
+//! Bindings whose arguments are compared with the headers of a message.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use wire_amqp::{Table, Value};
+
+use crate::matching::targets::Targets;
+use crate::matching::{BindingError, Target};
+
+/// A header with its value, or the presence of a header, as bytes that are equal when they mean the same.
+type Condition = Box<[u8]>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Headers {
+    rules: HashMap<Arc<Rule>, Targets>,
+    /// The rules that need a look when a message fulfils a condition. One that wants all of its conditions is listed with
+    /// the one of them that the fewest others have; without any, with the empty condition that each message fulfils.
+    by_condition: HashMap<Condition, Vec<Arc<Rule>>>,
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Rule {
+    wants_all: bool,
+    conditions: Box<[Condition]>,
+}
+
+impl Headers {
+    pub(crate) fn add(&mut self, arguments: &Table<'_>, target: Target) -> Result<(), BindingError> {
+        let rule = Rule::new(arguments)?;
+        if let Some(targets) = self.rules.get_mut(&rule) {
+            targets.add(target);
+            return Ok(());
+        }
+        let rule = Arc::new(rule);
+        for condition in self.places(&rule) {
+            self.by_condition.entry(condition).or_default().push(rule.clone());
+        }
+        self.rules.insert(rule, Targets::One(target));
+        Ok(())
+    }
+
+    /// Where a new rule is listed.
+    fn places(&self, rule: &Rule) -> Vec<Condition> {
+        if !rule.wants_all {
+            return rule.conditions.to_vec();
+        }
+        let others = |condition: &&Condition| self.by_condition.get(*condition).map_or(0, Vec::len);
+        let rarest = rule.conditions.iter().min_by_key(others);
+        vec![rarest.cloned().unwrap_or_default()]
+    }
+
+    pub(crate) fn remove(&mut self, arguments: &Table<'_>, target: Target) -> bool {
+        let Ok(rule) = Rule::new(arguments) else {
+            return false;
+        };
+        let Some(targets) = self.rules.get_mut(&rule) else {
+            return false;
+        };
+        let was_there = targets.remove(target);
+        if targets.is_empty() {
+            self.rules.remove(&rule);
+            for condition in rule.conditions.iter().chain([&Condition::default()]) {
+                self.unlist(condition, &rule);
+            }
+        }
+        was_there
+    }
+
+    fn unlist(&mut self, condition: &Condition, rule: &Rule) {
+        let Some(rules) = self.by_condition.get_mut(condition) else {
+            return;
+        };
+        if let Some(at) = rules.iter().position(|listed| **listed == *rule) {
+            rules.swap_remove(at);
+        }
+        if rules.is_empty() {
+            self.by_condition.remove(condition);
+        }
+    }
+
+    pub(crate) fn find(&self, headers: &Table<'_>, found: &mut Vec<Target>) {
+        let mut fulfilled = vec![Condition::default()];
+        for (name, value) in headers.iter() {
+            fulfilled.push(condition(name.0, Value::Void));
+            fulfilled.push(condition(name.0, value));
+        }
+        fulfilled.sort_unstable();
+        fulfilled.dedup();
+        let is_fulfilled = |condition: &Condition| fulfilled.binary_search(condition).is_ok();
+        for condition in &fulfilled {
+            for rule in self.by_condition.get(condition).into_iter().flatten() {
+                if !rule.wants_all || rule.conditions.iter().all(is_fulfilled) {
+                    self.rules[rule].copy_to(found);
+                }
+            }
+        }
+    }
+}
+
+impl Rule {
+    pub(crate) fn new(arguments: &Table<'_>) -> Result<Self, BindingError> {
+        let (wants_all, with_x) = match arguments.get("x-match") {
+            None | Some(Value::Text(b"all")) => (true, false),
+            Some(Value::Text(b"any")) => (false, false),
+            Some(Value::Text(b"all-with-x")) => (true, true),
+            Some(Value::Text(b"any-with-x")) => (false, true),
+            _ => return Err(BindingError::Match),
+        };
+        let counts = |name: &[u8]| name != b"x-match" && (with_x || !name.starts_with(b"x-"));
+        let conditions = arguments.iter().filter(|(name, _)| counts(name.0));
+        let mut conditions: Vec<_> = conditions.map(|(name, value)| condition(name.0, value)).collect();
+        conditions.sort_unstable();
+        conditions.dedup();
+        Ok(Self {
+            wants_all,
+            conditions: conditions.into(),
+        })
+    }
+}
+
+/// `Void` is the presence of the header. Numbers are equal whatever their type, but an integer is no float.
+pub(crate) fn condition(name: &[u8], value: Value<'_>) -> Condition {
+    let mut bytes = vec![name.len() as u8];
+    bytes.extend_from_slice(name);
+    match value {
+        Value::Void => {}
+        Value::Text(text) | Value::Bytes(text) => {
+            bytes.push(b'S');
+            bytes.extend_from_slice(text);
+        }
+        Value::F32(number) => float(&mut bytes, number.into()),
+        Value::F64(number) => float(&mut bytes, number),
+        _ => match value.integer() {
+            Some(number) => {
+                bytes.push(b'l');
+                bytes.extend_from_slice(&number.to_be_bytes());
+            }
+            // As `Bool(true)`: nothing else begins with a capital letter but S.
+            None => bytes.extend_from_slice(format!("{value:?}").as_bytes()),
+        },
+    }
+    bytes.into()
+}
+
+fn float(bytes: &mut Vec<u8>, number: f64) {
+    bytes.push(b'd');
+    // 0 and -0 are equal.
+    bytes.extend_from_slice(&(number + 0.0).to_be_bytes());
+}

@@ -1,0 +1,251 @@
+//! Exchanges and bindings of a virtual host, as AMQP 0-9-1 and RabbitMQ know them: a message in, the queues that get it out.
+//!
+//! Owns which binding fits which message. It must never know about connections, permissions, storage or what a queue is: queues
+//! and exchanges are numbers, which must be the same on every node. The default exchange, which sends to the queue that the
+//! routing key names, is the caller's.
+//!
+//! | type | finds bindings by | a message costs |
+//! |---|---|---|
+//! | `direct` | the whole key | one look-up |
+//! | `fanout` | | its targets |
+//! | `topic` | the whole key; patterns with `*` and `#` in a trie of words | one look-up, and one for each pattern that fits so far, a word |
+//! | `headers` | one condition of each binding, the rarest | one look-up a header, and the bindings that share a condition |
+//! | `x-consistent-hash` | a hash of the routing key, a header or a property, on a ring | one search |
+//!
+//! `x-delayed-message` is whichever of these it names; that its messages wait is their publisher's business.
+//!
+//! Exchanges may be bound to each other in any way, also in circles: each gets a message once, and so does each queue. What
+//! an exchange has no binding for goes to its alternate exchange.
+
+mod direct;
+mod headers;
+mod kind;
+mod ring;
+mod targets;
+#[cfg(test)]
+mod tests;
+mod topic;
+
+use foldhash::{HashMap, HashSet};
+use thiserror::Error;
+use wire_amqp::{Properties, Table};
+
+pub use kind::{DELAYED, HashOn, Kind, KindError};
+pub use ring::MAX_WEIGHT;
+
+use direct::Direct;
+use headers::Headers;
+use ring::Ring;
+use targets::Targets;
+use topic::{MAX_WORDS_AFTER_HASH, Topic};
+
+/// What an exchange sends messages to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Target {
+    Queue(u64),
+    Exchange(u64),
+}
+
+/// What decides where a message goes.
+#[derive(Clone, Copy, Debug)]
+pub struct Message<'a> {
+    /// The routing key, and those of the headers `CC` and `BCC`.
+    pub keys: &'a [&'a [u8]],
+    pub properties: &'a Properties<'a>,
+}
+
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum BindingError {
+    #[error("no such exchange")]
+    NoExchange,
+    #[error("x-match must be all, any, all-with-x or any-with-x")]
+    Match,
+    #[error("the binding key of a consistent-hash exchange must be a weight from 1 to {MAX_WEIGHT}")]
+    Weight,
+    #[error("a topic binding key can have at most {MAX_WORDS_AFTER_HASH} words after its first #")]
+    Pattern,
+}
+
+#[derive(Debug, Default)]
+pub struct Exchanges {
+    numbers: HashMap<Box<str>, u64>,
+    exchanges: HashMap<u64, Exchange>,
+}
+
+#[derive(Debug)]
+struct Exchange {
+    name: Box<str>,
+    bindings: Bindings,
+    /// It need not exist.
+    alternate: Option<Box<str>>,
+}
+
+#[derive(Debug)]
+enum Bindings {
+    Direct(Direct),
+    Fanout(Targets),
+    Topic(Topic),
+    Headers(Headers),
+    ConsistentHash(HashOn, Ring),
+}
+
+impl Exchanges {
+    /// Adds an exchange, or puts it in the place of one with the same name. No other may ever have had its number.
+    pub fn declare(&mut self, name: &str, number: u64, kind: Kind, alternate: Option<&str>) {
+        self.delete(name);
+        let bindings = match kind {
+            Kind::Direct => Bindings::Direct(Direct::default()),
+            Kind::Fanout => Bindings::Fanout(Targets::default()),
+            Kind::Topic => Bindings::Topic(Topic::default()),
+            Kind::Headers => Bindings::Headers(Headers::default()),
+            Kind::ConsistentHash(on) => Bindings::ConsistentHash(on, Ring::default()),
+        };
+        let alternate = alternate.map(Into::into);
+        self.exchanges.insert(
+            number,
+            Exchange {
+                name: name.into(),
+                bindings,
+                alternate,
+            },
+        );
+        self.numbers.insert(name.into(), number);
+    }
+
+    /// Changes the alternate exchange and keeps the bindings.
+    pub fn set_alternate(&mut self, name: &str, alternate: Option<&str>) {
+        if let Some(exchange) = self
+            .numbers
+            .get(name)
+            .and_then(|number| self.exchanges.get_mut(number))
+        {
+            exchange.alternate = alternate.map(Into::into);
+        }
+    }
+
+    /// Removes an exchange and its bindings. Those of others to it lead nowhere until they are removed.
+    pub fn delete(&mut self, name: &str) {
+        if let Some(number) = self.numbers.remove(name) {
+            self.exchanges.remove(&number);
+        }
+    }
+
+    /// Adds a binding. The caller knows which there are, and adds none twice.
+    ///
+    /// # Errors
+    /// There is no such exchange, or its type refuses the binding.
+    pub fn bind(
+        &mut self,
+        exchange: &str,
+        target: Target,
+        key: &[u8],
+        arguments: &Table<'_>,
+    ) -> Result<(), BindingError> {
+        match self.bindings(exchange).ok_or(BindingError::NoExchange)? {
+            Bindings::Direct(direct) => direct.add(key, target),
+            Bindings::Fanout(targets) => targets.add(target),
+            Bindings::Topic(topic) => topic.add(key, target),
+            Bindings::Headers(headers) => headers.add(arguments, target)?,
+            Bindings::ConsistentHash(_, ring) => ring.add(key, target)?,
+        }
+        Ok(())
+    }
+
+    /// Removes a binding; `false`: there was none.
+    pub fn unbind(&mut self, exchange: &str, target: Target, key: &[u8], arguments: &Table<'_>) -> bool {
+        match self.bindings(exchange) {
+            None => false,
+            Some(Bindings::Direct(direct)) => direct.remove(key, target),
+            Some(Bindings::Fanout(targets)) => targets.remove(target),
+            Some(Bindings::Topic(topic)) => topic.remove(key, target),
+            Some(Bindings::Headers(headers)) => headers.remove(arguments, target),
+            Some(Bindings::ConsistentHash(_, ring)) => ring.remove(key, target),
+        }
+    }
+
+    /// The total weight of all consistent-hash bindings, which determines their memory use.
+    pub fn hash_weight(&self) -> usize {
+        let weight = |exchange: &Exchange| match &exchange.bindings {
+            Bindings::ConsistentHash(_, ring) => ring.total_weight(),
+            _ => 0,
+        };
+        self.exchanges.values().map(weight).sum()
+    }
+
+    fn bindings(&mut self, exchange: &str) -> Option<&mut Bindings> {
+        let number = self.numbers.get(exchange)?;
+        self.exchanges
+            .get_mut(number)
+            .map(|exchange| &mut exchange.bindings)
+    }
+
+    /// The queues that get a message, in ascending order and each once; `None`: there is no such exchange.
+    pub fn route(&self, exchange: &str, message: &Message<'_>) -> Option<Vec<u64>> {
+        self.route_via(exchange, message, |_| (), |_| None)
+    }
+
+    /// Like [`route`](Self::route), and calls `visit` with the number of each exchange on the way.
+    /// `fallback` names the alternate of an exchange that has none of its own.
+    pub fn route_via(
+        &self,
+        exchange: &str,
+        message: &Message<'_>,
+        mut visit: impl FnMut(u64),
+        fallback: impl Fn(&str) -> Option<Box<str>>,
+    ) -> Option<Vec<u64>> {
+        let first = *self.numbers.get(exchange)?;
+        let mut queues = Vec::new();
+        let mut found = Vec::new();
+        let mut waiting = vec![first];
+        let mut seen = HashSet::default();
+        while let Some(number) = waiting.pop() {
+            let Some(exchange) = self.exchanges.get(&number) else {
+                continue;
+            };
+            visit(number);
+            exchange.bindings.find(message, &mut found);
+            if found.is_empty() {
+                let alternate = match &exchange.alternate {
+                    Some(name) => self.numbers.get(name),
+                    None => fallback(&exchange.name).and_then(|name| self.numbers.get(&name)),
+                };
+                found.extend(alternate.map(|number| Target::Exchange(*number)));
+            }
+            for target in found.drain(..) {
+                match target {
+                    Target::Queue(queue) => queues.push(queue),
+                    Target::Exchange(next) if next != first && seen.insert(next) => waiting.push(next),
+                    Target::Exchange(_) => {}
+                }
+            }
+        }
+        queues.sort_unstable();
+        queues.dedup();
+        Some(queues)
+    }
+}
+
+impl Bindings {
+    fn find(&self, message: &Message<'_>, found: &mut Vec<Target>) {
+        match self {
+            Self::Direct(direct) => find_by_keys(message.keys, found, |key, found| direct.find(key, found)),
+            Self::Fanout(targets) => targets.copy_to(found),
+            Self::Topic(topic) => find_by_keys(message.keys, found, |key, found| topic.find(key, found)),
+            Self::Headers(headers) => headers.find(&message.properties.headers.unwrap_or_default(), found),
+            Self::ConsistentHash(on, ring) => ring.find(&on.read(message), found),
+        }
+    }
+}
+
+/// Removes duplicates as it goes, so that `found` does not grow with the number of keys times the number of targets.
+fn find_by_keys(keys: &[&[u8]], found: &mut Vec<Target>, find: impl Fn(&[u8], &mut Vec<Target>)) {
+    let mut distinct = 0;
+    for key in keys {
+        if found.len() > 2 * distinct {
+            found.sort_unstable();
+            found.dedup();
+            distinct = found.len();
+        }
+        find(key, found);
+    }
+}

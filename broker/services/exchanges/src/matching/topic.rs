@@ -1,0 +1,237 @@
+//! Bindings whose key is a pattern: words with dots between them, `*` for any word, `#` for any number of them.
+
+use foldhash::HashMap;
+
+use crate::matching::direct::Direct;
+use crate::matching::targets::Targets;
+use crate::matching::{BindingError, Target};
+
+/// Each word after a `#` can be a candidate for every word of a routing key, so this bounds the work per binding.
+pub(crate) const MAX_WORDS_AFTER_HASH: usize = 32;
+
+pub(crate) fn check_key(key: &[u8]) -> Result<(), BindingError> {
+    match words(key).skip_while(|word| *word != b"#").skip(1).count() {
+        0..=MAX_WORDS_AFTER_HASH => Ok(()),
+        _ => Err(BindingError::Pattern),
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Topic {
+    /// Most keys have no wildcards.
+    exact: Direct,
+    patterns: Patterns,
+}
+
+impl Topic {
+    pub(crate) fn add(&mut self, key: &[u8], target: Target) {
+        match has_wildcard(key) {
+            true => self.patterns.add(key, target),
+            false => self.exact.add(key, target),
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8], target: Target) -> bool {
+        match has_wildcard(key) {
+            true => self.patterns.remove(key, target),
+            false => self.exact.remove(key, target),
+        }
+    }
+
+    pub(crate) fn find(&self, key: &[u8], found: &mut Vec<Target>) {
+        self.exact.find(key, found);
+        self.patterns.find(key, found);
+    }
+}
+
+/// An empty key has no word.
+fn words(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let words = (!key.is_empty()).then(|| key.split(|byte| *byte == b'.'));
+    words.into_iter().flatten()
+}
+
+fn has_wildcard(key: &[u8]) -> bool {
+    words(key).any(|word| matches!(word, b"*" | b"#"))
+}
+
+/// Numbers of words.
+const STAR: u32 = 0;
+const HASH: u32 = 1;
+const FIRST_WORD: u32 = 2;
+
+const ROOT: u32 = 0;
+
+/// A trie of words. Words are numbers, and one table holds the edges of all nodes: so a million patterns are a few large
+/// blocks of memory.
+#[derive(Debug)]
+struct Patterns {
+    words: HashMap<Box<[u8]>, Word>,
+    /// Numbers of words that are free again, and the lowest that never was taken.
+    free_words: Vec<u32>,
+    next_word: u32,
+    nodes: Vec<Node>,
+    free_nodes: Vec<u32>,
+    /// From a node, by a word, to a node.
+    edges: HashMap<(u32, u32), u32>,
+}
+
+#[derive(Debug)]
+struct Word {
+    number: u32,
+    edges: u32,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    /// The word that leads here.
+    word: u32,
+    children: u32,
+    targets: Targets,
+}
+
+impl Default for Patterns {
+    fn default() -> Self {
+        Self {
+            words: HashMap::default(),
+            free_words: Vec::new(),
+            next_word: FIRST_WORD,
+            nodes: vec![Node::default()],
+            free_nodes: Vec::new(),
+            edges: HashMap::default(),
+        }
+    }
+}
+
+impl Patterns {
+    fn number(&self, word: &[u8]) -> Option<u32> {
+        match word {
+            b"*" => Some(STAR),
+            b"#" => Some(HASH),
+            _ => self.words.get(word).map(|word| word.number),
+        }
+    }
+
+    fn edge(&self, node: u32, word: u32) -> Option<u32> {
+        self.edges.get(&(node, word)).copied()
+    }
+
+    fn add(&mut self, key: &[u8], target: Target) {
+        let mut node = ROOT;
+        for word in words(key) {
+            let known = self.number(word).and_then(|number| self.edge(node, number));
+            node = known.unwrap_or_else(|| self.grow(node, word));
+        }
+        self.nodes[node as usize].targets.add(target);
+    }
+
+    /// A new node below `parent`.
+    fn grow(&mut self, parent: u32, word: &[u8]) -> u32 {
+        let number = self.take_word(word);
+        let node = self.free_nodes.pop().unwrap_or_else(|| {
+            self.nodes.push(Node::default());
+            self.nodes.len() as u32 - 1
+        });
+        self.nodes[node as usize].word = number;
+        self.nodes[parent as usize].children += 1;
+        self.edges.insert((parent, number), node);
+        node
+    }
+
+    /// The number of a word that gets one more edge.
+    fn take_word(&mut self, word: &[u8]) -> u32 {
+        if let Some(number @ (STAR | HASH)) = self.number(word) {
+            return number;
+        }
+        if let Some(known) = self.words.get_mut(word) {
+            known.edges += 1;
+            return known.number;
+        }
+        let number = self.free_words.pop().unwrap_or(self.next_word);
+        self.next_word = self.next_word.max(number + 1);
+        self.words.insert(word.into(), Word { number, edges: 1 });
+        number
+    }
+
+    fn remove(&mut self, key: &[u8], target: Target) -> bool {
+        let mut path = Vec::new();
+        let mut node = ROOT;
+        for word in words(key) {
+            let Some(next) = self.number(word).and_then(|number| self.edge(node, number)) else {
+                return false;
+            };
+            path.push((node, word));
+            node = next;
+        }
+        if !self.nodes[node as usize].targets.remove(target) {
+            return false;
+        }
+        while let Some((parent, word)) = path.pop() {
+            let Node {
+                word: number,
+                children,
+                targets,
+            } = &self.nodes[node as usize];
+            if *children > 0 || !targets.is_empty() {
+                break;
+            }
+            self.edges.remove(&(parent, *number));
+            self.free_nodes.push(node);
+            self.release_word(word);
+            self.nodes[parent as usize].children -= 1;
+            node = parent;
+        }
+        true
+    }
+
+    fn release_word(&mut self, word: &[u8]) {
+        if let Some(known) = self.words.get_mut(word) {
+            known.edges -= 1;
+            if known.edges == 0 {
+                self.free_words.push(known.number);
+                self.words.remove(word);
+            }
+        }
+    }
+
+    /// Follows all patterns at once, a word at a time. A node is looked at once a word, however many `#` lead there, so no
+    /// pattern makes this slower than the words of the key times the nodes.
+    fn find(&self, key: &[u8], found: &mut Vec<Target>) {
+        if self.edges.is_empty() {
+            return;
+        }
+        let mut reached = Vec::new();
+        let mut next = Vec::new();
+        self.reach(ROOT, &mut reached);
+        for word in words(key) {
+            let number = self.number(word).filter(|number| *number >= FIRST_WORD);
+            for &node in &reached {
+                let Node { word, children, .. } = self.nodes[node as usize];
+                if word == HASH {
+                    next.push(node);
+                }
+                if children > 0 {
+                    let by_word = number.and_then(|number| self.edge(node, number));
+                    for child in by_word.into_iter().chain(self.edge(node, STAR)) {
+                        self.reach(child, &mut next);
+                    }
+                }
+            }
+            reached.clear();
+            std::mem::swap(&mut reached, &mut next);
+            reached.sort_unstable();
+            reached.dedup();
+        }
+        for node in reached {
+            self.nodes[node as usize].targets.copy_to(found);
+        }
+    }
+
+    /// A node, and those behind it that need no word.
+    fn reach(&self, node: u32, reached: &mut Vec<u32>) {
+        let mut next = Some(node);
+        while let Some(node) = next {
+            reached.push(node);
+            next = self.edge(node, HASH);
+        }
+    }
+}

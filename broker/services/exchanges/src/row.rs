@@ -1,0 +1,328 @@
+//! Rows: what the messages of the stream hold, and which subjects they have.
+//!
+//! | subject | message |
+//! |---|---|
+//! | `$EXCHANGES.exchange.NAME` | an exchange |
+//! | `$EXCHANGES.binding.NUMBER.DIGEST` | a binding of the exchange with that number |
+//! | `$EXCHANGES.binding.NUMBER.alternate` | new owners of that exchange's alternate (format 4) |
+//! | `$EXCHANGES.removed.SEQUENCE` | rows that count no more, the first of which has that sequence |
+
+use crate::matching::Target;
+use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_record::{Reader, Truncated, Writer};
+
+use crate::exchange::{Exchange, number_of};
+
+pub(crate) const PREFIX: &str = "$EXCHANGES.";
+const VERSION: u8 = 1;
+const EXCHANGE: u8 = 0;
+const BINDING: u8 = 1;
+const REMOVAL: u8 = 2;
+const ALTERNATE_OWNERS: u8 = 3;
+
+const DURABLE: u8 = 1;
+const AUTO_DELETE: u8 = 1 << 1;
+const INTERNAL: u8 = 1 << 2;
+
+/// What tells bindings apart.
+pub(crate) type Id = u128;
+
+/// Where the row of an exchange or a binding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Place {
+    /// The exchange whose binding it is; 0: it is an exchange.
+    pub(crate) source: u64,
+    pub(crate) seq: u64,
+}
+
+impl From<Place> for (u64, u64) {
+    fn from(place: Place) -> Self {
+        (place.source, place.seq)
+    }
+}
+
+impl From<(u64, u64)> for Place {
+    fn from((source, seq): (u64, u64)) -> Self {
+        Self { source, seq }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Row<'a> {
+    Exchange(&'a str, Exchange),
+    Binding(BindingRow<'a>),
+    Removal(Vec<Place>),
+    /// Its header replaces the owners of this exchange, whose own row cannot be rewritten: its sequence is the number.
+    AlternateOwners(u64),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BindingRow<'a> {
+    /// Number of the exchange.
+    pub(crate) source: u64,
+    pub(crate) to: To<'a>,
+    pub(crate) key: &'a [u8],
+    /// Fields of a table, in the order of their names.
+    pub(crate) arguments: &'a [u8],
+}
+
+/// Where a binding leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum To<'a> {
+    Queue(&'a str),
+    /// By its number.
+    Exchange(u64),
+}
+
+impl Place {
+    pub(crate) fn of_exchange(seq: u64) -> Self {
+        Self { source: 0, seq }
+    }
+
+    /// The number of the exchange that it is.
+    pub(crate) fn exchange(self) -> Option<u64> {
+        (self.source == 0).then(|| number_of(self.seq))
+    }
+}
+
+impl To<'_> {
+    pub(crate) fn target(self) -> Target {
+        match self {
+            Self::Queue(name) => Target::Queue(queue_number(name)),
+            Self::Exchange(number) => Target::Exchange(number),
+        }
+    }
+}
+
+/// The same on all nodes, and for ever: a consistent hash depends on it.
+pub(crate) fn queue_number(name: &str) -> u64 {
+    (id(name.as_bytes()) >> 64) as u64
+}
+
+fn id(bytes: &[u8]) -> Id {
+    let digest = digest(&SHA256, bytes);
+    let first = digest.as_ref().first_chunk().copied();
+    Id::from_be_bytes(first.unwrap_or_default())
+}
+
+impl<'a> Row<'a> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        match self {
+            Self::Exchange(name, exchange) => {
+                let flags = [
+                    (exchange.durable, DURABLE),
+                    (exchange.auto_delete, AUTO_DELETE),
+                    (exchange.internal, INTERNAL),
+                ];
+                out.put_u8(EXCHANGE);
+                out.put_bytes(name.as_bytes());
+                out.put_bytes(exchange.kind.as_bytes());
+                out.put_u8(
+                    flags
+                        .iter()
+                        .filter(|(is_set, _)| *is_set)
+                        .map(|(_, flag)| flag)
+                        .sum(),
+                );
+                out.put_bytes(&exchange.arguments);
+            }
+            Self::Binding(binding) => {
+                out.put_u8(BINDING);
+                out.put_varint(binding.source);
+                match binding.to {
+                    To::Queue(name) => {
+                        out.put_u8(0);
+                        out.put_bytes(name.as_bytes());
+                    }
+                    To::Exchange(number) => {
+                        out.put_u8(1);
+                        out.put_varint(number);
+                    }
+                }
+                out.put_bytes(binding.key);
+                out.put_bytes(binding.arguments);
+            }
+            Self::AlternateOwners(number) => {
+                out.put_u8(ALTERNATE_OWNERS);
+                out.put_varint(*number);
+            }
+            Self::Removal(places) => {
+                out.put_u8(REMOVAL);
+                out.put_varint(places.len() as u64);
+                for place in places {
+                    out.put_varint(place.source);
+                    out.put_varint(place.seq);
+                }
+            }
+        }
+        out
+    }
+
+    /// `None`: no build has written it, or a newer one.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        match reader.u8() {
+            Ok(VERSION) => Self::read(&mut reader).ok(),
+            _ => None,
+        }
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, Truncated> {
+        Ok(match reader.u8()? {
+            EXCHANGE => {
+                let name = text(reader)?;
+                let kind = text(reader)?.into();
+                let flags = reader.u8()?;
+                let exchange = Exchange {
+                    kind,
+                    durable: flags & DURABLE != 0,
+                    auto_delete: flags & AUTO_DELETE != 0,
+                    internal: flags & INTERNAL != 0,
+                    arguments: reader.bytes()?.into(),
+                };
+                Self::Exchange(name, exchange)
+            }
+            BINDING => Self::Binding(BindingRow {
+                source: reader.varint()?,
+                to: match reader.u8()? {
+                    0 => To::Queue(text(reader)?),
+                    1 => To::Exchange(reader.varint()?),
+                    _ => return Err(Truncated),
+                },
+                key: reader.bytes()?,
+                arguments: reader.bytes()?,
+            }),
+            ALTERNATE_OWNERS => Self::AlternateOwners(reader.varint()?),
+            REMOVAL => {
+                let mut places = Vec::new();
+                for _ in 0..reader.varint()? {
+                    let (source, seq) = (reader.varint()?, reader.varint()?);
+                    places.push(Place { source, seq });
+                }
+                Self::Removal(places)
+            }
+            _ => return Err(Truncated),
+        })
+    }
+}
+
+/// The subject of a row; `None`: it is none.
+pub(crate) fn subject(row: &[u8]) -> Option<String> {
+    Some(match Row::decode(row)? {
+        Row::Exchange(name, _) => format!("{PREFIX}exchange.{}", token(name)),
+        Row::Binding(binding) => format!("{}{:032x}", bindings_of(binding.source), binding_id(row)),
+        Row::AlternateOwners(number) => format!("{}alternate", bindings_of(number)),
+        Row::Removal(places) => format!("{PREFIX}removed.{}", places.first()?.seq),
+    })
+}
+
+/// The id of the binding whose row this is.
+pub(crate) fn binding_id(row: &[u8]) -> Id {
+    id(row)
+}
+
+/// Begins the subjects of an exchange's bindings.
+pub(crate) fn bindings_of(exchange: u64) -> String {
+    format!("{PREFIX}binding.{exchange}.")
+}
+
+/// The binding that a row is known to be.
+pub(crate) fn binding(row: &[u8]) -> Option<BindingRow<'_>> {
+    match Row::decode(row) {
+        Some(Row::Binding(binding)) => Some(binding),
+        _ => None,
+    }
+}
+
+/// A name as a token of a subject, which no other name has.
+fn token(name: &str) -> String {
+    let mut token = String::with_capacity(name.len());
+    for byte in name.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' => token.push(byte.into()),
+            _ => token.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    token
+}
+
+pub(crate) fn text<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Truncated> {
+    std::str::from_utf8(reader.bytes()?).map_err(|_| Truncated)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn comes_back(row: &Row<'_>) -> Result<(), TestCaseError> {
+        let bytes = row.encode();
+        let decoded = Row::decode(&bytes);
+        prop_assert_eq!(decoded.as_ref(), Some(row));
+        // Whatever is cut off is noticed.
+        prop_assert_eq!(Row::decode(&bytes[..bytes.len() - 1]), None);
+        Ok(())
+    }
+
+    proptest! {
+        #[test]
+        fn rows_come_back(
+            (name, kind, flags, arguments) in (".{0,8}", ".{0,8}", any::<[bool; 3]>(), any::<Vec<u8>>()),
+            (source, number, key) in (any::<u64>(), prop::option::of(any::<u64>()), any::<Vec<u8>>()),
+            places in prop::collection::vec(any::<(u64, u64)>(), 1..9),
+        ) {
+            let exchange = Exchange {
+                kind: kind.into(),
+                durable: flags[0],
+                auto_delete: flags[1],
+                internal: flags[2],
+                arguments: arguments.clone().into(),
+            };
+            comes_back(&Row::Exchange(&name, exchange))?;
+            let to = number.map_or(To::Queue(&name), To::Exchange);
+            comes_back(&Row::Binding(BindingRow { source, to, key: &key, arguments: &arguments }))?;
+            let places = places.into_iter().map(|(source, seq)| Place { source, seq });
+            comes_back(&Row::Removal(places.collect()))?;
+            comes_back(&Row::AlternateOwners(source))?;
+        }
+
+        #[test]
+        fn any_bytes_are_read(bytes: Vec<u8>) {
+            Row::decode(&bytes);
+        }
+
+        #[test]
+        fn each_name_is_a_token_of_its_own(one in ".{1,8}", other in ".{1,8}") {
+            prop_assert_eq!(token(&one) == token(&other), one == other);
+            prop_assert!(!token(&one).contains(['.', '*', '>', ' ']));
+        }
+    }
+
+    /// What was stored once is read for ever.
+    #[test]
+    fn formats_stay() {
+        let row = Row::Binding(BindingRow {
+            source: 300,
+            to: To::Queue("q"),
+            key: b"a.b",
+            arguments: b"",
+        });
+        let bytes = row.encode();
+        assert_eq!(bytes, b"\x01\x01\xac\x02\x00\x01q\x03a.b\x00");
+        assert_eq!(
+            subject(&bytes).unwrap(),
+            "$EXCHANGES.binding.300.98a1ba5d0e4c9eef00d03276cf74fd4c"
+        );
+        assert_eq!(queue_number("q"), 0x8e35_c2cd_3bf6_641b);
+        let row = Row::Removal(vec![Place::of_exchange(7), Place { source: 300, seq: 9 }]);
+        let bytes = row.encode();
+        assert_eq!(bytes, b"\x01\x02\x02\x00\x07\xac\x02\x09");
+        assert_eq!(subject(&bytes).unwrap(), "$EXCHANGES.removed.7");
+        let row = Row::Exchange("a.b", Exchange::new("direct", &wire_amqp::Table::default()));
+        let bytes = row.encode();
+        assert_eq!(bytes, b"\x01\x00\x03a.b\x06direct\x01\x00");
+        assert_eq!(subject(&bytes).unwrap(), "$EXCHANGES.exchange.a%2Eb");
+    }
+}

@@ -1,0 +1,143 @@
+//! Several nodes: what one of them answered holds on all.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use mainstem_exchanges::{Destination, Refusal, Topology};
+use mainstem_streams::{Error, Placement};
+use wire_amqp::Table;
+
+use crate::node::{ACCOUNT, bind, declare, route, unbind};
+use crate::nodes::{Nodes, until};
+
+async fn topologies(nodes: &Nodes) -> Vec<Arc<Topology>> {
+    let mut all = Vec::new();
+    for member in &nodes.members {
+        all.push(member.node.topology().await);
+    }
+    all
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_one_node_answered_all_nodes_route_by() {
+    let nodes = Nodes::start(3).await;
+    let all = topologies(&nodes).await;
+    let began = Instant::now();
+    for round in 0..60 {
+        let (name, queue) = (format!("e{round}"), format!("q{round}"));
+        declare(&all[round % 3], &name, "direct").await;
+        bind(&all[(round + 1) % 3], &name, &queue, "a").await;
+        for topology in &all {
+            topology.refreshed().await;
+            assert_eq!(route(topology, &name, "a").unwrap(), [&*queue]);
+        }
+        unbind(&all[(round + 2) % 3], &name, &queue, "a").await;
+        for topology in &all {
+            topology.refreshed().await;
+            assert_eq!(route(topology, &name, "a").unwrap(), [""; 0]);
+        }
+    }
+    println!("{:?} a change", began.elapsed() / 180);
+    drop(all);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_cut_off_does_not_route_by_what_was() {
+    let nodes = Nodes::start(3).await;
+    let all = topologies(&nodes).await;
+    bind(&all[0], "amq.direct", "before", "a").await;
+    nodes.cut_off(3);
+    let began = Instant::now();
+    // The first change waits until that node has stopped routing.
+    bind(&all[0], "amq.direct", "q", "a").await;
+    assert_eq!(route(&all[2], "amq.direct", "a"), Err(Refusal::Stale));
+    println!("the first change took {:?}", began.elapsed());
+    let began = Instant::now();
+    for number in 0..50 {
+        bind(&all[number % 2], "amq.direct", "q", &number.to_string()).await;
+    }
+    println!("later ones {:?} each", began.elapsed() / 50);
+    assert_eq!(route(&all[2], "amq.direct", "a"), Err(Refusal::Stale));
+    nodes.join();
+    all[2].refreshed().await;
+    assert_eq!(route(&all[2], "amq.direct", "a").unwrap(), ["before", "q"]);
+    assert_eq!(route(&all[2], "amq.direct", "49").unwrap(), ["q"]);
+    drop(all);
+    nodes.stop().await;
+}
+
+/// Binds through one node, as fast as it answers; returns what was answered.
+async fn keep_binding(topology: Arc<Topology>, queue: String) -> Vec<String> {
+    let mut bound = Vec::new();
+    for number in 0..150 {
+        let key = number.to_string();
+        let destination = Destination::Queue(&queue);
+        let none = Table::default();
+        match topology
+            .bind("amq.direct", destination, key.as_bytes(), &none, None)
+            .await
+        {
+            Ok(()) => bound.push(key),
+            Err(Refusal::Failed(Error::OutcomeUnknown | Error::NotAvailable)) => {}
+            Err(error) => panic!("{error}"),
+        }
+    }
+    bound
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_hold_while_the_lead_is_handed_over() {
+    let nodes = Nodes::start(3).await;
+    let all = topologies(&nodes).await;
+    let binding: Vec<_> = (0..3)
+        .map(|at| tokio::spawn(keep_binding(Arc::clone(&all[at]), format!("q{at}"))))
+        .collect();
+    let mut handed_over = 0;
+    while !binding.iter().all(tokio::task::JoinHandle::is_finished) || handed_over < 2 {
+        let placement = Placement::default();
+        let leader = nodes.leader().await;
+        let stepped = leader.streams.step_down(ACCOUNT, "$EXCHANGES", &placement).await;
+        handed_over += usize::from(stepped.is_ok());
+        tokio::task::yield_now().await;
+    }
+    println!("handed over {handed_over} times");
+    for (at, binding) in binding.into_iter().enumerate() {
+        let bound = binding.await.unwrap();
+        assert!(!bound.is_empty());
+        for topology in &all {
+            topology.refreshed().await;
+            for key in &bound {
+                let queues = route(topology, "amq.direct", key).unwrap();
+                assert!(queues.contains(&format!("q{at}")), "{key} {queues:?}");
+            }
+        }
+    }
+    // All have the same.
+    let listed = |topology: &Topology| topology.bindings(None, usize::MAX);
+    until("all know all", async || {
+        all.iter().all(|topology| listed(topology) == listed(&all[0]))
+    })
+    .await;
+    drop(all);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_without_a_replica_routes_as_well() {
+    let nodes = Nodes::start(4).await;
+    let all = topologies(&nodes).await;
+    let has_replica = |at: usize| nodes.members[at].node.streams.has_replica(ACCOUNT, "$EXCHANGES");
+    let without: Vec<_> = (0..4).filter(|at| !has_replica(*at)).collect();
+    assert!(!without.is_empty());
+    for at in 0..4 {
+        let queue = format!("q{at}");
+        bind(&all[at], "amq.topic", &queue, "a.*").await;
+        for topology in &all {
+            topology.refreshed().await;
+            assert!(route(topology, "amq.topic", "a.b").unwrap().contains(&queue));
+        }
+    }
+    drop(all);
+    nodes.stop().await;
+}

@@ -1,0 +1,185 @@
+//! Nodes in this process: streams on a simulated disk, with topologies on them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_exchanges::{Destination, Exchange, Message, Refusal, Topologies, Topology};
+use mainstem_storage::sim::{Disk, SimStorage};
+use mainstem_storage::{LogStore, StateStore};
+use mainstem_streams::{
+    Advisory, Clock, Cluster, ConsumerRef, Delivery, FrontId, Options, Outlet, Parts, Published, Room, Said,
+    Service, Sleep, Status, Streams, SystemClock, Target,
+};
+use tokio::runtime::Handle;
+use wire_amqp::{Properties, Table, Value};
+
+pub const ACCOUNT: &str = "A";
+
+/// Ignores everything.
+struct Front;
+
+impl Outlet for Front {
+    fn deliver(&self, _to: &Target, _consumer: &ConsumerRef, _deliveries: &[Delivery<'_>]) -> Room {
+        Room::More
+    }
+
+    fn status(&self, _to: &Target, _consumer: &ConsumerRef, _status: &Status) {}
+
+    fn added_bytes(&self, _consumer: &ConsumerRef, _delivery: &Delivery<'_>) -> isize {
+        0
+    }
+
+    fn has_interest(&self, _account: &str, _subject: &[u8]) -> bool {
+        false
+    }
+
+    fn published(&self, _: FrontId, _account: &str, _outcomes: &mut dyn Iterator<Item = Published<'_>>) {}
+
+    fn confirmed(&self, _account: &str, _reply: Bytes) {}
+
+    fn pass_on(&self, _consumer: &ConsumerRef, _said: Said) {}
+
+    fn advisory(&self, _account: &str, _advisory: Advisory) {}
+}
+
+/// The system's clock, whose wall may be set ahead.
+#[derive(Default)]
+pub struct Ahead {
+    clock: OnceLock<SystemClock>,
+    by_ns: AtomicU64,
+}
+
+impl Ahead {
+    fn clock(&self) -> &SystemClock {
+        self.clock.get_or_init(SystemClock::new)
+    }
+
+    pub fn advance(&self, by: Duration) {
+        self.by_ns.fetch_add(by.as_nanos() as u64, Ordering::Relaxed);
+    }
+}
+
+impl Clock for Ahead {
+    fn wall_ns(&self) -> u64 {
+        self.clock().wall_ns() + self.by_ns.load(Ordering::Relaxed)
+    }
+
+    fn steady_ns(&self) -> u64 {
+        self.clock().steady_ns()
+    }
+
+    fn moment_until(&self, until_ns: u64) -> Sleep {
+        self.clock().moment_until(until_ns)
+    }
+
+    fn sleep_until(&self, until_ns: u64) -> Sleep {
+        self.clock().sleep_until(until_ns)
+    }
+}
+
+pub struct Node {
+    pub streams: Arc<Streams>,
+    pub topologies: Arc<Topologies>,
+    pub clock: Arc<Ahead>,
+}
+
+impl Node {
+    /// On a simulated disk, which takes no time.
+    pub async fn on(disk: &Disk, cluster: Option<Cluster>) -> Self {
+        let SimStorage { log, state } = SimStorage::open(disk).unwrap();
+        Self::start(log, state, cluster).await
+    }
+
+    pub async fn start(log: Arc<dyn LogStore>, state: Arc<dyn StateStore>, cluster: Option<Cluster>) -> Self {
+        let mut options = Options::default();
+        if let Some(cluster) = &cluster {
+            options.raft.node_id = cluster.transport.node_id();
+        }
+        let clock = Arc::new(Ahead::default());
+        let parts = Parts {
+            log,
+            state,
+            options,
+            outlet: Arc::new(Front),
+            clock: Arc::clone(&clock) as Arc<dyn Clock>,
+            cluster,
+        };
+        let streams = Streams::start(parts).await.unwrap();
+        let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
+        streams.serve(Service::Topology, &topologies, Topologies::answer);
+        Self {
+            streams,
+            topologies,
+            clock,
+        }
+    }
+
+    pub async fn stop(self) {
+        drop(self.topologies);
+        self.streams.shutdown().await;
+    }
+
+    pub async fn topology(&self) -> Arc<Topology> {
+        self.topologies.of(ACCOUNT).await.unwrap()
+    }
+}
+
+/// As clients declare them mostly.
+pub async fn declare(topology: &Topology, name: &str, kind: &str) {
+    let exchange = Exchange::new(kind, &Table::default());
+    topology.declare(name, &exchange, None).await.unwrap();
+}
+
+pub fn auto_delete(kind: &str) -> Exchange {
+    Exchange {
+        auto_delete: true,
+        ..Exchange::new(kind, &Table::default())
+    }
+}
+
+pub async fn bind(topology: &Topology, source: &str, queue: &str, key: &str) {
+    let (queue, none) = (Destination::Queue(queue), Table::default());
+    let bound = topology.bind(source, queue, key.as_bytes(), &none, None);
+    bound.await.unwrap();
+}
+
+pub async fn unbind(topology: &Topology, source: &str, queue: &str, key: &str) {
+    let (queue, none) = (Destination::Queue(queue), Table::default());
+    let unbound = topology.unbind(source, queue, key.as_bytes(), &none);
+    unbound.await.unwrap();
+}
+
+/// Binds an exchange.
+pub async fn bind_exchange(topology: &Topology, source: &str, exchange: &str, key: &str) {
+    let (exchange, none) = (Destination::Exchange(exchange), Table::default());
+    let bound = topology.bind(source, exchange, key.as_bytes(), &none, None);
+    bound.await.unwrap();
+}
+
+/// The queues that get a message, in the order of their names.
+pub fn route(topology: &Topology, exchange: &str, key: &str) -> Result<Vec<String>, Refusal> {
+    route_with(topology, exchange, key, &[])
+}
+
+pub fn route_with(
+    topology: &Topology,
+    exchange: &str,
+    key: &str,
+    headers: &[(&str, Value<'_>)],
+) -> Result<Vec<String>, Refusal> {
+    let mut buffer = Vec::new();
+    let properties = Properties {
+        headers: Some(Table::build(&mut buffer, headers.iter().copied())),
+        ..Properties::default()
+    };
+    let message = Message {
+        keys: &[key.as_bytes()],
+        properties: &properties,
+    };
+    let mut queues = Vec::new();
+    topology.route(exchange, &message, |queue| queues.push(queue.to_owned()))?;
+    queues.sort();
+    Ok(queues)
+}
