@@ -1,7 +1,7 @@
 //! The gateway. In a cluster, each request goes to the next node, as behind a load balancer.
 
 #[allow(dead_code, reason = "shared with the cross-protocol tests")]
-#[path = "../cross/brokers.rs"]
+#[path = "../../cross/brokers.rs"]
 mod brokers;
 mod failures;
 mod guards;

@@ -54,9 +54,12 @@ fn on_large_stack(test: fn()) {
 }
 
 const SAMPLES: [(Format, &str); 3] = [
-    (Format::Avro, include_str!("../fuzz/corpus/schema/avro")),
-    (Format::Json, include_str!("../fuzz/corpus/schema/json")),
-    (Format::Protobuf, include_str!("../fuzz/corpus/schema/protobuf")),
+    (Format::Avro, include_str!("../../fuzz/corpus/schema/avro")),
+    (Format::Json, include_str!("../../fuzz/corpus/schema/json")),
+    (
+        Format::Protobuf,
+        include_str!("../../fuzz/corpus/schema/protobuf"),
+    ),
 ];
 
 #[test]
