@@ -252,10 +252,15 @@ fn open(connection: &Connection, mut entering: Entering) {
                                     && can_resume(&known.record) =>
                             {
                                 let claimed = claims::resume(&store, &shelf, &client_id, &mut known);
-                                tokio::time::timeout(PATIENCE, claimed)
-                                    .await
-                                    .map_err(|_| Error::NotAvailable)?;
-                                return Ok(Some((shelf, Some(known))));
+                                match tokio::time::timeout(PATIENCE, claimed).await {
+                                    Ok(Ok(())) => return Ok(Some((shelf, Some(known)))),
+                                    // The record was replaced, or may have been: read it again.
+                                    Ok(Err(error)) if is_stale(&error) && Instant::now() < until => {
+                                        tokio::time::sleep(PAUSE).await
+                                    }
+                                    Ok(Err(error)) if !is_stale(&error) => return Err(error),
+                                    _ => return Err(Error::NotAvailable),
+                                }
                             }
                             opened => return opened.map(Some),
                         }
@@ -379,6 +384,10 @@ fn enter(
         false => persistence::save(connection, conn, Some(after)),
     }
     Ok(())
+}
+
+fn is_stale(error: &Error) -> bool {
+    matches!(error, Error::WrongLastSequence { .. }) || mainstem_routing::is_transient(error)
 }
 
 fn can_resume(record: &Record) -> bool {

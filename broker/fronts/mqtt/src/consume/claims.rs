@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, WithClient, spawn_then};
-use crate::consume::message::OF_SHARED;
+use crate::consume::message::{OF_SHARED, now_ms};
 use crate::consume::outbox;
 use crate::consume::shared::{self, Held};
 use crate::session::persistence::{self, After};
@@ -194,7 +194,21 @@ async fn abandon(store: Arc<Store>, shelf: Arc<Shelf>, held: Held, outcome: Outc
 }
 
 /// Removes the deliveries of a resumed session that another member has claimed.
-pub(crate) async fn resume(store: &Arc<Store>, shelf: &Arc<Shelf>, client_id: &str, known: &mut Known) {
+///
+/// A closing connection returns its unclaimed deliveries to the group and drops them from its last record. If that write followed a
+/// claim made here, the message would belong to a session that no longer has it. So the record is first detached from that connection.
+pub(crate) async fn resume(
+    store: &Arc<Store>,
+    shelf: &Arc<Shelf>,
+    client_id: &str,
+    known: &mut Known,
+) -> Result<(), Error> {
+    if known.record.attached != 0 && !known.record.extension.claims.is_empty() {
+        known.record.attached = 0;
+        known.record.detached_ms = now_ms();
+        let subject = session_subject(client_id);
+        known.seq = store.rewrite(shelf, (&subject, known.seq), &known.record).await?;
+    }
     let mut claims = JoinSet::new();
     for (id, consumer) in &known.record.extension.claims {
         if let Some((open, _)) = known.open.iter().find(|(open, _)| open.id == *id) {
@@ -207,4 +221,5 @@ pub(crate) async fn resume(store: &Arc<Store>, shelf: &Arc<Shelf>, client_id: &s
     known
         .open
         .retain(|(open, _)| !decided.contains(&(open.id, Outcome::Lost)));
+    Ok(())
 }
