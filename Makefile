@@ -1,4 +1,4 @@
-# Everything that is built goes to the cache folder; the checkout gets `bin/` only (see `make help`).
+# Build output goes to the cache directory; the checkout gets only `bin/` (see `make help`).
 
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
@@ -24,7 +24,7 @@ endif
 
 ##@ Use
 .PHONY: help
-help: ## show this
+help: ## list the targets
 	@awk 'BEGIN { FS = ":.*## " } \
 	    /^##@ / { printf "\n%s\n", substr($$0, 5) } \
 	    /^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -74,10 +74,10 @@ PART_crates := --lib --bins $(addprefix --test ,$(filter-out $(call programs,tes
 tests/torture tests/black-box tests/crates:
 	@MAKEFLAGS= $(MAKE) $(BUILT) tests TESTS="$(WORKSPACE) $(PART_$(@F))" 2>&1
 
-# Without micro benches: what they need of other crates has half of the workspace compiled once more.
+# The micro benchmarks are excluded: the features that they enable would rebuild half of the workspace.
 WORKSPACE := --workspace --exclude mainstem-micro
 TESTS ?= $(WORKSPACE) --tests
-# They wait more than they work: for elections, for timers, for what comes again.
+# More threads than cores, because tests mostly wait for elections, timers and redeliveries.
 TEST_THREADS ?= $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN))
 
 CARGO_TEST := $(CARGO) test $(CARGO_FLAGS) --config 'build.rustc-wrapper="$(CURDIR)/.ci/unoptimized"'
@@ -176,7 +176,7 @@ FROM ?= HEAD~1
 PREVIOUS := $(CACHE)/previous
 PREVIOUS_BIN = $(PREVIOUS)/$(shell git rev-parse --verify --short=12 '$(FROM)^{commit}')/mainstem
 
-# Queues and topics are younger than the first format, and each step to a new format needs a build before it.
+# Skips the tests that do not apply to FROM: it may predate queues and topics, and each format's test needs an older format.
 has = $(shell git merge-base --is-ancestor $(1) '$(FROM)' && echo yes)
 NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level:: --skip batches::) \
     $(if $(shell git grep -l 'LEVEL: u32 = [123]' '$(FROM)' -- broker/streams),,--skip batches::) \
@@ -184,7 +184,7 @@ NOT_FROM = $(if $(call has,ba538af),,--skip queues:: --skip level:: --skip batch
     $(if $(shell git grep -l 'LEVEL: u32 = [23]' '$(FROM)' -- broker/streams),,--skip routing::) \
     $(if $(and $(call has,fc8c57df),$(shell git grep -l 'LEVEL: u32 = 5' '$(FROM)' -- broker/streams)),,--skip format_6::)
 
-# The old binary first: what is built last stays in the target folder.
+# The old binary is built first, so that the target directory ends up with the current one.
 .PHONY: upgrade
 upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after the other, and one of them back and forth
 	@$(MAKE) --no-print-directory $(PREVIOUS_BIN)
@@ -192,7 +192,7 @@ upgrade: ## upgrade three nodes of commit FROM (HEAD~1) under load, one after th
 	MAINSTEM_BIN=$(CURDIR)/bin/mainstem MAINSTEM_PREVIOUS=$(PREVIOUS_BIN) \
 	    $(CARGO_TEST) $(WORKSPACE) --test upgrade -- --ignored --nocapture $(NOT_FROM)
 
-# All commits are built in one place, so that what they have in common is compiled once.
+# All commits are built in one worktree, so that their common dependencies are compiled once.
 $(PREVIOUS)/%/mainstem:
 	@.ci/need cargo cc c++ libclang
 	rm -rf $(PREVIOUS)/source
@@ -206,9 +206,9 @@ $(PREVIOUS)/%/mainstem:
 	@git ls-files -z '*.rs' '*Cargo.toml' | xargs -0 touch
 	git worktree remove --force $(PREVIOUS)/source
 
-# loom's own cfg rebuilds what it covers, so it has a target folder of its own.
+# `--cfg loom` rebuilds every dependency, so it gets its own target directory.
 .PHONY: loom
-loom: ## model the hand-over between workers: every schedule with up to three preemptions
+loom: ## check the inbox between workers under every schedule with up to three preemptions
 	@.ci/need cargo cc
 	RUSTFLAGS="--cfg loom" CARGO_TARGET_DIR=$(CARGO_TARGET_DIR)-loom \
 	    cargo test $(CARGO_FLAGS) --package mainstem-core --lib model
@@ -285,7 +285,7 @@ FUZZ_TARGETS := $(wildcard proto/*/fuzz/fuzz_targets/*.rs proto/wire/*/fuzz/fuzz
 .PHONY: fuzz
 fuzz: $(FUZZ_TARGETS:%.rs=fuzz/%) ## run every fuzz target for FUZZ_SECONDS (600)
 
-# fuzz/<crate>/fuzz/fuzz_targets/<target>: what is found stays in the cache, so that the corpus in git stays small.
+# fuzz/<crate>/fuzz/fuzz_targets/<target>: new inputs are kept in the cache, so that the corpus in git stays small.
 fuzz/%:
 	@.ci/need cargo cc
 	@rustup toolchain list | grep -q ^nightly || rustup toolchain install nightly --profile minimal
@@ -309,7 +309,7 @@ bench-nats: build $(NATS_SERVER) ## measure against nats-server v2.14.5, with AR
 	bin/mainstem bench compare --server-a bin/nats-server --name-a mainstem \
 	    --server-b $(NATS_SERVER) --name-b nats-server-$(NATS_SERVER_VERSION) $(ARGS)
 
-# Two tables: theirs as it comes, which syncs every two minutes, and theirs with a sync for each message, as ours.
+# Two tables: nats-server with its default fsync every two minutes, and with an fsync per message, like Mainstem.
 .PHONY: bench-log
 bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, with ARGS
 	@mkdir -p $(CACHE)/bench
@@ -320,7 +320,7 @@ bench-log: build $(NATS_SERVER) ## measure streams against nats-server v2.14.5, 
 	    --server-b "$(NATS_SERVER) -js -sd {dir} -c $(CACHE)/bench/sync.conf" --name-b nats-server-always \
 	    --rows 1x500,16x500,16x100-1k,100x1,put-16,put-64 $(ARGS)
 
-# Three processes a side. Ours syncs on a majority before it acknowledges, theirs every two minutes.
+# Three processes each. Mainstem syncs on a majority before it acknowledges; nats-server syncs every two minutes.
 .PHONY: bench-cluster
 bench-cluster: build $(NATS_SERVER) ## measure a cluster of three against three nats-server v2.14.5, with ARGS
 	bin/mainstem bench compare --cluster 3 --server-a "bin/nats-server -js -sd {dir}" --name-a mainstem \
@@ -372,9 +372,9 @@ bench-recovery: build clients-python ## measure catch-up over slow links, and th
 
 RMQTTD := $(CACHE)/rmqttd/0.24.0
 
-# Ours syncs before it acknowledges, mosquitto and rmqttd keep messages in memory, nats-server's adapter syncs every two minutes.
-# The others may have as many messages under way to a subscriber as a publisher has to them: 100.
-# Debian has mosquitto where only root looks for programs.
+# Mainstem syncs before it acknowledges, mosquitto and rmqttd keep messages in memory, and nats-server syncs every two minutes.
+# The peers get an in-flight window of 100 messages per subscriber, the same as the publishers' window.
+# Debian installs mosquitto in /usr/sbin.
 .PHONY: bench-mqtt
 bench-mqtt: export PATH := $(PATH):/usr/sbin
 bench-mqtt: build $(NATS_SERVER) $(RMQTTD)/bin/rmqttd ## measure MQTT against mosquitto, rmqttd 0.24.0 and nats-server v2.14.5, with ARGS
@@ -390,7 +390,7 @@ bench-mqtt: build $(NATS_SERVER) $(RMQTTD)/bin/rmqttd ## measure MQTT against mo
 	    --name-b nats-server --server-b "env MQTT_PORT={port} $(NATS_SERVER) -a 127.0.0.1 -p -1 -sd {dir} \
 	        -c $(CACHE)/bench/mqtt.conf" $(ARGS)
 
-# It has all of its plugins, and takes longer to build than ours does.
+# rmqttd includes all its plugins, and takes longer to build than Mainstem.
 $(RMQTTD)/bin/rmqttd:
 	@.ci/need cargo cc c++ protoc
 	cargo install --locked --target-dir $(RMQTTD)/target --root $(RMQTTD) rmqttd@$(notdir $(RMQTTD))
@@ -398,8 +398,8 @@ $(RMQTTD)/bin/rmqttd:
 
 RABBITMQ := $(CACHE)/rabbitmq/4.2.5
 
-# Ours syncs before it confirms, and so do its quorum queues; its classic ones do not. What lets Erlang's nodes find each other would
-# stay behind if RabbitMQ had to start it.
+# Mainstem and quorum queues sync before they confirm; classic queues do not. Erlang's port mapper (epmd) is started here, because
+# it would outlive the run if RabbitMQ started it.
 .PHONY: bench-amqp
 bench-amqp: build $(RABBITMQ)/installed ## measure AMQP against RabbitMQ 4.2.5, its classic and its quorum queues, with ARGS
 	@$(RABBITMQ)/bin/epmd -address 127.0.0.1 & epmd=$$!; trap "kill $$epmd || true" EXIT; \
@@ -413,9 +413,9 @@ $(RABBITMQ)/installed:
 	micromamba create --yes --quiet --prefix $(@D) --override-channels --channel conda-forge rabbitmq-server=$(notdir $(@D))
 	@touch $@
 
-# Ours syncs before it acknowledges. Kafka leaves that to the system, or does it for each batch.
+# Mainstem syncs before it acknowledges. Kafka runs twice: leaving that to the kernel, and with an fsync per batch.
 .PHONY: bench-kafka
-bench-kafka: build $(KAFKA)/installed ## measure Kafka's protocol against Kafka 4.3.1, as it comes and with a sync a batch, with ARGS
+bench-kafka: build $(KAFKA)/installed ## measure Kafka's protocol against Kafka 4.3.1, with its defaults and with an fsync per batch, with ARGS
 	bin/mainstem bench compare --kafka --name-a mainstem --server-a "bin/mainstem serve --kafka-port {port} \
 	        --nats-host 127.0.0.1 --nats-port 0 --admin-port 0 --data-dir {dir}" \
 	    --name-b kafka --server-b "benches/kafka/start $(KAFKA) {port} {dir}" \
@@ -477,7 +477,7 @@ CLIENT_SOURCES := tests/clients
 clients: clients-python clients-node clients-go clients-rust clients-natscli clients-mosquitto clients-kcat ## install the clients that the tests use
 	@.ci/need ip chromium
 
-# A copy that is as old as what it says: in a new checkout all files are new.
+# This copy's timestamp changes only with its content, whereas every file of a new checkout has a new timestamp.
 $(CLIENTS)/wanted/%: $(CLIENT_SOURCES)/% always
 	@install -D --compare -m 644 $< $@
 

@@ -13,7 +13,7 @@
 #
 # SIGHUP starts a rolling restart with the current BINARY. The script's pid is in DIRECTORY/pid.
 set -euo pipefail
-# Each node is in a process group of its own: Ctrl-C comes here alone, and the nodes are told once.
+# Each node gets its own process group, so Ctrl-C reaches only this script, which signals each node once.
 set -m
 
 if (($# != 2)); then
@@ -37,12 +37,12 @@ for n in "${nodes[@]}"; do
     peers+="${peers:+,}127.0.0.1:$((port + 2000 + n - 1))"
 done
 
-# The number of each node that runs, by its process.
+# Node numbers by process ID.
 declare -A running=()
 stop() {
     trap '' INT TERM HUP
     if ((${#running[@]})); then
-        # Whoever ended by itself can not be told.
+        # A node may already have exited.
         kill -TERM "${!running[@]}" 2>/dev/null || true
         wait
     fi
@@ -71,10 +71,10 @@ start() {
     echo "Started n$n: pid $!, log $folder/n$n/log"
 }
 
-# Tells a node to stop, and returns when it has.
+# Stops a node and waits for it to exit.
 end() {
     kill -TERM "$1" 2>/dev/null || true
-    # A signal to this script ends the waiting, and not the node.
+    # A signal to this script interrupts `wait` while the node is still running.
     while kill -0 "$1" 2>/dev/null; do
         wait "$1" || true
     done
@@ -90,7 +90,7 @@ is_well() {
     [[ $line == *' 200 '* ]]
 } 2>/dev/null
 
-# Returns when all nodes are well; fails if one has ended.
+# Waits until all nodes are healthy; fails if one has exited.
 await_all() {
     local pid
     for pid in "${!running[@]}"; do
@@ -145,7 +145,7 @@ See docs/clustering.md.
 END
 
 is_ready=0
-# A node may be killed on purpose: the others go on.
+# The other nodes keep running if one is killed.
 while ((${#running[@]})); do
     if ((is_restart_due)); then
         is_restart_due=0
