@@ -1,5 +1,6 @@
 //! Settings of the front, parsed and validated.
 
+use mainstem_mqtt_store::store::{DEFAULT_RETURN_GRACE_MS, Limits};
 use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 /// No packet of MQTT is longer.
@@ -73,10 +74,20 @@ impl Default for MqttConfig {
             max_topic_bytes: 65_535,
             max_keep_alive_s: 0,
             max_session_expiry_s: 7 * 86_400,
-            return_grace_ms: 30_000,
+            return_grace_ms: DEFAULT_RETURN_GRACE_MS,
             sys_interval_ms: 10_000,
             connect_timeout_ms: 10_000,
             write_deadline_ms: 10_000,
+        }
+    }
+}
+
+impl MqttConfig {
+    pub(crate) fn store_limits(&self) -> Limits {
+        Limits {
+            return_grace_ms: self.return_grace_ms,
+            max_session_messages: self.max_session_messages,
+            max_session_bytes: self.max_session_bytes,
         }
     }
 }

@@ -8,21 +8,23 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use front_common::Open;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_mqtt_store::store::Store;
 
 use crate::admin::fit;
 use crate::admin::sys::Sys;
+use crate::admin::trace::Traces;
 use crate::config::MqttConfig;
-use crate::session::store::Store;
 
 /// Shared state of the front.
 pub struct Front {
     pub node: Arc<Node>,
     pub(crate) open: Open,
     pub config: ArcSwap<MqttConfig>,
-    pub(crate) access: Arc<Access>,
+    pub access: Arc<Access>,
     pub(crate) counts: Counts,
     store: ArcSwapOption<Store>,
     pub(crate) sys: Sys,
+    pub(crate) traces: Arc<Traces>,
 }
 
 /// Rare events since the start.
@@ -57,13 +59,14 @@ impl Front {
             counts: Counts::default(),
             store: ArcSwapOption::empty(),
             sys: Sys::default(),
+            traces: Arc::default(),
         }
     }
 
     /// There are streams now; `None`: not any more, and clients get QoS 0.
     pub fn set_store(self: &Arc<Self>, store: Option<Arc<Store>>) {
         if let Some(store) = &store {
-            store.configure(&self.config.load());
+            store.configure(&self.config.load().store_limits());
             store
                 .runtime
                 .spawn(fit::check(Arc::downgrade(self), Arc::downgrade(store)));
@@ -74,7 +77,7 @@ impl Front {
     /// Puts a new configuration in force.
     pub(crate) fn configure(&self, config: MqttConfig) {
         if let Some(store) = self.store() {
-            store.configure(&config);
+            store.configure(&config.store_limits());
         }
         self.config.store(Arc::new(config));
     }

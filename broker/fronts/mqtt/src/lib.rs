@@ -5,10 +5,12 @@
 //! the account, once for all sessions; retained messages are the last ones of their subjects in `$MQTT_rmsgs`, and sessions
 //! that outlive their connections are messages of `$MQTT_sess`. It must never know another front, or a disk.
 //!
+//! Those streams and their maintenance are in `mainstem-mqtt-store`.
+//!
 //! Deliberate deviations:
 //! - A client of 3.x that publishes what it may not is told that all is well, as it has no word for anything else.
 
-pub mod admin;
+mod admin;
 pub mod config;
 mod connection;
 mod consume;
@@ -23,10 +25,10 @@ use async_recursion::async_recursion as boxed;
 pub use admin::metrics::register;
 pub use connection::Local;
 pub use connection::in_process::{Keeper, Kept};
+pub use connection::workers::WorkerConnections;
+pub use consume::deliveries::SharedDeliveries;
 pub use error::CloseReason;
 pub use front::Front;
 pub use mainstem_streams::Error as StoreError;
-pub use publish::outcomes::Tickets;
 pub use session::bridge_store::BridgeStore;
-pub use session::store::Store;
 pub use wire_mqtt::Property;

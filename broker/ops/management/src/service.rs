@@ -9,6 +9,7 @@ use front_nats::jetstream::Republisher;
 use mainstem_bridge::Bridges;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_mqtt_store::admin::Frontend;
 use mainstem_queues::Queues;
 use mainstem_routing::Router;
 use mainstem_routing::sources::Sources;
@@ -29,7 +30,7 @@ pub struct Parts {
     pub system_account: String,
     pub max_memory_bytes: u64,
     pub clients: Arc<Clients>,
-    pub mqtt: Arc<front_mqtt::Front>,
+    pub mqtt: Arc<dyn Frontend>,
     pub kafka: Arc<front_kafka::Front>,
     pub connections: Vec<(Protocol, Source)>,
 }
@@ -53,7 +54,7 @@ pub struct Service {
     pub(crate) system_account: String,
     pub(crate) max_memory_bytes: u64,
     pub(crate) clients: Arc<Clients>,
-    pub(crate) mqtt: Arc<front_mqtt::Front>,
+    pub(crate) mqtt: Arc<dyn Frontend>,
     pub(crate) kafka: Arc<front_kafka::Front>,
     pub(crate) sources: Vec<(Protocol, Source)>,
     pub(crate) bridges: OnceLock<Arc<Bridges>>,

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use front_mqtt::admin::shown::{Shown, State};
-use front_mqtt::admin::{directory, kick};
 use mainstem_core::auth::{Actor, Role};
+use mainstem_mqtt_store::admin::shown::{Shown, State};
+use mainstem_mqtt_store::admin::{directory, kick};
 use serde::{Deserialize, Serialize};
 
 use crate::calls::{NodeCall, Survey};
@@ -154,8 +154,8 @@ impl NodeCall for Ids {
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let account = service.node.accounts.get_or_create(&self.account);
         Ok((
-            directory::connected(&service.mqtt, account.id).await,
-            directory::stored(&service.mqtt, &self.account).await?,
+            service.mqtt.connected_names(account.id).await,
+            directory::stored(&*service.mqtt, &self.account).await?,
         ))
     }
 }
@@ -187,7 +187,7 @@ impl NodeCall for Describe {
     async fn run(self, service: &Service) -> Result<Self::Reply> {
         let account = service.node.accounts.get_or_create(&self.account);
         let found = directory::describe(
-            &service.mqtt,
+            &*service.mqtt,
             &account,
             &self.names,
             self.in_full,
@@ -244,7 +244,7 @@ impl NodeCall for End {
         let account = service.node.accounts.get_or_create(&self.account);
         service.caches.sessions.forget(&self.account);
         match (self.is_stored, service.mqtt.store()) {
-            (false, _) => Ok(kick::cut(&service.node, account.id, &self.name, true).await > 0),
+            (false, _) => Ok(service.mqtt.cut(account.id, &self.name, true).await > 0),
             (true, Some(store)) => Ok(kick::forget(&store, &account, &self.name).await?),
             (true, None) => Ok(false),
         }

@@ -107,7 +107,7 @@ impl Others {
             max_memory_bytes: super::memory::available(),
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),
-            mqtt: Arc::clone(&mqtt.front),
+            mqtt: Arc::<front_mqtt::Front>::clone(&mqtt.front),
             kafka: Arc::clone(&kafka.front),
             connections,
         });

@@ -23,7 +23,8 @@ pub(super) struct Fronts {
     pub(super) router: Arc<Router>,
     pub(super) republisher: Arc<Republisher>,
     pub(super) jetstream: Arc<JetStream>,
-    pub(super) mqtt: Arc<front_mqtt::Tickets>,
+    pub(super) mqtt: Arc<mainstem_mqtt_store::outcomes::Tickets>,
+    pub(super) mqtt_shares: front_mqtt::SharedDeliveries,
     pub(super) kafka: Arc<front_kafka::Front>,
     pub(super) topics: Arc<front_kafka::TopicRoutes>,
     pub(super) queues: Arc<Queues>,
@@ -33,16 +34,16 @@ pub(super) struct Fronts {
 
 impl Outlet for Fronts {
     fn deliver(&self, to: &Target, consumer: &ConsumerRef, deliveries: &[Delivery<'_>]) -> Room {
-        match front_mqtt::Tickets::is_share(&to.subject) {
-            true => self.mqtt.deliver(to, deliveries),
+        match front_mqtt::SharedDeliveries::is_share(&to.subject) {
+            true => self.mqtt_shares.deliver(to, deliveries),
             false if is_inbox(&to.subject) => self.inboxes.deliver(to, deliveries),
             false => self.jetstream.deliver(to, consumer, deliveries),
         }
     }
 
     fn status(&self, to: &Target, consumer: &ConsumerRef, status: &Status) {
-        match front_mqtt::Tickets::is_share(&to.subject) {
-            true => self.mqtt.status(to, status),
+        match front_mqtt::SharedDeliveries::is_share(&to.subject) {
+            true => self.mqtt_shares.status(to, status),
             false if is_inbox(&to.subject) => self.inboxes.status(to, status),
             false => self.jetstream.status(to, consumer, status),
         }
@@ -54,7 +55,7 @@ impl Outlet for Fronts {
 
     fn has_interest(&self, account: &str, subject: &[u8]) -> bool {
         // Whoever looks at everything takes nothing in the place of a client that is gone.
-        match front_mqtt::Tickets::is_share(subject) || is_inbox(subject) {
+        match front_mqtt::SharedDeliveries::is_share(subject) || is_inbox(subject) {
             true => self
                 .node
                 .accounts

@@ -6,16 +6,16 @@ use std::time::Duration;
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Access, Principal};
 use mainstem_core::subject::MAX_TOKENS;
+use mainstem_mqtt_store::admin::stored::{Mark, Walk};
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store, session_client_id};
 use mainstem_streams::config::{Retention, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, Place};
 
-use super::stored::{Mark, Walk};
 use crate::config::MqttConfig;
 use crate::connection::in_process;
 use crate::front::Front;
-use crate::session::record::Record;
-use crate::session::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store, session_client_id};
 
 /// How long it may take until somebody leads the streams.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -200,7 +200,7 @@ mod tests {
     use mainstem_core::config::{AuthConfig, Credential, Permissions, SubjectPermission, UserConfig};
 
     use super::*;
-    use crate::session::client::Options;
+    use mainstem_mqtt_store::subscription::Options;
 
     fn session(user: &str, filters: &[&str]) -> Record {
         let subscription = |filter: &&str| (Box::from(*filter), Options::default());

@@ -3,20 +3,13 @@
 //! Each function covers what this node answers for. The administration service combines the nodes.
 
 mod census;
-pub mod clients;
-pub mod directory;
+mod connected;
 pub(crate) mod fit;
-pub mod inspect;
-pub mod kick;
 pub(crate) mod metrics;
 mod mqttz;
-pub mod retained;
-pub mod shown;
-pub mod stored;
 pub(crate) mod summary;
 pub(crate) mod sys;
-pub(crate) mod tidy;
-pub mod trace;
+pub(crate) mod trace;
 pub(crate) mod traffic;
 
 pub(crate) use mqttz::handler;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use mainstem_monitoring::{Handler, Reply, Request, handler as of_function};
+use mainstem_mqtt_store::admin::clients::{self, Page, Wanted};
+use mainstem_mqtt_store::admin::shown::State;
 use serde::Serialize;
 
-use super::clients::{self, Page, Wanted};
-use super::shown::State;
 use super::summary;
 use crate::front::Front;
 
@@ -34,7 +34,7 @@ pub(crate) fn handler(front: &Arc<Front>, node: String) -> Handler {
                 Err(problem) => return Reply::error(400, problem),
             };
             let connected = summary::connected(&front).await;
-            match clients::page(&front, wanted).await {
+            match clients::page(&*front, wanted).await {
                 Ok(page) => Reply::json(&Mqttz {
                     node,
                     now: Timestamp::now().to_string(),

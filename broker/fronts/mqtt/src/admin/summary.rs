@@ -4,13 +4,13 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use mainstem_core::Worker;
+use mainstem_mqtt_store::store::{Kept, MESSAGES, RETAINED, Store};
 use mainstem_streams::{InfoOptions, Place, StreamSummary};
 use wire_mqtt::Version;
 
 use super::traffic::Counted;
 use crate::connection::{Local, WithClient};
 use crate::front::Front;
-use crate::session::store::{Kept, MESSAGES, RETAINED, Store};
 
 /// Clients of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

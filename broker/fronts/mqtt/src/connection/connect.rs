@@ -9,6 +9,10 @@ use std::time::{Duration, Instant};
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Node};
+use mainstem_mqtt_store::message::now_ms;
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::resends::RESEND_WINDOW_S;
+use mainstem_mqtt_store::store::{Again, Known, Shelf};
 use mainstem_streams::error::Error;
 use wire_mqtt::{Connect, ReasonCode, Version, encode};
 
@@ -19,17 +23,13 @@ use crate::connection::in_process::is_inside;
 use crate::connection::options::{Hello, hello};
 use crate::connection::scram;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::now_ms;
 use crate::consume::outbox::{self, Outbox, State};
 use crate::consume::{claims, encoder, retained, shared, subscribe};
 use crate::error::{CloseReason, code_of};
 use crate::publish::inbound::Inbound;
-use crate::publish::resends::RESEND_WINDOW_S;
 use crate::publish::{self, retain};
 use crate::session::client::{Aliases, Client};
 use crate::session::persistence::{self, After, Saved};
-use crate::session::record::Record;
-use crate::session::store::{Again, Known, Shelf};
 
 /// How long a client waits for somebody to lead the streams of its account, and how often that is looked for.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -4,18 +4,18 @@ use std::rc::Rc;
 
 use front_common::Ended;
 use mainstem_core::Conn;
+use mainstem_mqtt_store::message::now_ms;
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::resends::{RESEND_WINDOW_S, Resends};
 use wire_mqtt::ReasonCode;
 
 use crate::connection::Connection;
-use crate::consume::message::now_ms;
 use crate::consume::{shared, subscribe};
 use crate::error::{CloseReason, ELSEWHERE};
 use crate::front::count;
-use crate::publish::resends::{RESEND_WINDOW_S, Resends};
 use crate::session::client::Client;
 use crate::session::departure::Departure;
 use crate::session::persistence;
-use crate::session::record::Record;
 
 /// The connection has ended.
 pub(crate) fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {

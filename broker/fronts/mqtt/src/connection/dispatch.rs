@@ -11,6 +11,8 @@ use front_common::Progress;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Connected;
 use mainstem_core::{Conn, Entry, Picked, Run, Span};
+use mainstem_mqtt_store::outcomes::{Kind, Told};
+use mainstem_mqtt_store::subscription::Options;
 use wire_mqtt::{Packet, Parsed, QoS, ReasonCode, Version, encode, parse};
 
 use crate::connection::scram::Scram;
@@ -20,9 +22,8 @@ use crate::consume::{encoder, outbox, retained, shared, subscribe};
 use crate::error::{CloseReason, in_connack};
 use crate::front::count;
 use crate::publish;
-use crate::publish::outcomes::{Kind, Told};
 use crate::publish::{retain, storing};
-use crate::session::client::{Client, Options};
+use crate::session::client::Client;
 use crate::session::persistence;
 
 /// How often the session of a client that stays is written, so that no messages are kept for it that it has.

@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
+use mainstem_mqtt_store::admin::clients;
+use mainstem_mqtt_store::journal;
+use mainstem_mqtt_store::message::is_of_log;
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::store::{SESSIONS, session_subject};
 use mainstem_net::Accepted;
 use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, Place};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::admin::clients;
 use crate::connection::dispatch::Session;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::is_of_log;
 use crate::front::Front;
-use crate::session::journal;
 use crate::session::persistence;
-use crate::session::record::Record;
-use crate::session::store::{SESSIONS, session_subject};
 
 /// Whose sessions they are. No configured user has a blank in its name.
 pub(crate) const USER: &str = "a part of the broker";

@@ -7,6 +7,7 @@ pub(crate) mod dispatch;
 pub(crate) mod in_process;
 pub(crate) mod options;
 pub(crate) mod scram;
+pub(crate) mod workers;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use front_common::Progress;
 use mainstem_core::account::AccountId;
 use mainstem_core::{Conn, Encoder, Picked, Run};
+use mainstem_mqtt_store::store::Store;
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_mqtt::ReasonCode;
 
@@ -34,7 +36,6 @@ use crate::consume::shared::Arrived;
 use crate::error::CloseReason;
 use crate::front::{Front, count};
 use crate::session::client::Client;
-use crate::session::store::Store;
 
 pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.

@@ -1,11 +1,11 @@
 //! What a client asks for in CONNECT.
 
+use mainstem_mqtt_store::will::Will;
 use wire_mqtt::{Connect, ReasonCode, Version};
 
 use crate::connection::Connection;
 use crate::error::CloseReason;
 use crate::publish::Summary;
-use crate::publish::will::Will;
 
 /// What a client wants, kept while it is found out who it is.
 #[derive(Clone)]

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::message::Message;
+use mainstem_mqtt_store::subscription::Options;
 use mainstem_streams::error::Error;
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::{Message, Way};
+use crate::consume::message::Way;
 use crate::consume::outbox::{State, pump};
-use crate::session::client::{Client, Options};
+use crate::session::client::Client;
 
 /// Until messages that could not be read are asked for again.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::claims::{ID_PREFIX, SUBJECT};
+use mainstem_mqtt_store::message::{OF_SHARED, now_ms};
+use mainstem_mqtt_store::store::{Known, MESSAGES, Shelf, Store, session_subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::{AckKind, Error};
@@ -16,15 +19,10 @@ use tokio::task::JoinSet;
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, WithClient, spawn_then};
-use crate::consume::message::{OF_SHARED, now_ms};
 use crate::consume::outbox;
 use crate::consume::shared::{self, Held};
 use crate::session::persistence::{self, After};
-use crate::session::store::{Known, MESSAGES, Shelf, Store, session_subject};
 
-/// Without the stream's prefix. No client can subscribe to it.
-pub(crate) const SUBJECT: &str = "$MQTT.claim";
-pub(crate) const ID_PREFIX: &str = "mqtt-claim/";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,12 +2,13 @@
 
 use std::cell::RefCell;
 
-use front_common::address;
 use mainstem_core::{Encoder, Entry, Run};
 use mainstem_message::mqtt;
+use mainstem_mqtt_store::message::set_topic;
+use mainstem_mqtt_store::subscription::Options;
 use wire_mqtt::{Property, QoS, Version, encode};
 
-use crate::session::client::{Alias, Aliases, Options};
+use crate::session::client::{Alias, Aliases};
 
 /// How deliveries are written to clients of one kind. It has a value, so that each kind has an address of its own.
 pub(crate) struct PublishEncoder(Version);
@@ -25,14 +26,6 @@ pub(crate) fn of(version: Version) -> &'static PublishEncoder {
 thread_local! {
     /// Room for a topic.
     static TOPIC: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Sets `topic` to the subject's topic, or empties it if the subject has no valid one.
-pub(crate) fn set_topic(subject: &[u8], topic: &mut Vec<u8>) {
-    topic.clear();
-    if !address::to_topic(subject, topic) || topic.len() > usize::from(u16::MAX) {
-        topic.clear();
-    }
 }
 
 /// `None` if the subject has no topic.

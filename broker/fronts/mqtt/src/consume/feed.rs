@@ -1,26 +1,18 @@
-//! From the stream of messages to the sessions of this node: it is read once, and fanned out on each worker.
+//! From the stream of messages to the sessions of this node: the store reads it once, and it is fanned out on each worker.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
-use mainstem_core::Node;
 use mainstem_core::account::AccountId;
 use mainstem_core::interest::{Trie, Value};
-use mainstem_streams::error::Error;
+use mainstem_mqtt_store::message::Message;
+use mainstem_mqtt_store::subscription::Options;
 
 use crate::connection::Local;
-use crate::consume::message::{Message, Way};
+use crate::consume::message::Way;
 use crate::consume::outbox;
-use crate::session::client::Options;
-use crate::session::store::{MESSAGES, Shelf, Store};
-
-/// Messages that go to the workers together, at most.
-const BATCH: usize = 1_024;
-/// Until a replica that was not there is asked for again.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the sessions of one account on one worker want from the stream.
 #[derive(Default)]
@@ -130,51 +122,9 @@ impl Way {
 /// Interests of a worker, by account.
 pub(crate) type Interests = RefCell<HashMap<AccountId, Interest>>;
 
-/// Reads the stream for as long as there is a store.
-pub(crate) async fn run(store: Weak<Store>, shelf: Arc<Shelf>, mut from: u64) {
-    let account = shelf.account.name.clone();
-    loop {
-        let Some(strong) = store.upgrade() else { return };
-        let node = Arc::clone(&strong.node);
-        let growing = MESSAGES.schema().watch(&strong.streams, &account, from);
-        drop(strong);
-        if let Err(Error::StreamNotFound) = growing {
-            // Somebody has deleted it: the next client has another one made.
-            if let Some(store) = store.upgrade() {
-                store.forget_shelf(&account);
-            }
-            return;
-        }
-        // The stream may be a new one in the place of a longer one.
-        hand_to_all(&node, &shelf, Arc::default(), from).await;
-        if let Ok(mut growing) = growing {
-            while let Ok(stored) = growing.next(BATCH).await {
-                from = growing.position();
-                let messages = stored
-                    .iter()
-                    .map(|stored| Message::new(stored, MESSAGES.prefix, false));
-                let messages: Arc<[Arc<Message>]> = messages.map(Arc::new).collect();
-                hand_to_all(&node, &shelf, messages, from).await;
-            }
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
-/// Returns when all workers have these messages.
-async fn hand_to_all(node: &Node, shelf: &Shelf, messages: Arc<[Arc<Message>]>, next: u64) {
-    let account = shelf.account.id;
-    let hand = move |_: &_| {
-        if let Some(local) = Local::current() {
-            hand_out(&local, account, &messages, next);
-        }
-    };
-    node.ask_all(hand).await;
-}
-
 /// Gives messages to the sessions of this worker. `next`: those below it have come, also where nobody wanted them: who comes
 /// later goes on from there.
-fn hand_out(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
+pub(crate) fn hand_out(local: &Rc<Local>, account: AccountId, messages: &[Arc<Message>], next: u64) {
     for message in messages {
         let targets = match local.own.interests.borrow().get(&account) {
             Some(interest) => interest.targets(message),

@@ -2,6 +2,7 @@
 
 pub(crate) mod backlog;
 pub(crate) mod claims;
+pub(crate) mod deliveries;
 pub(crate) mod encoder;
 pub(crate) mod feed;
 pub(crate) mod filter_index;
@@ -11,5 +12,4 @@ pub(crate) mod overlap;
 pub(crate) mod pulls;
 pub(crate) mod retained;
 pub(crate) mod shared;
-pub(crate) mod shared_groups;
 pub(crate) mod subscribe;

@@ -6,18 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::message::{Message, OF_SHARED, Undeliverable, is_of_log};
+use mainstem_mqtt_store::record::Open;
+use mainstem_mqtt_store::store::Again;
 use wire_mqtt::{QoS, ReasonCode, encode};
 
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::{Message, OF_SHARED, Undeliverable, Way, is_of_log};
+use crate::consume::message::Encode;
+use crate::consume::message::Way;
 use crate::consume::shared::{self, Held};
 use crate::consume::{backlog, retained};
 use crate::front::count;
 use crate::session::client::Client;
 use crate::session::persistence::{self, After};
-use crate::session::record::Open;
-use crate::session::store::Again;
 
 /// Acknowledgements that may be forgotten with the process: so many messages come again.
 const UNSAVED: u32 = 64;

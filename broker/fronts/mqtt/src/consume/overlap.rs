@@ -4,8 +4,7 @@ use std::collections::HashMap;
 
 use mainstem_core::interest::{Trie, Value};
 use mainstem_core::subject;
-
-use crate::session::client::Options;
+use mainstem_mqtt_store::subscription::Options;
 
 /// With more subscriptions, the index is built without comparing them.
 const MAX_COMPARED: usize = 16;

@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::{Conn, subject};
+use mainstem_mqtt_store::message::{Message, OF_RETAINED};
+use mainstem_mqtt_store::store::RETAINED;
+use mainstem_mqtt_store::subscription::Options;
 use mainstem_routing::is_transient;
 use mainstem_streams::Error;
 use mainstem_streams::table::Page;
@@ -15,12 +18,11 @@ use wire_mqtt::QoS;
 use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::consume::filter_index::FilterIndex;
-use crate::consume::message::{Message, OF_RETAINED, Way};
+use crate::consume::message::Way;
 use crate::consume::outbox;
 use crate::error::{CloseReason, code_of};
-use crate::session::client::{Client, Options};
+use crate::session::client::Client;
 use crate::session::persistence;
-use crate::session::store::RETAINED;
 
 /// The next page is read when no more than this waits for the socket.
 const WAITING_BYTES: usize = 1 << 20;

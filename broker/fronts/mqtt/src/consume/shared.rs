@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::{Conn, Run, SubscribeError, Worker};
+use mainstem_mqtt_store::message::{Message, OF_SHARED};
+use mainstem_mqtt_store::store::{MESSAGES, Store};
+use mainstem_mqtt_store::subscription::Options;
 use mainstem_streams::{Ack, AckKind, PullRequest, Said, StoredMessage};
 use wire_mqtt::QoS;
 
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::{Message, OF_SHARED, Way};
+use crate::consume::message::Way;
 use crate::consume::outbox;
 use crate::consume::pulls::{Requests, request_of};
-use crate::session::client::{Client, Options};
-use crate::session::store::{MESSAGES, Store};
+use crate::session::client::Client;
 
 /// Where consumers deliver to members: the process, the connection and the subscription follow.
 pub(crate) const INBOX: &str = "$MQTT.share.";

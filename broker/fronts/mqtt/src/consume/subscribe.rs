@@ -5,6 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::{Conn, SubscribeError, subject};
+use mainstem_mqtt_store::store::MESSAGES;
+use mainstem_mqtt_store::subscription::{Options, Subjects, is_wild};
 use wire_mqtt::{Filter, QoS, ReasonCode, RetainHandling, Subscribe, Unsubscribe, encode};
 
 use crate::admin::sys;
@@ -14,9 +16,8 @@ use crate::connection::{Connection, WithClient};
 use crate::consume::retained::{self, Wanted};
 use crate::consume::shared;
 use crate::error::{CloseReason, code_of};
-use crate::session::client::{Options, Subjects, filter_cost, is_wild};
+use crate::session::client::filter_cost;
 use crate::session::persistence::{self, After};
-use crate::session::store::MESSAGES;
 
 /// Average [`filter_cost`] that a session can afford for [`max_filters`] subscriptions.
 const AVERAGE_FILTER_COST: usize = 512;

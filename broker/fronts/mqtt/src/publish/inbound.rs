@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use mainstem_mqtt_store::resends::{Attempt, Resends};
 use mainstem_routing::{Committed, Copies};
 use mainstem_streams::Pipeline;
 use mainstem_streams::command::StreamId;
 use wire_mqtt::{QoS, ReasonCode, Version, encode};
 
-use crate::publish::resends::{Attempt, Resends};
 use crate::publish::retain::Deferred;
 use crate::publish::storing::Incoming;
 

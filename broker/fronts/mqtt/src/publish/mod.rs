@@ -1,11 +1,8 @@
 //! PUBLISH from a client: to whoever subscribes now, and with QoS 1 and 2, or to be retained, to the streams.
 
 pub(crate) mod inbound;
-pub(crate) mod outcomes;
-pub(crate) mod resends;
 pub(crate) mod retain;
 pub(crate) mod storing;
-pub(crate) mod will;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +12,9 @@ use bytes::Bytes;
 use front_common::address;
 use mainstem_core::{Conn, Publisher, subject};
 use mainstem_message::mqtt::{self, Envelope};
+use mainstem_mqtt_store::publish::{API_PREFIX, is_reserved};
+use mainstem_mqtt_store::resends;
+use mainstem_mqtt_store::store::Shelf;
 use mainstem_record::Origin;
 use mainstem_routing::{Authorized, Message, publish_live};
 use wire_mqtt::{Packet, Parsed, Properties, Property, Publish, QoS, ReasonCode, Version, encode, parse};
@@ -25,16 +25,12 @@ use crate::error::CloseReason;
 use crate::front::count;
 use crate::publish::storing::{Accepted, Incoming, NOBODY};
 use crate::session::persistence::{self, After};
-use crate::session::store::Shelf;
 
 /// Levels that any topic may have: the core takes no more.
 const MAX_LEVELS: usize = subject::MAX_TOKENS;
 
 /// Each delivery converts a message's properties one by one.
 const MAX_PROPERTIES: usize = 4_096;
-
-/// Subjects of API requests, which only a [`Publisher`] can authorize.
-pub(crate) const API_PREFIX: &[u8] = b"$JS.";
 
 /// What limits and permissions need to know of a message's payload and properties.
 #[derive(Clone)]
@@ -139,15 +135,6 @@ pub(crate) fn subject_of(connection: &Connection, topic: &str) -> Result<Vec<u8>
     let mut subject = Vec::with_capacity(topic.len());
     address::to_subject(topic.as_bytes(), &mut subject);
     Ok(subject)
-}
-
-/// Subjects that only servers publish to. Bridges say in one whether they are connected.
-pub(crate) fn is_reserved(subject: &[u8]) -> bool {
-    let is_servers = [&b"$SYS."[..], b"$share.", b"_GR_.", b"$GNR.", b"$NRG."]
-        .iter()
-        .any(|prefix| subject.starts_with(prefix));
-    let is_state = subject.starts_with(b"$SYS.broker.connection.") && subject.ends_with(b".state");
-    is_servers && !is_state
 }
 
 /// Publishes a message of any kind.

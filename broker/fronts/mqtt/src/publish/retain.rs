@@ -1,7 +1,7 @@
 //! Writing retained values.
 //!
 //! In a cluster the value is committed before the message, or any later one of its connection, is routed. Whoever hears of it can
-//! then read it on any node, and the value of a [fenced](crate::session::fence) connection reaches nobody. The publishes of one
+//! then read it on any node, and the value of a [fenced](mainstem_mqtt_store::fence) connection reaches nobody. The publishes of one
 //! read share that wait; the socket is not read meanwhile.
 
 use std::rc::Rc;
@@ -9,23 +9,20 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::fence::Fence;
+use mainstem_mqtt_store::outcomes::{Kind, Ticket};
+use mainstem_mqtt_store::publish::{API_PREFIX, with_writer};
+use mainstem_mqtt_store::store::{self, RETAINED, Shelf};
+use mainstem_mqtt_store::takeover;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
 use wire_mqtt::ReasonCode;
 
 use crate::connection::{Connection, WithClient};
 use crate::error::{CloseReason, ELSEWHERE};
-use crate::publish::outcomes::{Kind, Ticket};
+use crate::publish::route;
 use crate::publish::storing::{self, Incoming, NOBODY};
-use crate::publish::{API_PREFIX, route};
-use crate::session::fence::Fence;
 use crate::session::persistence::{self, After};
-use crate::session::store::{self, RETAINED, Shelf};
-use crate::session::takeover;
-
-/// Readers ignore this header's value. In the stream of retained messages it names the process that wrote a client's value;
-/// wills and values from before format 5 have 1.
-const RETAIN_HEADER: &[u8] = b"\r\nMQTT-Retain: ";
 
 /// Publishes that wait for retained values to be committed.
 pub(crate) struct Deferred {
@@ -155,50 +152,5 @@ pub(crate) fn release(connection: &Connection, conn: &Rc<Conn>) {
             route(connection, conn, &shelf, incoming);
         }
         connection.wake();
-    }
-}
-
-/// Splits a header block in front of the value of [`RETAIN_HEADER`].
-fn split(headers: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = headers
-        .windows(RETAIN_HEADER.len())
-        .position(|window| window == RETAIN_HEADER)?;
-    Some(headers.split_at(at + RETAIN_HEADER.len()))
-}
-
-fn with_writer(headers: &[u8], process: u64) -> Vec<u8> {
-    match split(headers) {
-        Some((before, [b'1', after @ ..])) => [before, process.to_string().as_bytes(), after].concat(),
-        _ => headers.to_vec(),
-    }
-}
-
-/// The process through which a client retained this value.
-pub(crate) fn writer(headers: &[u8]) -> Option<u64> {
-    let value = split(headers)?.1.split(|byte| *byte == b'\r').next()?;
-    std::str::from_utf8(value)
-        .ok()?
-        .parse()
-        .ok()
-        .filter(|process| *process != 1)
-}
-
-#[cfg(test)]
-mod tests {
-    use mainstem_message::mqtt::{Envelope, decode, encode};
-    use wire_mqtt::Property;
-
-    use super::*;
-
-    #[test]
-    fn the_writer_is_invisible_to_subscribers() {
-        let envelope = Envelope {
-            retain: true,
-            ..Envelope::default()
-        };
-        let plain = encode(envelope, [Property::User("MQTT-Retain", "7")].into_iter());
-        let marked = with_writer(&plain, u64::MAX);
-        assert_eq!((writer(&plain), writer(&marked)), (None, Some(u64::MAX)));
-        assert_eq!(decode(&marked, b""), decode(&plain, b""));
     }
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::outcomes::{Kind, Ticket};
+use mainstem_mqtt_store::publish::{API_PREFIX, set_aside};
+use mainstem_mqtt_store::resends;
+use mainstem_mqtt_store::store::Shelf;
 use mainstem_record::Origin;
-use mainstem_routing::{
-    Ack, Authorized, Committed, Message, Routes, Sender, Undeliverable, is_permanent, is_transient,
-};
+use mainstem_routing::{Ack, Authorized, Committed, Message, Sender, is_permanent, is_transient};
 use mainstem_streams::FrontId;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::error::Error;
@@ -17,12 +19,9 @@ use wire_mqtt::{QoS, ReasonCode, Version};
 use crate::connection::dispatch::{Step, Then};
 use crate::connection::in_process::is_inside;
 use crate::connection::{Connection, WithClient, spawn_then};
-use crate::consume::encoder;
 use crate::error::CloseReason;
-use crate::publish::outcomes::{Kind, Ticket};
-use crate::publish::{self, API_PREFIX, resends};
+use crate::publish;
 use crate::session::persistence::{self, After};
-use crate::session::store::Shelf;
 
 /// The number of a QoS 0 message, which has no acknowledgement.
 pub(crate) const NOBODY: u64 = u64::MAX;
@@ -233,23 +232,4 @@ fn acknowledge_when_set_aside(connection: &Connection, conn: &Rc<Conn>, number: 
             (None, _) => {}
         }
     });
-}
-
-/// Stores a message that a destination refused where operators find it.
-pub(crate) async fn set_aside(
-    routes: &Routes,
-    client_id: &str,
-    message: Message<'_>,
-    error: &Error,
-) -> Result<(), Error> {
-    let mut topic = Vec::new();
-    encoder::set_topic(message.subject, &mut topic);
-    let item = Undeliverable {
-        source: "mqtt",
-        sender: client_id,
-        reason: &format!("a destination refused it: {error}"),
-        topic: &String::from_utf8_lossy(&topic),
-        message,
-    };
-    routes.set_aside(&item).await
 }

@@ -6,6 +6,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use front_common::address;
 use mainstem_core::subject;
 use mainstem_message::mqtt::{self, Envelope};
+use mainstem_mqtt_store::message::OF_RETAINED;
+use mainstem_mqtt_store::store::{BRIDGES, MESSAGES, RETAINED, Shelf, Store};
+use mainstem_mqtt_store::subscription::Subjects;
 use mainstem_record::Origin;
 use mainstem_routing::{Message, Undeliverable};
 use mainstem_streams::command::Conditions;
@@ -14,10 +17,10 @@ use tokio::sync::OnceCell;
 use wire_mqtt::{Property, Version};
 
 use crate::connection::in_process::principal;
-use crate::consume::message::{OF_RETAINED, Way};
+use crate::consume::message::Encode;
+use crate::consume::message::Way;
 use crate::front::Front;
-use crate::session::client::{Alias, Subjects};
-use crate::session::store::{BRIDGES, MESSAGES, RETAINED, Shelf, Store};
+use crate::session::client::Alias;
 
 /// Called with a sequence and the bytes stored under it.
 type Visitor<'a> = dyn FnMut(u64, &[u8]) + Send + 'a;

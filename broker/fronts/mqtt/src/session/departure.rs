@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstem_mqtt_store::fence::Fence;
+use mainstem_mqtt_store::journal;
+use mainstem_mqtt_store::record::Record;
+use mainstem_mqtt_store::store::{SESSIONS, Shelf, Store, session_subject};
+use mainstem_mqtt_store::will::Authorized;
 use mainstem_routing::is_transient;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, Stored};
 use tokio::sync::oneshot;
 
 use crate::connection::Connection;
-use crate::publish::will::Authorized;
 use crate::session::client::Client;
-use crate::session::fence::Fence;
-use crate::session::journal;
 use crate::session::persistence;
-use crate::session::record::Record;
-use crate::session::store::{SESSIONS, Shelf, Store, session_subject};
 
 /// Wills and expiries that are due within this time get a timer. The leader's index has the deadlines of all.
 const SOON_S: u32 = 60;

@@ -6,6 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Conn;
+use mainstem_mqtt_store::journal::{self, Journal, Subscriber};
+use mainstem_mqtt_store::message::Message;
+use mainstem_mqtt_store::outcomes::{Kind, Ticket};
+use mainstem_mqtt_store::record::{Extension, Record};
+use mainstem_mqtt_store::store::{self, MAX_ID_BYTES, session_subject};
 use mainstem_routing::is_transient;
 use mainstem_streams::command::Conditions;
 use mainstem_streams::error::Error;
@@ -14,16 +19,12 @@ use wire_mqtt::{QoS, ReasonCode};
 use crate::connection::authentication::owner_name;
 use crate::connection::connect;
 use crate::connection::{Connection, WithClient};
-use crate::consume::message::{Message, Way};
+use crate::consume::message::Way;
 use crate::consume::{claims, outbox, shared};
 use crate::error::{CloseReason, ELSEWHERE, code_of};
-use crate::publish::outcomes::{Kind, Ticket};
 use crate::publish::storing::Accepted;
 use crate::publish::{retain, storing};
 use crate::session::client::Client;
-use crate::session::journal::{self, Journal};
-use crate::session::record::{Extension, Record};
-use crate::session::store::{self, MAX_ID_BYTES, session_subject};
 
 #[derive(Default)]
 pub(crate) struct Saved {
@@ -189,7 +190,12 @@ fn send(connection: &Connection, conn: &Rc<Conn>) {
         let has_format_5 = store
             .as_ref()
             .is_some_and(|store| store.streams.try_level_5().is_some());
-        let row = journal::encode_row(client, record, has_format_5);
+        let subscriber = Subscriber {
+            subscriptions: &client.subscriptions,
+            filter_cost: client.filter_cost,
+            expiry_s: client.expiry_s,
+        };
+        let row = journal::encode_row(&mut client.saved.journal, &subscriber, record, has_format_5);
         put(connection, client, &row, || ticket)
     });
     if let Some(Err(error)) = sent {
@@ -291,7 +297,7 @@ pub(crate) fn put(
 
 /// The record is safe, or not.
 pub(crate) fn told(connection: &Connection, conn: &Rc<Conn>, result: &Result<u64, Error>) {
-    if connection.with_client(|client| journal::written(client, result)) == Some(true) {
+    if connection.with_client(|client| journal::written(&mut client.saved.journal, result)) == Some(true) {
         return complete(connection, conn);
     }
     let seq = match result {

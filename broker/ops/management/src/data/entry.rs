@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use front_mqtt::admin::inspect::retained_value;
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject::is_internal;
 use mainstem_message::deaths::Deaths;
 use mainstem_message::{amqp, kafka};
+use mainstem_mqtt_store::admin::inspect::retained_value;
 use mainstem_queues::topics;
 use mainstem_streams::StoredMessage;
 use mainstem_topics::records::Record;

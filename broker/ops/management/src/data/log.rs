@@ -3,9 +3,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use front_mqtt::admin::inspect::{RETAINED_STREAM, retained_filters};
 use mainstem_core::auth::{Principal, Reach};
 use mainstem_core::subject::is_valid_filter;
+use mainstem_mqtt_store::admin::inspect::{RETAINED_STREAM, retained_filters};
 use mainstem_queues::Wish;
 use mainstem_routing::UNDELIVERABLE_STREAM;
 use mainstem_streams::{StoredMessage, StreamRef};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::BuildHasher as _;
 use std::time::Duration;
 
-use front_mqtt::admin::inspect::retained_value;
 use mainstem_core::auth::{Actor, Principal};
+use mainstem_mqtt_store::admin::inspect::retained_value;
 use tokio::time::Instant;
 
 use super::entry::Entry;

@@ -35,15 +35,7 @@ impl Subjects {
         Self {
             amqp: Desk::open(node, operator(), process, amqp::Clerk(service())),
             groups: Desk::open(node, operator(), process, groups::Clerk(service())),
-            mqtt: Desk::open(
-                node,
-                operator(),
-                process,
-                mqtt::Clerk {
-                    service: service(),
-                    traces: Arc::default(),
-                },
-            ),
+            mqtt: Desk::open(node, operator(), process, mqtt::Clerk { service: service() }),
             topics: Desk::open(node, operator(), process, topics::Clerk(service())),
         }
     }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use front_common::desk::{self, Asked, Desk};
-use front_mqtt::admin::clients::{self, Wanted};
-use front_mqtt::admin::shown::State;
-use front_mqtt::admin::trace::{self, Order, Traces};
-use front_mqtt::admin::{kick, retained};
 use mainstem_core::account::Account;
 use mainstem_core::auth::{Principal, Reach, Role};
+use mainstem_mqtt_store::admin::clients::{self, Wanted};
+use mainstem_mqtt_store::admin::shown::State;
+use mainstem_mqtt_store::admin::{Order, retained};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -59,7 +58,6 @@ impl Question {
 
 pub(super) struct Clerk {
     pub(super) service: Arc<Service>,
-    pub(super) traces: Arc<Traces>,
 }
 
 impl desk::Clerk for Clerk {
@@ -119,7 +117,7 @@ impl Clerk {
                     after: clients::cursor(question.after.as_deref()).map_err(invalid)?,
                     leads: true,
                 };
-                json!(clients::page(&service.mqtt, wanted).await?)
+                json!(clients::page(&*service.mqtt, wanted).await?)
             }
             TRACE => {
                 let order = Order {
@@ -129,7 +127,9 @@ impl Clerk {
                     reloads: service.access.reloads(),
                     to: (own_account(service, asked)?, asked.reply.clone()),
                 };
-                let is_new = trace::begin(&self.traces, &service.node, &service.node_name, order)
+                let is_new = service
+                    .mqtt
+                    .trace(&service.node_name, order)
                     .await
                     .map_err(invalid)?;
                 return Ok(is_new.then(|| json!({})));
@@ -203,7 +203,7 @@ impl Clerk {
     }
 
     async fn kick(&self, account: &Account, client_id: &str, forget: bool) -> Result<Value> {
-        let kicked = kick::cut(&self.service.node, account.id, client_id, forget).await;
+        let kicked = self.service.mqtt.cut(account.id, client_id, forget).await;
         let end = End {
             account: account.name.clone(),
             name: client_id.to_owned(),

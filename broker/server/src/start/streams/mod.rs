@@ -174,7 +174,8 @@ pub(super) async fn start(
         cluster.is_some(),
         Handle::current(),
     );
-    let tickets = front_mqtt::Tickets::new(&front.node, &router);
+    let tickets =
+        mainstem_mqtt_store::outcomes::Tickets::new(&front.node, &router, &front_mqtt::WorkerConnections);
     let queues = Arc::new(Queues::new(&router, &front.node, Arc::clone(&front.access)));
     let topics = front_kafka::TopicRoutes::new(&router, &front.node, &front.access);
     let republisher = Republisher::new(&router, &front.access);
@@ -185,6 +186,7 @@ pub(super) async fn start(
         router: Arc::clone(&router),
         jetstream: Arc::clone(&jetstream),
         mqtt: Arc::clone(&tickets),
+        mqtt_shares: front_mqtt::SharedDeliveries::new(&front.node),
         kafka: Arc::clone(kafka),
         queues: Arc::clone(&queues),
         inboxes: Inboxes::new(&front.node),
@@ -222,7 +224,12 @@ pub(super) async fn start(
     streams.serve(Service::Mqtt, &tickets, |mqtt, request| mqtt.asked(request));
     streams.serve(Service::Kafka, kafka, |kafka, request| kafka.asked(request));
     streams.serve(Service::Queues, &queues, |queues, request| queues.asked(request));
-    let of_mqtt = front_mqtt::Store::new(mqtt, Arc::clone(&streams), tickets, Handle::current());
+    let of_mqtt = mainstem_mqtt_store::store::Store::new(
+        Arc::clone(&mqtt.access),
+        Arc::clone(&streams),
+        tickets,
+        Handle::current(),
+    );
     mqtt.set_store(Some(of_mqtt));
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     queues.open(&streams, &topologies);

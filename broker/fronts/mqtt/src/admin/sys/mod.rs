@@ -15,15 +15,16 @@ use std::time::{Duration, Instant};
 
 use front_common::address;
 use mainstem_core::{Conn, subject};
+use mainstem_mqtt_store::message::Message;
+use mainstem_mqtt_store::subscription::{Options, Subjects};
 use mainstem_streams::StoredMessage;
 use wire_mqtt::QoS;
 
 use self::values::Loads;
 use crate::connection::{Connection, Local, WithClient};
-use crate::consume::message::{Message, Way};
+use crate::consume::message::Way;
 use crate::consume::outbox;
 use crate::front::Front;
-use crate::session::client::{Options, Subjects};
 
 const PREFIX: &[u8] = b"$SYS.";
 /// How often the interval is looked at while it is 0: a reload may change it.

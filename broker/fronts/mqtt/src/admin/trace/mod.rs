@@ -23,7 +23,7 @@ use self::split::Splitter;
 use crate::connection::{Connection, Local, WithClient};
 
 pub(crate) use packet::version_name;
-pub use run::{Order, Traces, begin};
+pub(crate) use run::{Traces, begin};
 
 /// Bytes of a packet that are looked at, without and with its payload.
 const HEAD_BYTES: usize = 1 << 10;

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use front_common::address;
 use jiff::Timestamp;
-use mainstem_core::account::{Account, AccountId};
+use mainstem_core::account::Account;
 use mainstem_core::{Injection, Node};
+use mainstem_mqtt_store::admin::Order;
 use serde::Serialize;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::packet::{Said, describe};
 use super::{Seen, Watch, What};
@@ -29,7 +30,7 @@ const MAX_ALIASES: usize = 1_024;
 
 /// Where traces go: the subjects that listeners have of their own.
 #[derive(Default)]
-pub struct Traces {
+pub(crate) struct Traces {
     /// When each was asked for last.
     open: Mutex<HashMap<Box<[u8]>, Instant>>,
     last: AtomicU64,
@@ -51,18 +52,6 @@ impl Traces {
         address::to_subject(topic.as_bytes(), &mut subject);
         self.open().contains_key(&*subject)
     }
-}
-
-/// What is to be seen, and by whom.
-pub struct Order {
-    pub client_id: Box<str>,
-    /// Only clients of this account; `None`: of all.
-    pub account: Option<AccountId>,
-    pub with_payload: bool,
-    /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
-    pub reloads: watch::Receiver<()>,
-    /// Who asks: its account, and the subject that it listens to.
-    pub to: (Arc<Account>, Box<[u8]>),
 }
 
 #[derive(Serialize)]
@@ -87,7 +76,7 @@ struct Event<'a> {
 ///
 /// # Errors
 /// There are too many.
-pub async fn begin(
+pub(crate) async fn begin(
     traces: &Arc<Traces>,
     node: &Arc<Node>,
     name: &str,

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use front_mqtt::admin::inspect::{MESSAGE_PREFIX, MESSAGE_STREAM};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use mainstem_core::account::Account;
 use mainstem_core::address;
+use mainstem_mqtt_store::admin::inspect::{MESSAGE_PREFIX, MESSAGE_STREAM, stored_subscribers};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::matching::{Filters, matches};
 use mainstem_streams::{ConsumerInfo, Place, StreamRef};
@@ -244,10 +244,14 @@ impl Observe {
     async fn sessions(&self, service: &Service, account: &Arc<Account>) -> Result<Observation> {
         let (mut found, count_until) = (Observation::default(), Instant::now() + clients::COUNTING_TIME);
         for subject in &self.subjects {
-            let sessions = service
-                .mqtt
-                .stored_subscribers(account, subject.as_bytes(), MAX_LISTED + 1, count_until)
-                .await?;
+            let sessions = stored_subscribers(
+                &*service.mqtt,
+                account,
+                subject.as_bytes(),
+                MAX_LISTED + 1,
+                count_until,
+            )
+            .await?;
             for session in found.limit(sessions, "MQTT sessions", subject) {
                 let node = FlowNode {
                     protocol: Some(Protocol::Mqtt),

@@ -1,0 +1,69 @@
+//! Forwards the deliveries of shared subscriptions' consumers to the members' inboxes.
+
+use std::sync::Arc;
+
+use mainstem_core::{Gate, Injection, Node};
+use mainstem_streams::{Delivery, Room, Status, Target};
+
+use crate::consume::pulls::request_of;
+use crate::consume::shared;
+
+pub struct SharedDeliveries {
+    node: Arc<Node>,
+    /// Closed while members of groups are behind.
+    gate: Arc<Gate>,
+}
+
+impl SharedDeliveries {
+    pub fn new(node: &Arc<Node>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            gate: Gate::new(),
+        }
+    }
+
+    /// Deliveries to this subject are for members of groups.
+    pub fn is_share(subject: &[u8]) -> bool {
+        subject.starts_with(shared::INBOX.as_bytes())
+    }
+
+    /// As [`Outlet::deliver`](mainstem_streams::Outlet::deliver), to members of groups.
+    pub fn deliver(&self, to: &Target, deliveries: &[Delivery<'_>]) -> Room {
+        let account = self.node.accounts.get_or_create(&to.account);
+        let mut injection = Injection::new(&account).gated(&self.gate);
+        for delivery in deliveries {
+            let numbers = [
+                delivery.stream_seq,
+                delivery.timestamp_ns,
+                delivery.consumer_seq,
+                delivery.delivered,
+                request_of(&to.subject),
+            ];
+            let (subject, reply) = (delivery.subject, shared::handle_of(numbers));
+            injection.push(
+                &to.subject,
+                subject,
+                reply.as_bytes(),
+                delivery.headers,
+                delivery.payload,
+            );
+        }
+        match self.node.inject(injection).full || !self.gate.is_open() {
+            true => Room::Full,
+            false => Room::More,
+        }
+    }
+
+    /// As [`Outlet::status`](mainstem_streams::Outlet::status), to members of groups: their request is over.
+    pub fn status(&self, to: &Target, status: &Status) {
+        let word = match status {
+            Status::Heartbeat { .. } | Status::FlowControl { .. } => return,
+            Status::NoConsumer { .. } | Status::ConsumerDeleted => shared::GONE,
+            _ => shared::AGAIN,
+        };
+        let account = self.node.accounts.get_or_create(&to.account);
+        let mut injection = Injection::new(&account);
+        injection.push(&to.subject, &to.subject, word, b"", b"");
+        self.node.inject(injection);
+    }
+}

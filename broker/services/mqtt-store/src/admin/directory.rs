@@ -1,0 +1,97 @@
+//! An account's sessions by name, as far as this node answers for them. A name is the client ID, or the digest of a long one.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_core::account::Account;
+use mainstem_streams::{Error, Place};
+use tokio::task::JoinSet;
+
+use super::Frontend;
+use super::clients::count_waiting;
+use super::shown::{self, Shown};
+use crate::journal;
+use crate::store::{DIGEST_PREFIX, MAX_ID_BYTES, SESSIONS, Store, session_client_id, session_subject};
+
+pub fn name_of(client_id: &str) -> Cow<'_, str> {
+    match client_id.len() <= MAX_ID_BYTES {
+        true => client_id.into(),
+        false => name_at(&session_subject(client_id)).into(),
+    }
+}
+
+fn name_at(subject: &[u8]) -> String {
+    session_client_id(subject).unwrap_or_else(|| {
+        String::from_utf8_lossy(subject.get(SESSIONS.prefix.len()..).unwrap_or_default()).into_owned()
+    })
+}
+
+pub fn is_digest(name: &str) -> bool {
+    name.as_bytes()
+        .strip_prefix(DIGEST_PREFIX)
+        .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+}
+
+/// The subject of a name or a client ID. An ID can itself look like a digest.
+pub(super) async fn subject_of(store: &Store, account: &str, name: &str) -> Result<String, Error> {
+    let literal = String::from_utf8_lossy(&session_subject(name)).into_owned();
+    match is_digest(name) && store.table(account, &SESSIONS).get(&literal).await?.is_none() {
+        true => Ok(format!("{}{name}", SESSIONS.prefix)),
+        false => Ok(literal),
+    }
+}
+
+fn led_store(front: &dyn Frontend, account: &str) -> Option<Arc<Store>> {
+    front
+        .store()
+        .filter(|store| store.streams.place(account, SESSIONS.name) == Some(Place::Here))
+}
+
+/// The stored sessions, if this node leads their stream. A name may repeat. No record is read.
+pub async fn stored(front: &dyn Frontend, account: &str) -> Result<Vec<String>, Error> {
+    let mut names = Vec::new();
+    if let Some(store) = led_store(front, account) {
+        let filter = format!("{}*", SESSIONS.prefix);
+        store
+            .streams
+            .visit_subjects(account, SESSIONS.name, &filter, |subject| {
+                names.push(name_at(subject))
+            })
+            .await?;
+    }
+    Ok(names)
+}
+
+/// Each result's `client_id` is the name that it was asked for by. Backlogs are counted for up to `counting`.
+pub async fn describe(
+    front: &dyn Frontend,
+    account: &Arc<Account>,
+    names: &[String],
+    subscriptions: bool,
+    counting: Duration,
+) -> Result<Vec<Shown>, Error> {
+    let mut found = front.describe(account.id, names, subscriptions).await;
+    if let Some(store) = led_store(front, &account.name) {
+        // Concurrent reads share their round trip to the followers.
+        let mut reads = JoinSet::new();
+        for name in names {
+            let (store, account, name) = (Arc::clone(&store), Arc::clone(account), name.clone());
+            reads.spawn(async move {
+                let subject = subject_of(&store, &account.name, &name).await?;
+                let row = journal::get(store.table(&account.name, &SESSIONS), &subject).await?;
+                Ok::<_, Error>(
+                    row.and_then(|row| shown::session(&store, &account, &row, subscriptions))
+                        .map(|found| found.named(&name)),
+                )
+            });
+        }
+        while let Some(read) = reads.join_next().await {
+            found.extend(read.map_err(|_| Error::NotAvailable)??);
+        }
+    }
+    if let Some(store) = front.store() {
+        count_waiting(&store, &mut found, counting).await;
+    }
+    Ok(found.into_iter().map(|found| found.shown).collect())
+}

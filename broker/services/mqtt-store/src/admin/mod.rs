@@ -1,0 +1,69 @@
+//! Listings and changes of sessions and retained messages for operators.
+//!
+//! Each function covers what this node answers for. The administration service combines the nodes.
+
+pub mod clients;
+pub mod directory;
+pub mod inspect;
+pub mod kick;
+pub mod retained;
+pub mod shown;
+pub mod stored;
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use mainstem_core::account::{Account, AccountId};
+use tokio::sync::watch;
+
+use self::clients::{Cursor, Wanted};
+use self::shown::Found;
+use crate::store::Store;
+
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// This node's MQTT frontend, as operators see it. A name is a client ID, or the digest of a long one.
+pub trait Frontend: Send + Sync {
+    /// `None` while streams are disabled.
+    fn store(&self) -> Option<Arc<Store>>;
+
+    /// Up to `limit` connected clients, starting at the connection `from`, and the cursor of the next one.
+    fn connected_page<'a>(
+        &'a self,
+        wanted: &'a Wanted,
+        from: u64,
+        limit: usize,
+    ) -> BoxFuture<'a, (Vec<Found>, Option<Cursor>)>;
+
+    /// The names of an account's connected clients.
+    fn connected_names(&self, account: AccountId) -> BoxFuture<'_, Vec<String>>;
+
+    /// The connected clients among `names`.
+    fn describe(
+        &self,
+        account: AccountId,
+        names: &[String],
+        subscriptions: bool,
+    ) -> BoxFuture<'_, Vec<Found>>;
+
+    /// The number of a session's unacknowledged messages; `None` if this node cannot count them now.
+    fn waiting<'a>(&'a self, account: &'a str, client_id: &'a str) -> BoxFuture<'a, Option<u64>>;
+
+    /// Disconnects a client, and returns the number of closed connections. With `forget`, its session ends too.
+    fn cut<'a>(&'a self, account: AccountId, client_id: &'a str, forget: bool) -> BoxFuture<'a, usize>;
+
+    /// Starts a packet trace, or renews it and returns false. Fails if too many are running.
+    fn trace<'a>(&'a self, node_name: &'a str, order: Order) -> BoxFuture<'a, Result<bool, &'static str>>;
+}
+
+/// What is to be seen, and by whom.
+pub struct Order {
+    pub client_id: Box<str>,
+    /// Only clients of this account; `None`: of all.
+    pub account: Option<AccountId>,
+    pub with_payload: bool,
+    /// A reload ends the trace. The next periodic request restarts it, if that is still permitted.
+    pub reloads: watch::Receiver<()>,
+    /// Who asks: its account, and the subject that it listens to.
+    pub to: (Arc<Account>, Box<[u8]>),
+}

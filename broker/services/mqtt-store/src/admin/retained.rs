@@ -1,0 +1,155 @@
+//! Retained messages, as operators list and remove them.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use mainstem_core::account::Account;
+use mainstem_streams::error::Error;
+use mainstem_streams::{Place, PurgeOptions};
+use serde::Serialize;
+
+use super::stored::{Mark, Walk};
+use crate::message::Message;
+use crate::store::{RETAINED, Store};
+use crate::subscription::Subjects;
+
+/// Messages of a page at most, and bytes from which on it is full.
+const PAGE: usize = 1_024;
+const PAGE_BYTES: usize = 512 << 10;
+/// Bytes of a payload that are shown.
+const SHOWN_BYTES: usize = 256 << 10;
+
+#[derive(Debug, Serialize)]
+pub(super) struct Shown {
+    topic: String,
+    account: String,
+    qos: u8,
+    bytes: usize,
+    time: String,
+    /// As text; bytes that are none are shown as U+FFFD.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_cut: bool,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub struct Page {
+    messages: Vec<Shown>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+}
+
+/// The subjects of a topic filter; `None`: it is none.
+pub fn subjects(filter: &str) -> Option<Vec<String>> {
+    let levels = filter.split('/').count();
+    let is_level = |(index, level): (usize, &str)| match level {
+        "+" => true,
+        "#" => index + 1 == levels,
+        level => !level.contains(['+', '#', '\0']),
+    };
+    if filter.is_empty() || !filter.split('/').enumerate().all(is_level) {
+        return None;
+    }
+    let subjects = Subjects::of(filter, mainstem_core::subject::MAX_TOKENS)?;
+    let text = |subject: Vec<u8>| String::from_utf8_lossy(&subject).into_owned();
+    Some(subjects.filters.into_iter().map(text).collect())
+}
+
+/// Lists messages that this node answers for.
+///
+/// # Errors
+/// They can not be read now.
+pub async fn list(
+    store: &Store,
+    account: Option<Arc<Account>>,
+    filters: Vec<String>,
+    from: Mark,
+    with_payload: bool,
+) -> Result<Page, Error> {
+    let walk = Walk {
+        store,
+        stream: &RETAINED,
+        filters,
+        account,
+        leads: true,
+    };
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let next = walk
+        .page(from, |account, stored| {
+            if messages.len() >= PAGE || bytes >= PAGE_BYTES {
+                return false;
+            }
+            let message = Message::new(stored, RETAINED.prefix, true);
+            if message.payload.is_empty() || message.is_expired() {
+                return true;
+            }
+            let shown = &message.payload[..message.payload.len().min(SHOWN_BYTES)];
+            let payload = with_payload.then(|| String::from_utf8_lossy(shown).into_owned());
+            bytes += message.topic.len() + payload.as_ref().map_or(0, String::len);
+            let time_ms = (stored.timestamp_ns / 1_000_000) as i64;
+            messages.push(Shown {
+                topic: String::from_utf8_lossy(&message.topic).into_owned(),
+                account: account.name.clone(),
+                qos: message.qos as u8,
+                bytes: message.payload.len(),
+                time: Timestamp::from_millisecond(time_ms)
+                    .unwrap_or_default()
+                    .to_string(),
+                is_cut: payload.is_some() && shown.len() < message.payload.len(),
+                payload,
+            });
+            true
+        })
+        .await?;
+    Ok(Page {
+        messages,
+        next: next.map(|mark| format!("{}.{}", mark.account, mark.seq)),
+    })
+}
+
+/// Where a page begins, as [`Page::next`] says it.
+pub fn mark(text: &str) -> Option<Mark> {
+    let (account, seq) = text.split_once('.')?;
+    Some(Mark {
+        account: account.parse().ok()?,
+        seq: seq.parse().ok()?,
+    })
+}
+
+/// Removes messages that this node answers for; how many.
+///
+/// # Errors
+/// Some of them may still be there.
+pub async fn remove(store: &Store, account: Option<&Arc<Account>>, filters: &[String]) -> Result<u64, Error> {
+    let mut removed = 0;
+    for of in store.node.accounts.all().iter() {
+        let is_wanted = account.is_none_or(|only| only.id == of.id);
+        if !is_wanted || store.streams.place(&of.name, RETAINED.name) != Some(Place::Here) {
+            continue;
+        }
+        for filter in filters {
+            let purge = PurgeOptions {
+                filter: Some(format!("{}{filter}", RETAINED.prefix).into()),
+                ..PurgeOptions::default()
+            };
+            removed += store.streams.purge(&of.name, RETAINED.name, purge).await?;
+        }
+    }
+    Ok(removed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters() {
+        assert_eq!(subjects("a/#").unwrap_or_default(), ["a.>", "a"]);
+        assert_eq!(subjects("#").unwrap_or_default(), [">"]);
+        assert_eq!(subjects("1.5 V/+").unwrap_or_default(), ["1%2E5%20V.*"]);
+        for filter in ["", "a/#/b", "a+", "a#", "a\0"] {
+            assert!(subjects(filter).is_none(), "{filter:?}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! A client or its session, as it is shown.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use mainstem_core::account::Account;
+use mainstem_core::address;
+use mainstem_streams::StoredMessage;
+use serde::{Deserialize, Serialize};
+use wire_mqtt::QoS;
+
+use super::clients::Cursor;
+use super::stored::Mark;
+use crate::record::Record;
+use crate::store::{SESSIONS, Store};
+use crate::subscription::Options;
+
+/// Bytes of subscriptions on a page, about: with them, pages are shorter.
+pub(super) const LISTED_BYTES: usize = 512 << 10;
+
+/// Where a client is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// Connected to this node.
+    Connected,
+    /// Its session waits for it.
+    Away,
+    /// Connected to another node, or to one that has just ended.
+    Elsewhere,
+}
+
+/// A client or its session.
+#[derive(Clone, Debug, Serialize)]
+pub struct Shown {
+    pub client_id: String,
+    pub state: State,
+    pub account: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connection: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<&'static str>,
+    /// When it came, or when it went.
+    pub since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_alive_s: Option<u64>,
+    /// How long the session outlives its connection.
+    pub expiry_s: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub will_topic: Option<String>,
+    pub subscriptions: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subscriptions_list: Option<Vec<Subscription>>,
+    /// Sent to it, and not acknowledged.
+    pub inflight: usize,
+    /// They wait for it in memory.
+    pub queued: usize,
+    /// They wait for it in the log: those that match, from `cursor` on. Absent: nobody could say in time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<u64>,
+    pub cursor: u64,
+    /// Bytes that wait for its socket.
+    pub pending_bytes: usize,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Subscription {
+    pub filter: String,
+    pub qos: u8,
+}
+
+/// A client, and what is needed to count the messages that wait for it.
+pub struct Found {
+    pub shown: Shown,
+    pub account: Arc<Account>,
+    pub filters: Vec<Vec<u8>>,
+    pub at: Cursor,
+}
+
+impl Found {
+    /// Replaces the client ID with the name under which it was requested.
+    pub fn named(mut self, name: &str) -> Self {
+        self.shown.client_id = name.to_owned();
+        self
+    }
+}
+
+pub fn time(at: Option<Timestamp>) -> String {
+    format!("{:.3}", at.unwrap_or_default())
+}
+
+pub fn listed<'a>(subscriptions: impl Iterator<Item = (&'a str, Options)>) -> Vec<Subscription> {
+    let mut room = LISTED_BYTES;
+    let fits = |(filter, _): &(&str, Options)| {
+        let is_room = room > 0;
+        room = room.saturating_sub(filter.len());
+        is_room
+    };
+    let mut list: Vec<Subscription> = subscriptions
+        .take_while(fits)
+        .map(|(filter, options)| Subscription {
+            filter: filter.to_owned(),
+            qos: options.qos as u8,
+        })
+        .collect();
+    list.sort_by(|one, other| one.filter.cmp(&other.filter));
+    list
+}
+
+/// A session as it is kept; `None`: its client is connected here.
+pub(super) fn session(
+    store: &Store,
+    account: &Arc<Account>,
+    stored: &StoredMessage,
+    subscriptions: bool,
+) -> Option<Found> {
+    let record = Record::decode(&stored.payload)?;
+    let state = match record.attached {
+        0 => State::Away,
+        attached if attached == store.start => return None,
+        _ if store.streams.is_clustered() => State::Elsewhere,
+        _ => State::Away,
+    };
+    let went_ms = match record.detached_ms {
+        0 => stored.timestamp_ns / 1_000_000,
+        went_ms => went_ms,
+    };
+    let list = record
+        .subscriptions
+        .iter()
+        .map(|(filter, options)| (&**filter, *options));
+    let of_stream = record
+        .subscriptions
+        .iter()
+        .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+    let filters = of_stream.filter_map(|(filter, options)| options.subjects(filter));
+    Some(Found {
+        account: Arc::clone(account),
+        filters: filters.flat_map(|subjects| subjects.filters).collect(),
+        at: Cursor::Session(Mark {
+            account: account.id.0,
+            seq: stored.seq,
+        }),
+        shown: Shown {
+            client_id: client_id(&stored.subject),
+            state,
+            account: account.name.clone(),
+            user: Some(record.user.to_string()).filter(|user| !user.is_empty()),
+            connection: None,
+            address: None,
+            protocol: None,
+            since: time(Timestamp::from_millisecond(went_ms as i64).ok()),
+            keep_alive_s: None,
+            expiry_s: record.expiry_s,
+            will_topic: record.will.as_ref().map(|will| will.topic.to_string()),
+            subscriptions: record.subscriptions.len(),
+            subscriptions_list: subscriptions.then(|| listed(list)),
+            inflight: record.open.len(),
+            queued: 0,
+            waiting: None,
+            cursor: record.cursor,
+            pending_bytes: 0,
+        },
+    })
+}
+
+/// Whose session stands at a subject. Very long ids stand there by their digests.
+fn client_id(subject: &[u8]) -> String {
+    let mut id = Vec::new();
+    address::token_to_name(subject.get(SESSIONS.prefix.len()..).unwrap_or_default(), &mut id);
+    String::from_utf8_lossy(&id).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_are_read_from_subjects() {
+        for id in ["a", "a b.c", "*", "50%", "a/b", "%252F", "%2F", "a+#"] {
+            assert_eq!(client_id(&crate::store::session_subject(id)), id);
+        }
+    }
+}

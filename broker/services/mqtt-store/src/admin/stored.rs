@@ -1,0 +1,118 @@
+//! Going through what the front's streams hold, account by account and a page at a time.
+
+use std::sync::Arc;
+
+use mainstem_core::account::Account;
+use mainstem_streams::error::Error;
+use mainstem_streams::matching::Filters;
+use mainstem_streams::{GetBatch, Place, StoredMessage};
+
+use crate::journal;
+use crate::store::{Kept, SESSIONS, Store};
+
+/// Messages that are looked at for one page, at most.
+const LOOKED_AT: usize = 10_000;
+/// Messages that are read at once.
+const PIECE: usize = 256;
+
+/// Where a page begins: at a message of an account.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Mark {
+    pub(crate) account: u32,
+    pub(crate) seq: u64,
+}
+
+/// What is gone through.
+pub struct Walk<'a> {
+    pub store: &'a Store,
+    pub stream: &'a Kept,
+    /// Subjects behind the stream's prefix; each message is the last of its own.
+    pub filters: Vec<String>,
+    /// One account; `None`: all.
+    pub account: Option<Arc<Account>>,
+    /// Only streams that this node answers for: so each message is found at one node.
+    pub leads: bool,
+}
+
+impl Walk<'_> {
+    /// Hands on messages from `from` on until `take` wants no more. Returns where to go on; `None`: that was all.
+    ///
+    /// # Errors
+    /// A stream can not be read now.
+    pub async fn page(
+        &self,
+        from: Mark,
+        mut take: impl FnMut(&Arc<Account>, &StoredMessage) -> bool,
+    ) -> Result<Option<Mark>, Error> {
+        let all = self.store.node.accounts.all();
+        let mut looked_at = 0;
+        // A filtered read counts all matches first. Nearly every row is a session, so those are filtered here instead.
+        let reads_all = self.stream.name == SESSIONS.name && self.filters == ["*"];
+        let filters = Filters::new(self.subjects().iter().map(|subject| subject.as_bytes()));
+        for account in all.iter() {
+            let is_wanted = self.account.as_ref().is_none_or(|only| only.id == account.id);
+            if account.id.0 < from.account || !is_wanted || !self.has(account) {
+                continue;
+            }
+            let mut mark = Mark {
+                account: account.id.0,
+                seq: if account.id.0 == from.account { from.seq } else { 0 },
+            };
+            loop {
+                let get = GetBatch {
+                    subjects: if reads_all { Vec::new() } else { self.subjects() },
+                    seq: mark.seq,
+                    batch: PIECE,
+                    ..GetBatch::default()
+                };
+                let mut batch = match self
+                    .store
+                    .streams
+                    .get_batch(&account.name, self.stream.name, &get)
+                    .await
+                {
+                    Err(Error::StreamNotFound) => break,
+                    batch => batch?,
+                };
+                let piece = batch.read().await?;
+                let Some(last) = piece.last() else { break };
+                let next_piece = last.seq + 1;
+                looked_at += piece.len();
+                for mut stored in piece {
+                    if !filters.matches(&stored.subject) {
+                        continue;
+                    }
+                    if self.stream.name == SESSIONS.name {
+                        let sessions = self.store.table(&account.name, &SESSIONS);
+                        let Some(whole) = journal::resolve(sessions, stored.clone()).await? else {
+                            continue;
+                        };
+                        stored.payload = whole.payload;
+                    }
+                    if !take(account, &stored) {
+                        mark.seq = stored.seq;
+                        return Ok(Some(mark));
+                    }
+                }
+                mark.seq = next_piece;
+                if looked_at >= LOOKED_AT {
+                    return Ok(Some(mark));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn has(&self, account: &Account) -> bool {
+        let (streams, name) = (&self.store.streams, self.stream.name);
+        match self.leads {
+            true => streams.place(&account.name, name) == Some(Place::Here),
+            false => streams.has_replica(&account.name, name),
+        }
+    }
+
+    fn subjects(&self) -> Vec<Box<str>> {
+        let subject = |filter: &String| format!("{}{filter}", self.stream.prefix).into();
+        self.filters.iter().map(subject).collect()
+    }
+}

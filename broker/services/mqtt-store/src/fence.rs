@@ -1,0 +1,57 @@
+//! Fencing a connection whose node did not hand its session over, because it is paused or cut off.
+//!
+//! The connection's retained values, including its will, are written on the condition that its fence does not exist. The fence is
+//! an empty row in the same stream, which subscribers skip like any deleted value. It needs format 5.
+
+use std::time::Duration;
+
+use mainstem_routing::is_transient;
+use mainstem_streams::Error;
+use mainstem_streams::command::Conditions;
+
+use crate::store::{Shelf, Store};
+
+pub(crate) const PREFIX: &str = "$MQTT.rmsgs.$MQTT.fence.";
+pub(crate) const LIFETIME: Duration = Duration::from_secs(3_600);
+
+/// The subject of a connection's fence. A standalone node needs none.
+pub struct Fence(Option<String>);
+
+impl Fence {
+    pub fn of(store: &Store, (process, conn): (u64, u64)) -> Self {
+        Self(
+            store
+                .streams
+                .is_clustered()
+                .then(|| format!("{PREFIX}{process:x}-{conn:x}")),
+        )
+    }
+
+    #[inline]
+    pub fn conditions(&self) -> Conditions<'_> {
+        Conditions {
+            expected_subject: self.0.as_deref().map(str::as_bytes),
+            expected_last_subject_seq: self.0.is_some().then_some(0),
+            ..Conditions::default()
+        }
+    }
+
+    pub(crate) async fn raise(self, store: &Store, shelf: &Shelf) -> Result<(), Error> {
+        let Some(subject) = self.0.filter(|_| store.streams.try_level_5().is_some()) else {
+            return Ok(());
+        };
+        match store
+            .publish(
+                &shelf.retained,
+                subject.as_bytes(),
+                (b"", b""),
+                Conditions::default(),
+            )
+            .await
+        {
+            Err(error) if is_transient(&error) => Err(Error::NotAvailable),
+            // The stream's own limits refuse the old connection too.
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,385 @@
+//! A leader's summary of the session stream: deadlines, attachments and needed messages. Sessions are identified by the sequences
+//! of their rows.
+//!
+//! After a successful [`Index::refresh`], every session is present in a version at least as new as that call. A removed row may
+//! remain until the next one.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::BuildHasher;
+use std::time::{Duration, Instant};
+
+use mainstem_streams::command::StreamId;
+use mainstem_streams::table::{Query, Table};
+use mainstem_streams::{Error, GetMessage, StoredMessage};
+use wire_mqtt::QoS;
+
+use crate::journal;
+use crate::message::{OF_RETAINED, OF_SHARED, now_ms};
+use crate::needs::{Need, Needs};
+use crate::record::Record;
+use crate::store::{MESSAGES, SESSIONS, Store};
+
+/// Rows that are checked for removal at once.
+const STEP: usize = 1_024;
+/// An index that cannot be checked for removals is rebuilt after this time per row, which bounds its share of the CPU.
+const LIFETIME_PER_ROW: Duration = Duration::from_millis(1);
+
+/// A keyed 128-bit hash of a row's subject.
+type Key = [u64; 2];
+
+#[derive(Default)]
+struct Row {
+    key: Key,
+    /// As [`Record::attached`].
+    process: u64,
+    /// When an offline session's will or expiry is due.
+    due_ms: u64,
+    needs: Box<[Need]>,
+    /// Shared subscriptions, and whether each excludes the `a` of `a/#`.
+    groups: Box<[(Box<str>, bool)]>,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    /// The stream, and when loading it began.
+    source: Option<(StreamId, Instant)>,
+    /// Rows below this sequence have been read.
+    pub(super) position: u64,
+    /// Changes whenever the needs may have.
+    pub(super) version: u64,
+    /// The stream has rows that could not be read.
+    pub(super) has_gaps: bool,
+    pub(super) needs: Needs,
+    /// Includes rows that are not sessions, so that their number equals the stream's. Boxed because the nodes stay half empty.
+    rows: BTreeMap<u64, Box<Row>>,
+    by_key: HashMap<Key, u64>,
+    /// The deadline and row of each offline session.
+    deadlines: BTreeSet<(u64, u64)>,
+    /// The process and row of each other session.
+    attached: BTreeSet<(u64, u64)>,
+    members: BTreeSet<(Box<str>, bool, u64)>,
+    /// By row: unacknowledged messages whose subjects have not been looked up.
+    deliveries: BTreeMap<u64, Vec<u64>>,
+    journals: journal::Collector,
+}
+
+impl Index {
+    /// After an error, the index must not be used until a refresh succeeds.
+    pub(super) async fn refresh(&mut self, store: &Store, account: &str) -> Result<(), Error> {
+        let (streams, table) = (&store.streams, store.table(account, &SESSIONS));
+        let stream = streams.find(account, SESSIONS.name)?.id();
+        let sees_removals = streams.has_replica(account, SESSIONS.name) || streams.load_level() >= 5;
+        let lifetime = match sees_removals && !self.has_gaps {
+            true => Duration::MAX,
+            false => LIFETIME_PER_ROW.mul_f64(self.rows.len() as f64),
+        };
+        if self
+            .source
+            .is_none_or(|(id, loaded)| id != stream || loaded.elapsed() > lifetime)
+        {
+            *self = Self {
+                source: Some((stream, Instant::now())),
+                version: self.version + 1,
+                ..Self::default()
+            };
+        }
+        self.read(table).await?;
+        if sees_removals && self.drop_removed(store, account).await? {
+            self.journals.forget_removed(|seq| self.rows.contains_key(&seq));
+            // Some were not removed, but replaced since the read.
+            self.read(table).await?;
+        }
+        match streams.find(account, SESSIONS.name)?.id() == stream {
+            true => Ok(()),
+            false => Err(Error::NotAvailable),
+        }
+    }
+
+    async fn read(&mut self, table: Table<'_>) -> Result<(), Error> {
+        let mut is_fresh = true;
+        loop {
+            let page = table
+                .read(&Query {
+                    from: self.position,
+                    is_fresh,
+                    ..Query::default()
+                })
+                .await?;
+            if page.last_seq + 1 < self.position {
+                self.source = None;
+                return Err(Error::NotAvailable);
+            }
+            for row in page.messages {
+                self.journals.add(&row);
+                let (seq, key) = (
+                    row.seq,
+                    [0_u8, 1].map(|half| self.by_key.hasher().hash_one((half, &row.subject))),
+                );
+                let whole = journal::resolve(table, row).await?;
+                self.insert(seq, key, whole.and_then(|row| Record::decode(&row.payload)));
+            }
+            (self.position, is_fresh) = (page.next, false);
+            if !page.is_cut {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Removals leave no row. While the stream has fewer rows than the index, this checks the due ones, and then the newest.
+    /// Returns whether it dropped any.
+    async fn drop_removed(&mut self, store: &Store, account: &str) -> Result<bool, Error> {
+        let (before, mut below) = (self.rows.len(), self.position);
+        let mut seqs: Vec<u64> = self.due(now_ms()).take(STEP).collect();
+        loop {
+            let (removed, count) = store.removed_sessions(account, &seqs, self.position).await?;
+            removed.into_iter().for_each(|seq| self.remove(seq));
+            self.has_gaps |= count > self.rows.len() as u64;
+            if count >= self.rows.len() as u64 {
+                break;
+            }
+            seqs = self
+                .rows
+                .range(..below)
+                .rev()
+                .take(STEP)
+                .map(|(seq, _)| *seq)
+                .collect();
+            let Some(&oldest) = seqs.last() else { break };
+            below = oldest;
+            tokio::task::yield_now().await;
+        }
+        Ok(self.rows.len() < before)
+    }
+
+    fn insert(&mut self, seq: u64, key: Key, record: Option<Record>) {
+        if let Some(&replaced) = self.by_key.get(&key) {
+            self.remove(replaced);
+        }
+        self.by_key.insert(key, seq);
+        let row = self.rows.entry(seq).or_default();
+        row.key = key;
+        let Some(record) = record else { return };
+        (row.process, row.due_ms) = (record.attached, due_ms(&record));
+        match row.process {
+            0 => self.deadlines.insert((row.due_ms, seq)),
+            process => self.attached.insert((process, seq)),
+        };
+        row.needs = Need::of_session(&record).as_slice().into();
+        self.needs.insert(seq, &row.needs);
+        let shared = record.subscriptions.into_iter().filter(|(filter, options)| {
+            options.qos != QoS::AtMostOnce
+                && options
+                    .subjects(filter)
+                    .is_some_and(|subjects| subjects.group.is_some())
+        });
+        row.groups = shared
+            .map(|(filter, options)| (filter, options.is_below))
+            .collect();
+        self.members.extend(
+            row.groups
+                .iter()
+                .map(|(filter, is_below)| (filter.clone(), *is_below, seq)),
+        );
+        let open = record
+            .open
+            .iter()
+            .filter(|open| !open.is_released && open.seq & OF_RETAINED == 0);
+        let open: Vec<u64> = open.map(|open| open.seq & !OF_SHARED).collect();
+        if !open.is_empty() {
+            self.deliveries.insert(seq, open);
+        }
+        self.version += 1;
+    }
+
+    fn remove(&mut self, seq: u64) {
+        let Some(row) = self.rows.remove(&seq) else { return };
+        self.by_key.remove(&row.key);
+        let was_session =
+            self.deadlines.remove(&(row.due_ms, seq)) || self.attached.remove(&(row.process, seq));
+        self.version += u64::from(was_session);
+        self.needs.remove(seq, &row.needs);
+        self.deliveries.remove(&seq);
+        for (filter, is_below) in row.groups {
+            self.members.remove(&(filter, is_below, seq));
+        }
+    }
+
+    /// Adds the unacknowledged messages below `end` to the needs: a delivery outlives its subscription.
+    pub(super) async fn pin_deliveries(
+        &mut self,
+        store: &Store,
+        account: &str,
+        end: u64,
+    ) -> Result<(), Error> {
+        for (owner, open) in &mut self.deliveries {
+            let mut floors = HashMap::new();
+            open.sort_unstable();
+            let count = open.partition_point(|seq| *seq < end);
+            for &seq in &open[..count] {
+                match store
+                    .streams
+                    .get_message_here(account, MESSAGES.name, &GetMessage::Seq(seq))
+                    .await
+                {
+                    Ok(message) => {
+                        floors.entry(message.subject.to_vec()).or_insert(seq);
+                    }
+                    Err(Error::NoMessageFound) => {}
+                    Err(error) => return Err(error),
+                }
+                tokio::task::coop::consume_budget().await;
+            }
+            open.drain(..count);
+            let needs: Vec<_> = floors
+                .iter()
+                .map(|(subject, seq)| {
+                    Need::new(subject.get(MESSAGES.prefix.len()..).unwrap_or_default(), *seq)
+                })
+                .collect();
+            if let Some(row) = self.rows.get_mut(owner) {
+                self.needs.insert(*owner, &needs);
+                row.needs = [&row.needs[..], &needs[..]].concat().into();
+            }
+        }
+        self.deliveries.retain(|_, open| !open.is_empty());
+        Ok(())
+    }
+
+    pub(super) async fn purge_journals(&mut self, table: Table<'_>) -> Result<(), Error> {
+        self.journals
+            .purge(table, |seq| self.rows.contains_key(&seq))
+            .await
+    }
+
+    pub(super) fn offline_count(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    /// Whether the row is an offline session for which messages can wait. A due one is excluded: rewriting its row while its will
+    /// is being published would publish the will again.
+    pub(super) fn may_shorten(&self, seq: u64) -> bool {
+        self.rows
+            .get(&seq)
+            .is_some_and(|row| row.process == 0 && !row.needs.is_empty() && row.due_ms > now_ms())
+    }
+
+    pub(super) fn rows_from(&self, seq: u64) -> impl Iterator<Item = u64> {
+        self.rows.range(seq..).map(|(seq, _)| *seq)
+    }
+
+    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = u64> {
+        self.deadlines.range(..=(now_ms, u64::MAX)).map(|(_, seq)| *seq)
+    }
+
+    /// The sessions that are attached to other processes than these.
+    pub(super) fn orphans(&self, living: &HashSet<u64>) -> Vec<u64> {
+        let (mut orphans, mut from) = (Vec::new(), (0, 0));
+        while let Some(&(process, seq)) = self.attached.range(from..).next() {
+            from = (process, u64::MAX);
+            if !living.contains(&process) {
+                orphans.extend(self.attached.range((process, seq)..from).map(|(_, seq)| *seq));
+            }
+        }
+        orphans
+    }
+
+    /// `None` if a shared subscription has no members; otherwise whether all of them exclude the `a` of `a/#`.
+    pub(crate) fn members(&self, filter: &str) -> Option<bool> {
+        let (found, is_below, _) = self
+            .members
+            .range((Box::<str>::from(filter), false, 0_u64)..)
+            .next()?;
+        (&**found == filter).then_some(*is_below)
+    }
+}
+
+fn due_ms(record: &Record) -> u64 {
+    let after_s = record
+        .will
+        .as_ref()
+        .map_or(record.expiry_s, |will| will.delay_s.min(record.expiry_s));
+    match after_s {
+        // Even if the writer's clock is ahead.
+        0 => 0,
+        _ => record.detached_ms.saturating_add(u64::from(after_s) * 1_000),
+    }
+}
+
+impl Store {
+    /// The session whose row has this sequence, unless that was replaced or removed.
+    pub(super) async fn session_at(
+        &self,
+        account: &str,
+        seq: u64,
+    ) -> Result<Option<(StoredMessage, Record)>, Error> {
+        let table = self.table(account, &SESSIONS);
+        let row = match self
+            .streams
+            .get_message_here(account, SESSIONS.name, &GetMessage::Seq(seq))
+            .await
+        {
+            Ok(row) => Some(row),
+            Err(Error::NoMessageFound) => None,
+            // This node may have no replica.
+            Err(_) => table
+                .read(&Query {
+                    from: seq,
+                    most: 1,
+                    ..Query::default()
+                })
+                .await?
+                .messages
+                .pop(),
+        };
+        let Some(row) = row else { return Ok(None) };
+        let row = journal::resolve(table, row).await?.filter(|row| row.seq == seq);
+        Ok(row.and_then(|row| Record::decode(&row.payload).map(|record| (row, record))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::subscription::Options;
+
+    #[test]
+    fn a_row_counts_until_it_is_replaced_or_removed() {
+        let options = Options {
+            qos: QoS::AtLeastOnce,
+            ..Options::default()
+        };
+        let session = |attached, cursor| Record {
+            attached,
+            cursor,
+            expiry_s: 2,
+            subscriptions: vec![("a".into(), options), ("$share/g/b".into(), options)],
+            ..Record::default()
+        };
+        let mut index = Index::default();
+        index.insert(1, [1, 1], Some(session(7, 10)));
+        assert!(index.orphans(&[7].into()).is_empty());
+        assert_eq!(index.orphans(&[8].into()), [1]);
+        index.insert(2, [1, 1], Some(session(0, 20)));
+        assert!(index.orphans(&[8].into()).is_empty());
+        assert_eq!(
+            (index.due(1_999).next(), index.due(2_000).next()),
+            (None, Some(2))
+        );
+        assert_eq!((index.offline_count(), index.needs.floor(b"a")), (1, 20));
+        assert_eq!(
+            (index.members("$share/f/b"), index.members("$share/g/b")),
+            (None, Some(false))
+        );
+        index.remove(2);
+        assert_eq!((index.offline_count(), index.needs.lowest()), (0, u64::MAX));
+        assert!(index.members.is_empty() && index.by_key.is_empty());
+    }
+
+    #[test]
+    fn heartbeats_change_nothing() {
+        let mut index = Index::default();
+        (1..4).for_each(|seq| index.insert(seq, [1, 1], None));
+        assert_eq!((index.version, index.rows.len()), (0, 1));
+    }
+}

@@ -1,0 +1,367 @@
+//! The subscriptions of a large connected session, stored incrementally. It needs format 5.
+//!
+//! The session's row becomes a *head*: the record without subscriptions, their latest changes, and a link to a chain of immutable
+//! *segments* with the earlier changes. Writing that row remains the only commit point. A segment repeats what a committed row holds
+//! and is linked only once it is committed too, so a crash or takeover in between loses nothing.
+//!
+//! Readers get a whole record from [`get`] or [`resolve`]. Only the connection writes heads; any other write ends the journal.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use mainstem_record::{Reader, Truncated, Writer};
+use mainstem_streams::table::{Query, Table};
+use mainstem_streams::{Error, StoredMessage};
+use wire_mqtt::QoS;
+
+use crate::record::{Record, number, text};
+use crate::store::{SESSIONS, session_subject};
+use crate::subscription::Options;
+
+/// Followed by the journal's ID, the previous segment's sequence and the session's token.
+const PREFIX: &str = "$MQTT.sess.journal.";
+/// First bytes of rows. That of a whole record is 1.
+const HEAD: u8 = 2;
+const SEGMENT: u8 = 3;
+/// Subscriptions of this size start a journal.
+const START_BYTES: usize = 4 << 10;
+/// Changes of this size move from the head to a segment.
+const SEGMENT_BYTES: usize = 1 << 10;
+/// Approximate size of a change without its filter.
+const CHANGE_BYTES: usize = 4;
+
+/// A filter and its options; `None` if it was unsubscribed.
+type Change = (Box<str>, Option<Options>);
+
+#[derive(Clone, Copy, Default)]
+struct Link {
+    /// The journal's ID: the sequence of the whole record that its first segment repeats.
+    id: u64,
+    /// The sequence of a segment; 0: none.
+    seq: u64,
+}
+
+/// A head or a segment.
+struct Entry<'a> {
+    link: Link,
+    changes: Vec<Change>,
+    /// Empty in a segment.
+    record: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    fn encode(&self, kind: u8) -> Vec<u8> {
+        let mut out = vec![kind];
+        out.put_varint(self.link.id);
+        out.put_varint(self.link.seq);
+        out.put_varint(self.changes.len() as u64);
+        for (filter, options) in &self.changes {
+            out.put_bytes(filter.as_bytes());
+            out.put_u8(u8::from(options.is_some()));
+            if let Some(options) = options {
+                out.put_u8(options.to_bits());
+                out.put_varint(u64::from(options.subscription_id));
+            }
+        }
+        out.put_bytes(self.record);
+        out
+    }
+
+    fn decode(kind: u8, bytes: &'a [u8]) -> Option<Self> {
+        Self::read(&mut Reader::new(bytes.strip_prefix(&[kind])?)).ok()
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, Truncated> {
+        let link = Link {
+            id: reader.varint()?,
+            seq: reader.varint()?,
+        };
+        let mut changes = Vec::new();
+        for _ in 0..reader.varint()? {
+            let filter = text(reader)?;
+            let options = match reader.u8()? {
+                0 => None,
+                _ => Some(Options::from_bits(reader.u8()?, number(reader)?)),
+            };
+            changes.push((filter, options));
+        }
+        Ok(Self {
+            link,
+            changes,
+            record: reader.bytes()?,
+        })
+    }
+}
+
+/// The connection's side. Dropping it is safe: the next row is then a whole record.
+#[derive(Default)]
+pub struct Journal {
+    last: Link,
+    /// The size of all segments.
+    bytes: usize,
+    /// Filters that have changed since the last segment, including a pending one.
+    changed: HashSet<Box<str>>,
+    /// The segment to write after the row in flight.
+    pending: Option<Vec<Change>>,
+    is_writing: bool,
+}
+
+impl Journal {
+    #[inline]
+    pub fn mark_changed(&mut self, filter: &str) {
+        self.changed.insert(filter.into());
+    }
+
+    /// The subject and payload of the segment that must precede the next row. `row_seq` is that of the committed row.
+    pub fn take_segment(&mut self, client_id: &str, row_seq: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+        let changes = self.pending.take()?;
+        if self.last.seq == 0 {
+            self.last.id = row_seq;
+        }
+        let mut subject = format!("{PREFIX}{}.{}.", self.last.id, self.last.seq).into_bytes();
+        subject.extend_from_slice(&session_subject(client_id)[SESSIONS.prefix.len()..]);
+        let payload = Entry {
+            link: self.last,
+            changes,
+            record: &[],
+        }
+        .encode(SEGMENT);
+        self.bytes += payload.len();
+        self.is_writing = true;
+        Some((subject, payload))
+    }
+}
+
+/// Takes the outcome of the write in flight. Returns false if that was not a segment.
+pub fn written(slot: &mut Option<Box<Journal>>, result: &Result<u64, Error>) -> bool {
+    let Some(journal) = slot.as_mut().filter(|journal| journal.is_writing) else {
+        return false;
+    };
+    match result {
+        Ok(seq) => (journal.last.seq, journal.is_writing) = (*seq, false),
+        Err(_) => *slot = None,
+    }
+    true
+}
+
+/// The parts of a connected client that its journal records.
+pub struct Subscriber<'a> {
+    pub subscriptions: &'a HashMap<Box<str>, Options, foldhash::fast::RandomState>,
+    /// The size of `subscriptions`, which bounds that of the journal.
+    pub filter_cost: usize,
+    pub expiry_s: u32,
+}
+
+/// The next row of a connected session. `record` has no subscriptions yet.
+pub fn encode_row(
+    slot: &mut Option<Box<Journal>>,
+    client: &Subscriber<'_>,
+    mut record: Record,
+    has_format_5: bool,
+) -> Vec<u8> {
+    let is_stored = |options: &Options| client.expiry_s > 0 || options.qos != QoS::AtMostOnce;
+    // Starting over once most of it is obsolete bounds its size, at a constant amortized cost.
+    slot.take_if(|journal| journal.bytes > 2 * client.filter_cost);
+    let Some(journal) = slot else {
+        let stored = client
+            .subscriptions
+            .iter()
+            .filter(|(_, options)| is_stored(options));
+        record.subscriptions = stored
+            .map(|(filter, options)| (filter.clone(), *options))
+            .collect();
+        let row = record.encode();
+        if has_format_5 && size(&record.subscriptions) >= START_BYTES {
+            let changes = record
+                .subscriptions
+                .into_iter()
+                .map(|(filter, options)| (filter, Some(options)));
+            *slot = Some(Box::new(Journal {
+                pending: Some(changes.collect()),
+                ..Journal::default()
+            }));
+        }
+        return row;
+    };
+    let changes = journal.changed.iter().map(|filter| {
+        (
+            filter.clone(),
+            client.subscriptions.get(filter).copied().filter(is_stored),
+        )
+    });
+    let head = Entry {
+        link: journal.last,
+        changes: changes.collect(),
+        record: &record.encode(),
+    };
+    let row = head.encode(HEAD);
+    if size(&head.changes) >= SEGMENT_BYTES {
+        (journal.pending, journal.changed) = (Some(head.changes), HashSet::new());
+    }
+    row
+}
+
+fn size<T>(filters: &[(Box<str>, T)]) -> usize {
+    filters
+        .iter()
+        .map(|(filter, _)| filter.len() + CHANGE_BYTES)
+        .sum()
+}
+
+/// A session's current row, with a whole record.
+pub async fn get(sessions: Table<'_>, subject: &str) -> Result<Option<StoredMessage>, Error> {
+    match sessions.get(subject).await? {
+        Some(row) => resolve(sessions, row).await,
+        None => Ok(None),
+    }
+}
+
+/// Turns a head into a whole record, and leaves other rows unchanged. If its journal has ended meanwhile, returns the current row.
+pub(crate) async fn resolve(
+    sessions: Table<'_>,
+    mut row: StoredMessage,
+) -> Result<Option<StoredMessage>, Error> {
+    while let Some(head) = Entry::decode(HEAD, &row.payload)
+        && let Some(mut record) = Record::decode(head.record)
+    {
+        let mut changes = BTreeMap::from_iter(head.changes);
+        if !Box::pin(read_chain(sessions, head.link, &mut changes)).await? {
+            let subject = String::from_utf8_lossy(&row.subject).into_owned();
+            let Some(current) = Box::pin(sessions.get(&subject)).await? else {
+                return Ok(None);
+            };
+            if Entry::decode(HEAD, &current.payload).is_none_or(|current| current.link.id != head.link.id) {
+                row = current;
+                continue;
+            }
+            tracing::warn!(
+                subject,
+                "some subscriptions of an MQTT session were deleted from {}",
+                SESSIONS.name
+            );
+        }
+        record.subscriptions = subscribed(changes);
+        row.payload = record.encode().into();
+    }
+    Ok(Some(row))
+}
+
+/// Adds the older changes of a chain. Returns false if a segment is missing.
+async fn read_chain(
+    sessions: Table<'_>,
+    mut link: Link,
+    changes: &mut BTreeMap<Box<str>, Option<Options>>,
+) -> Result<bool, Error> {
+    let mut is_fresh = false;
+    while link.seq != 0 {
+        let page = sessions
+            .read(&Query {
+                from: link.seq,
+                most: 1,
+                is_fresh,
+                ..Query::default()
+            })
+            .await?;
+        let row = page.messages.first().filter(|row| row.seq == link.seq);
+        match row.and_then(|row| Entry::decode(SEGMENT, &row.payload)) {
+            Some(segment) if segment.link.id == link.id && segment.link.seq < link.seq => {
+                for (filter, options) in segment.changes {
+                    changes.entry(filter).or_insert(options);
+                }
+                (link, is_fresh) = (segment.link, false);
+            }
+            _ if is_fresh => return Ok(false),
+            // The head may have come from another replica.
+            _ => is_fresh = true,
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(true)
+}
+
+fn subscribed(changes: impl IntoIterator<Item = Change>) -> Vec<(Box<str>, Options)> {
+    changes
+        .into_iter()
+        .filter_map(|(filter, options)| Some((filter, options?)))
+        .collect()
+}
+
+/// The subscriptions that a row itself holds, for readers that follow all rows.
+pub(crate) fn subscriptions_in(payload: &[u8]) -> Vec<(Box<str>, Options)> {
+    match Entry::decode(HEAD, payload).or_else(|| Entry::decode(SEGMENT, payload)) {
+        Some(entry) => subscribed(entry.changes),
+        None => Record::decode(payload).unwrap_or_default().subscriptions,
+    }
+}
+
+/// The subject of the session to which a row belongs.
+pub(crate) fn session_of(row: &StoredMessage) -> String {
+    let subject = String::from_utf8_lossy(&row.subject);
+    match subject
+        .strip_prefix(PREFIX)
+        .and_then(|rest| rest.rsplit_once('.'))
+    {
+        Some((_, token)) => format!("{}{token}", SESSIONS.prefix),
+        None => subject.into_owned(),
+    }
+}
+
+/// Finds the journals that have ended, given all rows in order.
+#[derive(Default)]
+pub(crate) struct Collector {
+    journals: HashMap<u64, Collected>,
+}
+
+struct Collected {
+    session: String,
+    /// The session's last row that is known to use the journal.
+    row_seq: u64,
+    segment_seq: u64,
+}
+
+impl Collector {
+    pub(crate) fn add(&mut self, row: &StoredMessage) {
+        if let Some(segment) = Entry::decode(SEGMENT, &row.payload) {
+            self.journals
+                .entry(segment.link.id)
+                .or_insert_with(|| Collected {
+                    session: session_of(row),
+                    row_seq: segment.link.id,
+                    segment_seq: 0,
+                })
+                .segment_seq = row.seq;
+        } else if let Some(head) = Entry::decode(HEAD, &row.payload)
+            && let Some(journal) = self.journals.get_mut(&head.link.id)
+        {
+            journal.row_seq = row.seq;
+        }
+    }
+
+    /// Forgets the journals that were removed, possibly by another node.
+    pub(crate) fn forget_removed(&mut self, has_row: impl Fn(u64) -> bool) {
+        self.journals.retain(|_, journal| has_row(journal.segment_seq));
+    }
+
+    /// A journal is linked by the row after the one that it repeats and by all rows until it ends, so an ended one stays unused.
+    pub(crate) async fn purge(
+        &mut self,
+        sessions: Table<'_>,
+        has_row: impl Fn(u64) -> bool,
+    ) -> Result<(), Error> {
+        let unlinked: Vec<_> = self
+            .journals
+            .iter()
+            .filter(|(_, journal)| !has_row(journal.row_seq))
+            .map(|(id, journal)| (*id, journal.session.clone()))
+            .collect();
+        for (id, session) in unlinked {
+            let uses_it = |row: StoredMessage| {
+                row.seq == id || Entry::decode(HEAD, &row.payload).is_some_and(|head| head.link.id == id)
+            };
+            if !sessions.get(&session).await?.is_some_and(uses_it) {
+                sessions.purge(&format!("{PREFIX}{id}.>")).await?;
+                self.journals.remove(&id);
+            }
+        }
+        Ok(())
+    }
+}

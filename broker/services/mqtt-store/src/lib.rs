@@ -1,0 +1,55 @@
+//! MQTT's stored state: sessions, their messages, retained values and wills, in each account's `$MQTT_*` streams.
+//!
+//! Owns the formats of the rows, lookups and takeovers across nodes, expiry, retention, the route by which other protocols'
+//! messages reach sessions, and the operators' listings. It must not depend on a frontend, parse packets or hold a connection:
+//! it reaches live clients through [`Connections`] and [`admin::Frontend`].
+
+pub mod admin;
+mod backlog_limit;
+pub mod claims;
+mod expiry;
+mod feed;
+pub mod fence;
+mod index;
+pub mod journal;
+mod lookup;
+mod maintenance;
+pub mod message;
+mod needs;
+pub mod outcomes;
+pub mod publish;
+pub mod record;
+mod remote;
+pub mod resends;
+mod retention;
+mod route;
+mod shared_groups;
+pub mod store;
+pub mod subscription;
+mod tables;
+pub mod takeover;
+mod tidy;
+pub mod will;
+mod wills;
+
+use std::sync::Arc;
+
+use mainstem_core::account::AccountId;
+
+use crate::message::Message;
+use crate::outcomes::Told;
+
+/// The frontend's live connections. Each method is called on a worker, and concerns only that worker's connections.
+pub trait Connections: Sync {
+    /// Offers newly stored messages to their subscribers. `next` is the sequence at which the feed continues.
+    fn hand_out(&self, account: AccountId, messages: &[Arc<Message>], next: u64);
+
+    /// Reports the outcomes of the connections' writes.
+    fn told(&self, told: &[Told]);
+
+    /// Closes a connection whose session another connection is taking over.
+    fn hand_over(&self, conn: u64);
+
+    /// Reports progress on the deliveries of shared subscriptions. With `is_new`, their pull requests may have been lost.
+    fn tend(&self, is_new: bool);
+}

@@ -1,0 +1,130 @@
+//! An account's background work, on the nodes that lead its sessions and its messages. A tick reads only the session rows that
+//! were written since the previous one, or are due.
+
+use std::collections::HashSet;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_streams::{Error, Place};
+use tokio::task::JoinSet;
+
+use crate::index::Index;
+use crate::retention::Retention;
+use crate::store::{MESSAGES, SESSIONS, Shelf, Store};
+
+const FIRST_TICK: Duration = Duration::from_secs(1);
+const MAX_TICK: Duration = Duration::from_secs(5);
+/// Writes in flight.
+pub(super) const CONCURRENCY: usize = 128;
+
+#[derive(Default)]
+struct Maintenance {
+    index: Index,
+    retention: Retention,
+    empty_groups: HashSet<Box<str>>,
+    /// Since when heartbeats could be stored here, in milliseconds since the Unix epoch; 0: this node did not lead.
+    heard_since_ms: u64,
+}
+
+/// Runs until the shelf is replaced or the store is closed.
+pub(super) async fn run(store: Weak<Store>, shelf: Weak<Shelf>) {
+    let (mut maintenance, mut pause) = (Maintenance::default(), FIRST_TICK);
+    loop {
+        tokio::time::sleep(pause).await;
+        let (Some(store), Some(shelf)) = (store.upgrade(), shelf.upgrade()) else {
+            return;
+        };
+        let account = &*shelf.account.name;
+        if store
+            .known_shelf(account)
+            .is_none_or(|known| !Arc::ptr_eq(&known, &shelf))
+        {
+            return;
+        }
+        log_failure(account, Box::pin(maintenance.tick(&store, &shelf)).await);
+        pause = store.tick();
+    }
+}
+
+fn log_failure(account: &str, result: Result<(), Error>) {
+    if let Err(error) = result {
+        tracing::debug!(account, "MQTT session maintenance failed; will retry: {error}");
+    }
+}
+
+/// Waits for all tasks, and returns the first error.
+pub(super) async fn join(mut tasks: JoinSet<Result<(), Error>>) -> Result<(), Error> {
+    let mut result = Ok(());
+    while let Some(joined) = tasks.join_next().await {
+        result = result.and(joined.unwrap_or(Err(Error::NotAvailable)));
+    }
+    result
+}
+
+impl Store {
+    /// The interval of heartbeats and maintenance. At least three fit into `mqtt.return_grace`.
+    pub(super) fn tick(&self) -> Duration {
+        MAX_TICK.min(Duration::from_millis(self.grace_ms.load(Ordering::Relaxed) / 3))
+    }
+}
+
+impl Maintenance {
+    async fn tick(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
+        let account = &*shelf.account.name;
+        let leads_sessions = store.streams.place_of(&shelf.sessions) == Place::Here;
+        let leads_messages = store.streams.place_of(&shelf.messages) == Place::Here;
+        if leads_sessions {
+            log_failure(account, self.maintain_sessions(store, shelf).await);
+        } else {
+            shelf.away.store(0, Ordering::Relaxed);
+            self.heard_since_ms = 0;
+        }
+        if leads_messages {
+            return self.maintain_messages(store, shelf).await;
+        }
+        self.retention = Retention::default();
+        self.empty_groups.clear();
+        if !leads_sessions {
+            self.index = Index::default();
+        }
+        Ok(())
+    }
+
+    async fn maintain_sessions(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
+        let account = &*shelf.account.name;
+        self.index.refresh(store, account).await?;
+        shelf
+            .away
+            .store(self.index.offline_count() as u64, Ordering::Relaxed);
+        store
+            .review_due(shelf, &self.index, &mut self.heard_since_ms)
+            .await?;
+        self.index.purge_journals(store.table(account, &SESSIONS)).await
+    }
+
+    async fn maintain_messages(&mut self, store: &Arc<Store>, shelf: &Arc<Shelf>) -> Result<(), Error> {
+        let account = &*shelf.account.name;
+        let end = store.end_of(account, &MESSAGES).await?;
+        // Groups first: a delivery enters a session's record before it leaves its group.
+        let groups = store.groups(account).await?;
+        self.index.refresh(store, account).await?;
+        // In a cluster, another replica may still have an unreadable session.
+        if self.index.has_gaps && store.streams.is_clustered() {
+            tracing::warn!(
+                account,
+                "MQTT messages are not removed while a session record is unreadable"
+            );
+            // A concurrent write can hide the gap from one refresh. Such ticks must not add up to a removal.
+            self.retention = Retention::default();
+            self.empty_groups.clear();
+            return Err(Error::NotAvailable);
+        }
+        store
+            .remove_empty_groups(account, &groups, &self.index, &mut self.empty_groups)
+            .await?;
+        self.retention
+            .tick(store, shelf, &mut self.index, groups, end)
+            .await
+    }
+}

@@ -1,0 +1,170 @@
+//! Who waits for what becomes of publishes to streams.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use bytes::Bytes;
+use mainstem_core::Node;
+use mainstem_routing::Router;
+use mainstem_streams::error::Error;
+use mainstem_streams::{Asked, Published, Stored, StreamRef};
+use tokio::sync::oneshot;
+
+use crate::Connections;
+use crate::route::SessionRoutes;
+use crate::store::Store;
+
+/// What a connection waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A stream takes a message that the client published; with its number.
+    Inbound,
+    /// The session's record.
+    Record,
+    /// An empty message in the place of a retained one; it goes as well.
+    Cleared,
+    /// A retained message.
+    Retained,
+}
+
+/// Comes back with the outcome of a publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    pub worker: u16,
+    /// 0: a task of this node waits, whose number this is.
+    pub conn: u64,
+    pub kind: Kind,
+    pub number: u64,
+}
+
+impl Ticket {
+    #[inline]
+    pub fn encode(self) -> [u8; 19] {
+        let mut bytes = [0; 19];
+        bytes[0] = self.kind as u8;
+        bytes[1..3].copy_from_slice(&self.worker.to_le_bytes());
+        bytes[3..11].copy_from_slice(&self.conn.to_le_bytes());
+        bytes[11..].copy_from_slice(&self.number.to_le_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (kind, rest) = bytes.split_first()?;
+        let (worker, rest) = rest.split_first_chunk()?;
+        let (conn, rest) = rest.split_first_chunk()?;
+        Some(Self {
+            kind: match *kind {
+                1 => Kind::Record,
+                2 => Kind::Cleared,
+                3 => Kind::Retained,
+                _ => Kind::Inbound,
+            },
+            worker: u16::from_le_bytes(*worker),
+            conn: u64::from_le_bytes(*conn),
+            number: u64::from_le_bytes(rest.try_into().ok()?),
+        })
+    }
+}
+
+/// What a connection is told.
+pub type Told = (Ticket, Result<u64, Error>);
+
+/// Takes outcomes to whoever waits for them.
+pub struct Tickets {
+    pub(crate) node: Arc<Node>,
+    tasks: Mutex<HashMap<u64, oneshot::Sender<Result<Stored, Error>>>>,
+    last: AtomicU64,
+    pub(crate) routes: SessionRoutes,
+    pub(crate) connections: &'static dyn Connections,
+    store: OnceLock<Weak<Store>>,
+}
+
+impl Tickets {
+    pub fn new(node: &Arc<Node>, router: &Arc<Router>, connections: &'static dyn Connections) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            tasks: Mutex::default(),
+            last: AtomicU64::new(0),
+            routes: SessionRoutes::new(router),
+            connections,
+            store: OnceLock::new(),
+        })
+    }
+
+    /// What streams say concerns this store from now on.
+    pub(crate) fn serve(&self, store: &Arc<Store>) {
+        // There is one for each start of streams.
+        let _ = self.store.set(Arc::downgrade(store));
+        self.routes.open(store);
+    }
+
+    /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
+    pub fn stream_changed(&self, stream: &StreamRef, exists: bool) {
+        self.routes.stream_changed(stream, exists);
+    }
+
+    /// What other nodes ask this front.
+    pub fn asked(&self, question: Bytes) -> Asked {
+        let store = self.store.get().and_then(Weak::upgrade);
+        Box::pin(async move { store?.answer(question).await })
+    }
+
+    /// A ticket for the calling task, and where its outcome comes.
+    pub fn take(&self) -> (Ticket, oneshot::Receiver<Result<Stored, Error>>) {
+        let (sender, outcome) = oneshot::channel();
+        let number = self.last.fetch_add(1, Ordering::Relaxed);
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        tasks.insert(number, sender);
+        let ticket = Ticket {
+            worker: 0,
+            conn: 0,
+            kind: Kind::Inbound,
+            number,
+        };
+        (ticket, outcome)
+    }
+
+    /// As [`Outlet::published`](mainstem_streams::Outlet::published), for publishes of this front.
+    pub fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
+        let mut by_worker: Vec<Vec<Told>> = Vec::new();
+        by_worker.resize_with(self.node.worker_count(), Vec::new);
+        for Published { ticket, result, .. } in outcomes {
+            let Some(ticket) = Ticket::decode(ticket) else {
+                continue;
+            };
+            if ticket.conn == 0 {
+                let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(task) = tasks.remove(&ticket.number) {
+                    // Who gave up waiting wants no answer.
+                    let _ = task.send(result);
+                }
+            } else if let Some(told) = by_worker.get_mut(usize::from(ticket.worker)) {
+                told.push((ticket, result.map(|stored| stored.seq)));
+            }
+        }
+        for (worker, told) in by_worker.into_iter().enumerate() {
+            if !told.is_empty() {
+                let connections = self.connections;
+                self.node.call(worker, move |_| connections.told(&told));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tickets_come_back() {
+        let ticket = Ticket {
+            worker: 47,
+            conn: u64::MAX,
+            kind: Kind::Record,
+            number: 7,
+        };
+        assert_eq!(Ticket::decode(&ticket.encode()), Some(ticket));
+        assert_eq!(Ticket::decode(b"short"), None);
+    }
+}

@@ -1,0 +1,273 @@
+//! A session as it is kept: a message of its own subject in the stream of sessions.
+
+use mainstem_record::{Reader, Truncated, Writer};
+use wire_mqtt::QoS;
+
+use crate::resends::Resends;
+use crate::subscription::Options;
+use crate::will::Will;
+
+const VERSION: u8 = 1;
+
+/// A delivery that the client has not acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Open {
+    pub id: u16,
+    pub seq: u64,
+    pub qos: QoS,
+    /// The client has a message of QoS 2 and only has to forget its packet id.
+    pub is_released: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Record {
+    /// Whom it belongs to; empty: there are no users.
+    pub user: Box<str>,
+    pub expiry_s: u32,
+    /// The process that its client is connected to, by a number that is new with each start; 0: none.
+    pub attached: u64,
+    /// The connection there.
+    pub conn: u64,
+    /// When the client went, milliseconds since the Unix epoch.
+    pub detached_ms: u64,
+    /// Messages from here on were not given to it.
+    pub cursor: u64,
+    pub subscriptions: Vec<(Box<str>, Options)>,
+    pub open: Vec<Open>,
+    pub received: Vec<(u16, u32)>,
+    pub will: Option<Will>,
+    pub extension: Extension,
+}
+
+/// The optional end of a record. It is empty until format 5 is active.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extension {
+    /// For authorizing a will, if the record's subject has only a digest.
+    pub client_id: Option<Box<str>>,
+    /// The packet IDs and consumers of shared deliveries that may not be [claimed](crate::claims) yet.
+    pub claims: Vec<(u16, Box<str>)>,
+    /// Subject filters, each with the first and last sequence of the retained messages that it has not been sent.
+    pub replays: Vec<(Vec<u8>, u64, u64)>,
+    /// Unacknowledged retained messages, which a newer value would remove from their stream.
+    pub copies: Vec<(u64, Vec<u8>)>,
+    /// The publishes that a refusal left unacknowledged. Empty until format 6 is active.
+    pub resends: Resends,
+    /// The session has ended, and the record remains only for `resends`.
+    pub has_ended: bool,
+}
+
+impl Extension {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.client_id.as_deref().unwrap_or_default().as_bytes());
+        out.put_varint(self.claims.len() as u64);
+        for (id, consumer) in &self.claims {
+            out.put_varint(u64::from(*id));
+            out.put_bytes(consumer.as_bytes());
+        }
+        out.put_varint(self.replays.len() as u64);
+        for (filter, first, last) in &self.replays {
+            out.put_bytes(filter);
+            out.put_varint(*first);
+            out.put_varint(*last);
+        }
+        out.put_varint(self.copies.len() as u64);
+        for (seq, copy) in &self.copies {
+            out.put_u64(*seq);
+            out.put_bytes(copy);
+        }
+        if !self.resends.is_empty() || self.has_ended {
+            out.put_u8(self.has_ended.into());
+            self.resends.encode(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        let mut extension = Self {
+            client_id: Some(text(reader)?).filter(|id| !id.is_empty()),
+            ..Self::default()
+        };
+        for _ in 0..reader.varint()? {
+            extension.claims.push((number(reader)?, text(reader)?));
+        }
+        for _ in 0..reader.varint()? {
+            extension
+                .replays
+                .push((reader.bytes()?.into(), reader.varint()?, reader.varint()?));
+        }
+        for _ in 0..reader.varint()? {
+            extension.copies.push((reader.u64()?, reader.bytes()?.into()));
+        }
+        if !reader.is_empty() {
+            extension.has_ended = reader.u8()? != 0;
+            extension.resends = Resends::read(reader)?;
+        }
+        Ok(extension)
+    }
+}
+
+impl Record {
+    /// What it subscribes to with QoS 1 or 2, but for groups, as subjects have it.
+    pub fn stored_filters(&self) -> impl Iterator<Item = Vec<u8>> {
+        let stored = self
+            .subscriptions
+            .iter()
+            .filter(|(_, options)| options.qos != QoS::AtMostOnce);
+        let subjects = stored.filter_map(|(filter, options)| options.subjects(filter));
+        let own = subjects.filter(|subjects| subjects.group.is_none());
+        own.flat_map(|subjects| subjects.filters)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![VERSION];
+        out.put_bytes(self.user.as_bytes());
+        out.put_varint(u64::from(self.expiry_s));
+        out.put_u64(self.attached);
+        out.put_varint(self.conn);
+        out.put_varint(self.detached_ms);
+        out.put_varint(self.cursor);
+        out.put_varint(self.subscriptions.len() as u64);
+        for (filter, options) in &self.subscriptions {
+            out.put_bytes(filter.as_bytes());
+            out.put_u8(options.to_bits());
+            out.put_varint(u64::from(options.subscription_id));
+        }
+        out.put_varint(self.open.len() as u64);
+        for open in &self.open {
+            out.put_varint(u64::from(open.id));
+            out.put_u64(open.seq);
+            out.put_u8(open.qos as u8 | u8::from(open.is_released) << 2);
+        }
+        out.put_varint(self.received.len() as u64);
+        for (id, number) in &self.received {
+            out.put_varint(u64::from(*id));
+            out.put_u32(*number);
+        }
+        out.put_u8(u8::from(self.will.is_some()));
+        if let Some(will) = &self.will {
+            will.encode(&mut out);
+        }
+        if self.extension != Extension::default() {
+            self.extension.encode(&mut out);
+        }
+        out
+    }
+
+    /// `None`: no build has written it, or a newer one.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        match reader.u8() {
+            Ok(VERSION) => Self::read(&mut reader).ok(),
+            _ => None,
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        let mut record = Self {
+            user: text(reader)?,
+            expiry_s: number(reader)?,
+            attached: reader.u64()?,
+            conn: reader.varint()?,
+            detached_ms: reader.varint()?,
+            cursor: reader.varint()?,
+            ..Self::default()
+        };
+        for _ in 0..reader.varint()? {
+            let filter = text(reader)?;
+            let bits = reader.u8()?;
+            let options = Options::from_bits(bits, number(reader)?);
+            record.subscriptions.push((filter, options));
+        }
+        for _ in 0..reader.varint()? {
+            let (id, seq, bits) = (number(reader)?, reader.u64()?, reader.u8()?);
+            record.open.push(Open {
+                id,
+                seq,
+                qos: QoS::from_bits(bits & 3).ok_or(Truncated)?,
+                is_released: bits & 4 != 0,
+            });
+        }
+        for _ in 0..reader.varint()? {
+            record.received.push((number(reader)?, reader.u32()?));
+        }
+        if reader.u8()? != 0 {
+            record.will = Some(Will::decode(reader)?);
+        }
+        if !reader.is_empty() {
+            record.extension = Extension::read(reader)?;
+        }
+        Ok(record)
+    }
+}
+
+pub(crate) fn text(reader: &mut Reader<'_>) -> Result<Box<str>, Truncated> {
+    std::str::from_utf8(reader.bytes()?)
+        .map(Into::into)
+        .map_err(|_| Truncated)
+}
+
+pub(crate) fn number<T: TryFrom<u64>>(reader: &mut Reader<'_>) -> Result<T, Truncated> {
+    T::try_from(reader.varint()?).map_err(|_| Truncated)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn records_come_back(
+            user in ".{0,8}",
+            numbers: (u32, u64, u64, u64),
+            filters in prop::collection::vec((".{0,8}", 0..32_u8, any::<u32>()), 0..4),
+            open in prop::collection::vec((any::<u16>(), any::<u64>(), 0..3_u8, any::<bool>()), 0..4),
+            received: Vec<(u16, u32)>,
+            extension in proptest::option::of((proptest::option::of(".+"), any::<(u16, String, Vec<u8>, u64, u64)>())),
+            will in prop::option::of((".{1,8}", any::<Vec<u8>>(), any::<u32>(), any::<bool>())),
+        ) {
+            let record = Record {
+                user: user.into(),
+                expiry_s: numbers.0,
+                attached: numbers.1,
+                conn: numbers.3,
+                detached_ms: numbers.2,
+                cursor: numbers.3,
+                subscriptions: filters
+                    .into_iter()
+                    .filter(|(_, bits, _)| bits & 3 != 3)
+                    .map(|(filter, bits, id)| (filter.into(), Options::from_bits(bits, id)))
+                    .collect(),
+                open: open
+                    .into_iter()
+                    .map(|(id, seq, qos, is_released)| Open {
+                        id,
+                        seq,
+                        qos: QoS::from_bits(qos).unwrap_or_default(),
+                        is_released,
+                    })
+                    .collect(),
+                received,
+                extension: extension.map_or_else(Extension::default, |(client_id, (id, name, bytes, first, last))| Extension {
+                    client_id: client_id.map(Into::into),
+                    claims: vec![(id, name.into())],
+                    replays: vec![(bytes.clone(), first, last)],
+                    copies: vec![(last, bytes)],
+                    ..Extension::default()
+                }),
+                will: will.map(|(topic, payload, delay_s, retain)| Will {
+                    topic: topic.into(),
+                    payload: payload.into(),
+                    headers: Box::default(),
+                    qos: QoS::AtLeastOnce,
+                    retain,
+                    delay_s,
+                }),
+            };
+            let bytes = record.encode();
+            prop_assert_eq!(Record::decode(&bytes), Some(record));
+            // Whatever is cut off is noticed.
+            prop_assert!(Record::decode(&bytes[..bytes.len() - 1]).is_none());
+        }
+    }
+}

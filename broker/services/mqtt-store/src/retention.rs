@@ -1,0 +1,235 @@
+//! Removing the messages that no session needs, and applying backlog limits.
+//!
+//! A sweep visits the subjects of the message stream, over several ticks if they are many. It runs only after a change.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use mainstem_core::subject;
+use mainstem_streams::{Error, PurgeOptions};
+use tokio::task::JoinSet;
+
+use crate::index::Index;
+use crate::maintenance::{CONCURRENCY, join};
+use crate::needs::{Need, Needs, Pattern};
+use crate::shared_groups::Group;
+use crate::store::{MESSAGES, Shelf, Store};
+
+/// Messages stay for at least this many ticks, for clients whose sessions are not stored.
+const TICKS_KEPT: usize = 12;
+/// The next sweep waits this long for each subject that had nothing to remove, which bounds the CPU share of a large backlog.
+const REST_PER_SUBJECT: Duration = Duration::from_micros(100);
+
+/// Everything that a sweep's result depends on.
+#[derive(Default, PartialEq)]
+struct Inputs {
+    /// Messages from here on are too recent to be removed.
+    horizon: u64,
+    last_seq: u64,
+    index_version: u64,
+    groups: Vec<Group>,
+    /// Of a backlog's messages and bytes; 0: none.
+    limits: [u64; 2],
+}
+
+#[derive(Default)]
+pub(super) struct Retention {
+    /// The next horizon, and its age in ticks.
+    mark: Option<(u64, usize)>,
+    /// Of the last sweep.
+    inputs: Inputs,
+    /// The index's position at the start of the last sweep.
+    position: u64,
+    rest_until: Option<Instant>,
+    sweep: Option<Sweep>,
+}
+
+#[derive(Default)]
+struct Sweep {
+    page: Vec<(Box<[u8]>, RangeInclusive<u64>)>,
+    cursor: Option<Vec<u8>>,
+    is_last_page: bool,
+    /// With backlog limits: the last message to which they have been applied.
+    limited_through: Option<u64>,
+    /// Filters with later messages.
+    grown: BTreeSet<Pattern>,
+    /// Sessions that may exceed the limits.
+    to_shorten: BTreeSet<u64>,
+    rest: Duration,
+    has_failures: bool,
+}
+
+impl Retention {
+    /// `index` must have been refreshed after `groups` and `last_seq` were read.
+    pub(super) async fn tick(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        index: &mut Index,
+        groups: Vec<Group>,
+        last_seq: u64,
+    ) -> Result<(), Error> {
+        self.mark.get_or_insert((last_seq + 1, 0)).1 += 1;
+        if self.sweep.is_none()
+            && self.rest_until.is_none_or(|until| until <= Instant::now())
+            && let Some((horizon, _)) = self.mark.take_if(|(_, age)| *age > TICKS_KEPT)
+        {
+            let limits =
+                [&store.max_waiting, &store.max_waiting_bytes].map(|limit| limit.load(Ordering::Relaxed));
+            self.start(
+                index,
+                Inputs {
+                    horizon,
+                    last_seq,
+                    index_version: index.version,
+                    groups: groups.clone(),
+                    limits,
+                },
+            );
+        }
+        let Some(sweep) = &mut self.sweep else {
+            return Ok(());
+        };
+        let horizon = self.inputs.horizon;
+        index.pin_deliveries(store, &shelf.account.name, horizon).await?;
+        let mut others = Needs::default();
+        others.insert(0, &[Need::new(b">", horizon)]);
+        for group in groups {
+            let skips_parent = index.members(&group.filter) == Some(true);
+            others.insert(
+                0,
+                &Need::of_group(&group.filter, group.ack_floor + 1, skips_parent),
+            );
+        }
+        store
+            .purge_below(shelf, None, index.needs.lowest().min(others.lowest()))
+            .await?;
+        let deadline = Instant::now() + store.tick();
+        while Instant::now() < deadline {
+            let tasks = if !sweep.page.is_empty() {
+                sweep.purge(store, shelf, &index.needs, &others)
+            } else if !sweep.is_last_page {
+                (sweep.page, sweep.cursor) = store
+                    .streams
+                    .subject_page(&shelf.account.name, MESSAGES.name, ">", sweep.cursor.clone())
+                    .await?;
+                sweep.is_last_page = sweep.cursor.is_none();
+                continue;
+            } else if !sweep.grown.is_empty() || !sweep.to_shorten.is_empty() {
+                sweep.shorten(store, shelf, index, last_seq)
+            } else {
+                if sweep.has_failures {
+                    self.inputs = Inputs::default();
+                }
+                self.rest_until = Some(Instant::now() + sweep.rest);
+                self.sweep = None;
+                break;
+            };
+            if let Err(error) = join(tasks).await {
+                tracing::debug!(
+                    account = shelf.account.name,
+                    "MQTT message cleanup failed; will retry: {error}"
+                );
+                sweep.has_failures = true;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, index: &Index, inputs: Inputs) {
+        if inputs == self.inputs {
+            return;
+        }
+        let sweep = self.sweep.insert(Sweep::default());
+        if inputs.limits == [0, 0] {
+            sweep.limited_through = None;
+        } else if inputs.limits == self.inputs.limits {
+            sweep.limited_through = Some(self.inputs.last_seq);
+            sweep.to_shorten = index.rows_from(self.position).collect();
+        } else {
+            sweep.limited_through = Some(0);
+        }
+        (self.inputs, self.position) = (inputs, index.position);
+    }
+}
+
+impl Sweep {
+    /// Starts to purge the next subjects.
+    fn purge(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        sessions: &Needs,
+        others: &Needs,
+    ) -> JoinSet<Result<(), Error>> {
+        let mut tasks = JoinSet::new();
+        for (stored, seqs) in self.page.drain(self.page.len().saturating_sub(CONCURRENCY)..) {
+            let topic = stored.get(MESSAGES.prefix.len()..).unwrap_or_default();
+            if self.limited_through.is_some_and(|seq| seq < *seqs.end()) {
+                self.grown
+                    .extend(sessions.matching(topic).map(|(pattern, _)| pattern));
+            }
+            let floor = sessions.floor(topic).min(others.floor(topic));
+            // As a filter, a subject with wildcards would purge other subjects too.
+            if *seqs.start() < floor
+                && !topic.is_empty()
+                && subject::is_literal(&stored)
+                && let Ok(filter) = String::from_utf8(stored.into_vec())
+            {
+                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
+                tasks.spawn(async move { store.purge_below(&shelf, Some(filter.into()), floor).await });
+            } else {
+                self.rest += REST_PER_SUBJECT;
+            }
+        }
+        tasks
+    }
+
+    /// Starts to apply the backlog limits to the next sessions.
+    fn shorten(
+        &mut self,
+        store: &Arc<Store>,
+        shelf: &Arc<Shelf>,
+        index: &Index,
+        last_seq: u64,
+    ) -> JoinSet<Result<(), Error>> {
+        let mut tasks = JoinSet::new();
+        for _ in 0..CONCURRENCY {
+            if let Some(pattern) = self.grown.pop_first() {
+                self.to_shorten
+                    .extend(index.needs.owners(pattern).map(|(_, seq)| seq));
+            } else if let Some(seq) = self.to_shorten.pop_first()
+                && index.may_shorten(seq)
+            {
+                let (store, shelf) = (Arc::clone(store), Arc::clone(shelf));
+                tasks.spawn(async move { store.shorten_kept(&shelf, seq, last_seq).await });
+            }
+        }
+        tasks
+    }
+}
+
+impl Store {
+    async fn purge_below(
+        &self,
+        shelf: &Shelf,
+        filter: Option<Box<str>>,
+        below_seq: u64,
+    ) -> Result<(), Error> {
+        let account = &*shelf.account.name;
+        // 0 would be all. The sequence means nothing in a stream that was created again.
+        if below_seq <= 1 || self.streams.find(account, MESSAGES.name)?.id() != shelf.messages.id() {
+            return Ok(());
+        }
+        let purge = PurgeOptions {
+            filter,
+            below_seq,
+            ..PurgeOptions::default()
+        };
+        self.streams.purge(account, MESSAGES.name, purge).await.map(drop)
+    }
+}

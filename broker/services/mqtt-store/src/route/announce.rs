@@ -1,0 +1,155 @@
+//! Putting a subscription's level in force before its SUBACK.
+//!
+//! In a cluster, the node writes an empty row for the level into the session stream, and waits until the others have read it. That
+//! also covers sessions that are never stored. Later subscriptions to the level do not wait.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mainstem_streams::command::Conditions;
+use mainstem_streams::{Error, StoredMessage};
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::levels::{ANNOUNCED_FOR, ANY, Levels};
+use super::{SessionRoute, lock};
+use crate::message::now_ms;
+use crate::store::{SESSIONS, Store};
+
+/// Has one token more than the subject of a session.
+const PREFIX: &[u8] = b"$MQTT.sess.level.";
+const ANY_SUBJECT: &[u8] = b"$MQTT.sess.levels.any";
+/// How long subscribers rely on an announcement. Far less than [`ANNOUNCED_FOR`], so that their sessions are stored in time.
+const RELIED_ON_FOR: Duration = Duration::from_secs(120);
+/// A starting node takes an older row as expired, whatever the clocks' skew.
+const EXPIRED_MS: u64 = 24 * 3_600_000;
+/// A SUBSCRIBE with more filters announces all levels.
+const MAX_FILTERS: usize = 256;
+/// While a node is unreachable, each new level would wait for its lease. Beyond this many, all are announced at once.
+const MAX_SLOW_LEVELS: usize = 32;
+const ATTEMPTS: usize = 3;
+
+/// This node's latest announcement of a level.
+pub struct Announcement {
+    key: Box<[u8]>,
+    started: Instant,
+    done: OnceCell<()>,
+}
+
+impl SessionRoute {
+    /// The announcements that a SUBSCRIBE must [wait for](Self::announce). `None` stands for a filter that needs no route.
+    pub fn widen(
+        &self,
+        store: &Store,
+        mut filters: impl Iterator<Item = Option<Vec<u8>>>,
+    ) -> Vec<Arc<Announcement>> {
+        let some: Vec<_> = filters.by_ref().take(MAX_FILTERS).flatten().collect();
+        let keys: BTreeSet<&[u8]> = match filters.next() {
+            Some(_) => Levels::ALL.into(),
+            None => some.iter().map(|filter| self.levels.load().key(filter)).collect(),
+        };
+        let (mut announcements, mut pending) = (lock(&self.announcements), Vec::new());
+        for mut key in keys {
+            if announcements.len() >= MAX_SLOW_LEVELS
+                && !announcements.contains_key(key)
+                && !key.starts_with(b"$")
+                && store.streams.others().len() + 1 < store.streams.node_ids().len()
+            {
+                key = ANY;
+            }
+            if announcements
+                .get(key)
+                .is_none_or(|last| last.started.elapsed() >= RELIED_ON_FOR)
+            {
+                let (started, done) = (
+                    Instant::now(),
+                    OnceCell::new_with((!store.streams.is_clustered()).then_some(())),
+                );
+                self.update(key, |level| level.until = Some(started + ANNOUNCED_FOR));
+                announcements.insert(
+                    key.into(),
+                    Arc::new(Announcement {
+                        key: key.into(),
+                        started,
+                        done,
+                    }),
+                );
+            }
+            pending.extend(
+                announcements
+                    .get(key)
+                    .filter(|last| !last.done.initialized())
+                    .cloned(),
+            );
+        }
+        pending
+    }
+
+    pub async fn announce(self: Arc<Self>, pending: Vec<Arc<Announcement>>) -> Result<(), Error> {
+        let mut tasks = JoinSet::new();
+        for announcement in pending {
+            let route = Arc::clone(&self);
+            tasks.spawn(async move {
+                announcement
+                    .done
+                    .get_or_try_init(|| route.enforce(&announcement.key))
+                    .await
+                    .copied()
+            });
+        }
+        tasks.join_all().await.into_iter().collect()
+    }
+
+    async fn enforce(&self, key: &[u8]) -> Result<(), Error> {
+        let store = self.store()?;
+        let sessions = store.streams.find(&self.account.name, SESSIONS.name)?;
+        let subject = if key == ANY {
+            ANY_SUBJECT.to_vec()
+        } else {
+            [PREFIX, key].concat()
+        };
+        // The other nodes still route by a recent announcement, so one that is unreachable need not be waited for again.
+        let earlier = self
+            .levels
+            .load()
+            .get(key)
+            .witnessed
+            .filter(|at| at.elapsed() < ANNOUNCED_FOR / 2);
+        for attempt in 1.. {
+            match store
+                .publish(&sessions, &subject, (b"", b""), Conditions::default())
+                .await
+            {
+                Ok(_) => break,
+                Err(Error::NotAvailable | Error::OutcomeUnknown) if attempt < ATTEMPTS => {}
+                Err(error) => return Err(error),
+            }
+        }
+        store
+            .streams
+            .enforce(sessions.id(), earlier.unwrap_or_else(Instant::now))
+            .await;
+        Ok(())
+    }
+
+    /// Applies the row if it is an announcement. `is_new`: it was written while this node followed the stream.
+    pub(super) fn apply_announcement(&self, row: &StoredMessage, is_new: bool) {
+        let Some(key) = row
+            .subject
+            .strip_prefix(PREFIX)
+            .or((row.subject == ANY_SUBJECT).then_some(ANY))
+        else {
+            return;
+        };
+        let is_expired = !is_new && now_ms().saturating_sub(row.timestamp_ns / 1_000_000) > EXPIRED_MS;
+        let now = Instant::now();
+        self.update(self.levels.load().key(key), |level| {
+            level.until = level
+                .until
+                .max(Some(if is_expired { now } else { now + ANNOUNCED_FOR }));
+            level.witnessed = is_new.then_some(now);
+        });
+    }
+}

@@ -1,0 +1,259 @@
+//! The route by which other protocols' acknowledged messages reach an account's sessions.
+
+mod announce;
+mod exact;
+mod levels;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use mainstem_core::account::Account;
+use mainstem_routing::{BoxFuture, Router, Sessions, Source, Target};
+use mainstem_streams::command::StreamId;
+use mainstem_streams::{Error, StoredMessage, StreamRef};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use wire_mqtt::QoS;
+
+use self::announce::Announcement;
+use self::levels::{Level, Levels};
+use crate::journal;
+use crate::store::{MESSAGES, SESSIONS, Store};
+
+const BATCH: usize = 1_024;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The session routes of all accounts.
+pub(crate) struct SessionRoutes {
+    pub(crate) router: Arc<Router>,
+    store: watch::Sender<Weak<Store>>,
+    accounts: Mutex<HashMap<Box<str>, Arc<SessionRoute>>>,
+    /// One task per session stream, which ends when it is dropped.
+    followers: Mutex<HashMap<StreamId, JoinSet<()>>>,
+}
+
+pub struct SessionRoute {
+    account: Arc<Account>,
+    store: watch::Receiver<Weak<Store>>,
+    messages: ArcSwapOption<StreamRef>,
+    levels: ArcSwap<Levels>,
+    /// Every subject may match until the stored sessions are read. Changes only under the lock of `progress`.
+    is_loading: AtomicBool,
+    /// Nodes before format 4 do not announce their subscriptions.
+    has_old_peers: AtomicBool,
+    progress: watch::Sender<Progress>,
+    announcements: Mutex<HashMap<Box<[u8]>, Arc<Announcement>>>,
+    exact: tokio::sync::Mutex<exact::Index>,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Rows below this sequence are applied.
+    next_seq: u64,
+    /// Loading ends behind this sequence.
+    required_seq: u64,
+}
+
+impl SessionRoutes {
+    pub(crate) fn new(router: &Arc<Router>) -> Self {
+        Self {
+            router: Arc::clone(router),
+            store: watch::Sender::default(),
+            accounts: Mutex::default(),
+            followers: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn open(&self, store: &Arc<Store>) {
+        self.store.send_replace(Arc::downgrade(store));
+    }
+
+    pub(crate) fn of(&self, account: &str) -> Arc<SessionRoute> {
+        let new = || {
+            let routes = self.router.routes(account);
+            let route = Arc::new(SessionRoute {
+                account: Arc::clone(routes.account()),
+                store: self.store.subscribe(),
+                messages: ArcSwapOption::empty(),
+                levels: ArcSwap::default(),
+                is_loading: AtomicBool::new(false),
+                has_old_peers: AtomicBool::new(false),
+                progress: watch::Sender::default(),
+                announcements: Mutex::default(),
+                exact: tokio::sync::Mutex::default(),
+            });
+            routes.set_sessions(Arc::<SessionRoute>::clone(&route));
+            route
+        };
+        Arc::clone(lock(&self.accounts).entry(account.into()).or_insert_with(new))
+    }
+
+    pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
+        if &**stream.name() == MESSAGES.name {
+            // A successor of the same name may be reported first.
+            self.of(stream.account()).messages.rcu(|known| match exists {
+                true => Some(Arc::new(stream.clone())),
+                false => known.clone().filter(|known| known.id() != stream.id()),
+            });
+        } else if !exists {
+            lock(&self.followers).remove(&stream.id());
+        } else if &**stream.name() == SESSIONS.name {
+            lock(&self.followers).entry(stream.id()).or_insert_with(|| {
+                let (route, mut task) = (self.of(stream.account()), JoinSet::new());
+                route.progress.send_modify(|progress| {
+                    *progress = Progress::default();
+                    route.is_loading.store(true, Ordering::Release);
+                });
+                lock(&route.announcements).clear();
+                self.router
+                    .routes(stream.account())
+                    .set_source(stream, Arc::<SessionRoute>::clone(&route));
+                task.spawn_on(route.follow(), self.router.runtime());
+                task
+            });
+        }
+    }
+
+    /// Releases the streams.
+    pub(crate) fn close(&self) {
+        lock(&self.followers).clear();
+        lock(&self.accounts).clear();
+    }
+}
+
+impl SessionRoute {
+    fn store(&self) -> Result<Arc<Store>, Error> {
+        self.store.borrow().upgrade().ok_or(Error::NotAvailable)
+    }
+
+    fn update(&self, key: &[u8], change: impl Fn(&mut Level)) {
+        self.levels.rcu(|levels| {
+            let mut levels = Levels::clone(levels);
+            levels.update(key, &change);
+            levels
+        });
+    }
+
+    /// The rows of up to `limit` stored sessions that subscribe to the subject with QoS 1 or 2.
+    pub(crate) async fn find(&self, subject: &[u8], limit: usize) -> Result<Vec<StoredMessage>, Error> {
+        let (store, mut index) = (self.store()?, self.exact.lock().await);
+        match index
+            .find(store.table(&self.account.name, &SESSIONS), subject, limit)
+            .await
+        {
+            Err(Error::StreamNotFound) => Ok(Vec::new()),
+            found => found,
+        }
+    }
+
+    async fn follow(self: Arc<Self>) {
+        *self.exact.lock().await = exact::Index::default();
+        while self
+            .store
+            .clone()
+            .wait_for(|store| store.strong_count() > 0)
+            .await
+            .is_ok()
+        {
+            let Err(error) = self.watch().await;
+            tracing::trace!(
+                account = self.account.name,
+                "cannot follow MQTT sessions; will retry: {error}"
+            );
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn watch(&self) -> Result<std::convert::Infallible, Error> {
+        let end = self.require_end().await?;
+        let from = self.progress.borrow().next_seq;
+        let mut rows = SESSIONS
+            .schema()
+            .watch(&self.store()?.streams, &self.account.name, from)?;
+        loop {
+            for row in rows.next(BATCH).await? {
+                self.apply_announcement(&row, row.seq > end);
+                for filter in filters_of(&row) {
+                    let levels = self.levels.load();
+                    let key = levels.key(&filter);
+                    if !levels.get(key).is_stored {
+                        self.update(key, |level| level.is_stored = true);
+                    }
+                }
+            }
+            self.progress.send_modify(|progress| {
+                progress.next_seq = rows.position();
+                self.is_loading
+                    .fetch_and(progress.next_seq <= progress.required_seq, Ordering::Release);
+            });
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The last committed sequence of the session stream, which loading then has to reach.
+    async fn require_end(&self) -> Result<u64, Error> {
+        let store = self.store()?;
+        let end = store.end_of(&self.account.name, &SESSIONS).await?;
+        self.has_old_peers.store(
+            store.streams.load_level() < 4 && store.streams.cluster_level() < 4,
+            Ordering::Relaxed,
+        );
+        self.progress
+            .send_modify(|progress| progress.required_seq = progress.required_seq.max(end));
+        Ok(end)
+    }
+}
+
+/// The subject filters that a stored session subscribes to with QoS 1 or 2.
+fn filters_of(row: &StoredMessage) -> Vec<Vec<u8>> {
+    journal::subscriptions_in(&row.payload)
+        .into_iter()
+        .filter(|(_, options)| options.qos != QoS::AtMostOnce)
+        .filter_map(|(filter, options)| options.subjects(&filter))
+        .flat_map(|subjects| subjects.filters)
+        .collect()
+}
+
+impl Source for SessionRoute {
+    fn catch_up(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async {
+            let (end, mut progress) = (self.require_end().await?, self.progress.subscribe());
+            let is_covered =
+                |progress: &Progress| progress.next_seq > end || self.is_loading.load(Ordering::Acquire);
+            progress
+                .wait_for(is_covered)
+                .await
+                .map(drop)
+                .map_err(|_| Error::NotAvailable)
+        })
+    }
+}
+
+impl Sessions for SessionRoute {
+    fn may_match(&self, subject: &[u8]) -> bool {
+        let has_subscriber = || self.account.has_interest(subject);
+        self.is_loading.load(Ordering::Acquire)
+            || self.levels.load().may_match(subject, has_subscriber)
+            || (self.has_old_peers.load(Ordering::Relaxed) && has_subscriber())
+    }
+
+    fn matches<'a>(&'a self, subject: &'a [u8]) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async move { Ok(!self.find(subject, 1).await?.is_empty()) })
+    }
+
+    fn target(&self, subject: &[u8]) -> Option<Target> {
+        let stream = self.messages.load().as_deref()?.clone();
+        Some(Target {
+            stream,
+            subject: [MESSAGES.prefix.as_bytes(), subject].concat(),
+            headers: None,
+        })
+    }
+}

@@ -1,0 +1,367 @@
+//! What outlives connections: the streams that the front keeps in each account.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use mainstem_core::Node;
+use mainstem_core::account::Account;
+use mainstem_core::address;
+use mainstem_core::auth::Access;
+use mainstem_record::{Native, Origin};
+use mainstem_routing::Routes;
+use mainstem_streams::command::{Conditions, Publish, StreamId};
+use mainstem_streams::config::StreamConfig;
+use mainstem_streams::error::Error;
+use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
+use tokio::runtime::Handle;
+
+use crate::message::{Message, now_ms};
+use crate::outcomes::Tickets;
+use crate::record::{Open, Record};
+use crate::route::SessionRoute;
+use crate::takeover::{self, LetGo};
+use crate::{claims, expiry, feed, fence, maintenance, shared_groups, tidy};
+
+/// A stream of the front: its name, and what stands before the subjects of its messages.
+pub struct Kept {
+    pub name: &'static str,
+    pub prefix: &'static str,
+    /// Only the last message of each subject counts.
+    is_last: bool,
+}
+
+/// Messages of QoS 1 and 2, each once, for all sessions.
+pub const MESSAGES: Kept = Kept {
+    name: "$MQTT_msgs",
+    prefix: "$MQTT.msgs.",
+    is_last: false,
+};
+pub const RETAINED: Kept = Kept {
+    name: "$MQTT_rmsgs",
+    prefix: "$MQTT.rmsgs.",
+    is_last: true,
+};
+pub const SESSIONS: Kept = Kept {
+    name: "$MQTT_sess",
+    prefix: "$MQTT.sess.",
+    is_last: true,
+};
+
+/// The retained values that bridges share with their peers. Created on first use, with format 5.
+pub const BRIDGES: Kept = Kept {
+    name: "$MQTT_bridges",
+    prefix: "$MQTT.bridges.",
+    is_last: true,
+};
+
+/// All of them.
+pub(crate) const KEPT: [Kept; 4] = [MESSAGES, RETAINED, SESSIONS, BRIDGES];
+
+/// Longer client ids stand in subjects by their digests.
+pub const MAX_ID_BYTES: usize = 256;
+pub(crate) const DIGEST_PREFIX: &[u8] = b"%SHA256-";
+/// How long a QoS 2 message that comes again is known for the same one.
+const DUPLICATE_WINDOW_NS: i64 = 3_600_000_000_000;
+/// Longer notes of sessions are refused where messages are.
+const MAX_NOTE_BYTES: usize = 64 << 10;
+/// How long a stream of the front may take to be there.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub const DEFAULT_RETURN_GRACE_MS: u64 = 30_000;
+
+/// The `mqtt.*` settings of the same names.
+pub struct Limits {
+    pub return_grace_ms: u64,
+    pub max_session_messages: u64,
+    pub max_session_bytes: u64,
+}
+
+/// The front's streams of one account.
+pub struct Shelf {
+    pub account: Arc<Account>,
+    pub messages: StreamRef,
+    pub retained: StreamRef,
+    pub sessions: StreamRef,
+    pub routes: Arc<Routes>,
+    pub route: Arc<SessionRoute>,
+    /// Messages from here on come to this node's workers as they are stored.
+    pub fed_from: AtomicU64,
+    /// There may be sessions whose clients are away.
+    pub has_sessions: AtomicBool,
+    /// How many there are, where this node looks after them.
+    pub away: AtomicU64,
+    /// When each failed process last wrote its heartbeat, in nanoseconds since the Unix epoch.
+    pub(crate) last_heartbeats: Mutex<HashMap<u64, u64>>,
+}
+
+/// A delivery that the client has not acknowledged; its message, unless it has that.
+pub type Again = (Open, Option<Arc<Message>>);
+
+/// What is kept of a client, as it comes back.
+pub struct Known {
+    pub record: Record,
+    pub seq: u64,
+    /// What it has not acknowledged, as far as that is still there.
+    pub open: Vec<Again>,
+}
+
+/// The front's way to streams.
+pub struct Store {
+    pub node: Arc<Node>,
+    pub(crate) access: Arc<Access>,
+    pub streams: Arc<Streams>,
+    pub runtime: Handle,
+    pub tickets: Arc<Tickets>,
+    /// New with each start of the process; never 0.
+    pub start: u64,
+    pub(crate) started_ms: u64,
+    /// As [`Limits::return_grace_ms`].
+    pub(crate) grace_ms: AtomicU64,
+    /// As [`Limits::max_session_messages`].
+    pub(crate) max_waiting: AtomicU64,
+    pub(crate) max_waiting_bytes: AtomicU64,
+    /// Sessions that nobody came back to in time.
+    pub expired: AtomicU64,
+    /// Messages that were too many for a session.
+    pub overflowed: AtomicU64,
+    /// The session records whose wills are being published.
+    pub(crate) wills: Mutex<HashSet<(StreamId, u64)>>,
+    shelves: Mutex<HashMap<Box<str>, Arc<Shelf>>>,
+    /// The closed connections whose last writes are in progress, by the stream and subject of their sessions.
+    parting: Mutex<HashMap<(StreamId, Vec<u8>), u64>>,
+    /// An account's streams are opened once, and no account waits for another.
+    opening: Mutex<HashMap<Box<str>, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+/// Begins to publish to a stream of the front. A full store takes what sessions note that it knows: only who has been there lets go
+/// of what waits for him.
+#[inline]
+pub fn begin<'a>(
+    batch: &'a mut PublishBatch,
+    stream: &'a StreamRef,
+    subject: &[u8],
+    bytes: usize,
+    conditions: &Conditions<'_>,
+) -> Result<Publishing<'a>, Error> {
+    let is_new = conditions.expected_last_subject_seq == Some(0);
+    let is_progress = &**stream.name() == SESSIONS.name && !is_new && bytes <= MAX_NOTE_BYTES;
+    // The fenced connection may write after space is freed.
+    let is_fence = subject.starts_with(fence::PREFIX.as_bytes());
+    match is_progress || is_fence || conditions.msg_id.starts_with(claims::ID_PREFIX.as_bytes()) {
+        true => Ok(batch.to_make_room(stream, bytes)),
+        false => batch.to(stream, 1, bytes),
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.tickets.routes.close();
+    }
+}
+
+impl Store {
+    /// Tasks are run by `runtime`.
+    pub fn new(
+        access: Arc<Access>,
+        streams: Arc<Streams>,
+        tickets: Arc<Tickets>,
+        runtime: Handle,
+    ) -> Arc<Self> {
+        let store = Arc::new(Self {
+            node: Arc::clone(&tickets.node),
+            access,
+            streams,
+            runtime,
+            tickets,
+            start: rand::random::<u64>() | 1,
+            started_ms: now_ms(),
+            grace_ms: AtomicU64::new(DEFAULT_RETURN_GRACE_MS),
+            max_waiting: AtomicU64::new(0),
+            max_waiting_bytes: AtomicU64::new(0),
+            expired: AtomicU64::new(0),
+            overflowed: AtomicU64::new(0),
+            wills: Mutex::default(),
+            shelves: Mutex::default(),
+            parting: Mutex::default(),
+            opening: Mutex::default(),
+        });
+        store.tickets.serve(&store);
+        store.runtime.spawn(shared_groups::run(Arc::downgrade(&store)));
+        store.runtime.spawn(tidy::run(Arc::downgrade(&store)));
+        store
+    }
+
+    pub fn configure(&self, config: &Limits) {
+        self.grace_ms.store(config.return_grace_ms, Ordering::Relaxed);
+        self.max_waiting_bytes
+            .store(config.max_session_bytes, Ordering::Relaxed);
+        self.max_waiting
+            .store(config.max_session_messages, Ordering::Relaxed);
+    }
+
+    /// Whoever comes back to these sessions waits until they are written, or removed.
+    pub fn parting(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
+        self.parting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn shelves(&self) -> Vec<Arc<Shelf>> {
+        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.values().cloned().collect()
+    }
+
+    /// One of the account's streams is gone: they are looked for anew.
+    pub(crate) fn forget_shelf(&self, account: &str) {
+        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.remove(account);
+    }
+
+    pub(crate) fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
+        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.get(account).cloned()
+    }
+
+    /// The streams of an account, which are made with its first client.
+    pub async fn shelf(self: &Arc<Self>, account: &Arc<Account>) -> Result<Arc<Shelf>, Error> {
+        if let Some(shelf) = self.known_shelf(&account.name) {
+            return Ok(shelf);
+        }
+        let turn = {
+            let mut opening = self.opening.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(opening.entry(account.name.as_str().into()).or_default())
+        };
+        let _one_at_a_time = turn.lock().await;
+        if let Some(shelf) = self.known_shelf(&account.name) {
+            return Ok(shelf);
+        }
+        let shelf = Arc::new(Shelf {
+            account: Arc::clone(account),
+            messages: self.stream(&account.name, &MESSAGES).await?,
+            retained: self.stream(&account.name, &RETAINED).await?,
+            sessions: self.stream(&account.name, &SESSIONS).await?,
+            routes: self.tickets.routes.router.routes(&account.name),
+            route: self.tickets.routes.of(&account.name),
+            fed_from: AtomicU64::new(0),
+            has_sessions: AtomicBool::new(self.streams.is_clustered()),
+            away: AtomicU64::new(0),
+            last_heartbeats: Mutex::default(),
+        });
+        match self.say_alive(&shelf.sessions).await {
+            // Whoever looks after sessions makes room.
+            Ok(()) | Err(Error::AccountResourcesExceeded | Error::InsufficientResources) => {}
+            Err(error) => return Err(error),
+        }
+        if self.has_sessions(&account.name).await? {
+            shelf.has_sessions.store(true, Ordering::Relaxed);
+        }
+        let from = self.end_when_there(&account.name).await? + 1;
+        shelf.fed_from.store(from, Ordering::Relaxed);
+        let let_go = LetGo {
+            node: Arc::clone(&self.node),
+            start: self.start,
+            connections: self.tickets.connections,
+        };
+        account.add_tap(takeover::SUBJECT, Arc::new(let_go));
+        let lives = expiry::live(Arc::downgrade(self), Arc::downgrade(&shelf));
+        self.runtime.spawn(lives);
+        self.runtime
+            .spawn(feed::run(Arc::downgrade(self), Arc::clone(&shelf), from));
+        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        shelves.insert(account.name.as_str().into(), Arc::clone(&shelf));
+        self.runtime
+            .spawn(maintenance::run(Arc::downgrade(self), Arc::downgrade(&shelf)));
+        Ok(shelf)
+    }
+
+    /// This node's replica of a new stream may come a moment later than the stream.
+    async fn end_when_there(&self, account: &str) -> Result<u64, Error> {
+        let until = tokio::time::Instant::now() + PATIENCE;
+        loop {
+            match self.end_of(account, &MESSAGES).await {
+                Err(Error::NotAvailable | Error::StreamNotFound) if tokio::time::Instant::now() < until => {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                end => return end,
+            }
+        }
+    }
+
+    pub async fn stream(&self, account: &str, kept: &Kept) -> Result<StreamRef, Error> {
+        let config = StreamConfig {
+            name: kept.name.into(),
+            subjects: vec![format!("{}>", kept.prefix).into()],
+            max_msgs_per_subject: i64::from(kept.is_last),
+            duplicate_window_ns: if kept.is_last { 0 } else { DUPLICATE_WINDOW_NS },
+            allow_direct: true,
+            ..StreamConfig::default()
+        };
+        self.streams.provide(account, &config).await
+    }
+
+    /// Publishes to a stream of the front, and waits for the outcome.
+    pub async fn publish(
+        &self,
+        stream: &StreamRef,
+        subject: &[u8],
+        (headers, payload): (&[u8], &[u8]),
+        conditions: Conditions<'_>,
+    ) -> Result<Stored, Error> {
+        let outcome = {
+            let mut batch = PublishBatch::of(FrontId::MQTT);
+            let bytes = subject.len() + headers.len() + payload.len();
+            let mut publishing = begin(&mut batch, stream, subject, bytes, &conditions)?;
+            let message = message(subject, headers, payload, conditions);
+            let (ticket, outcome) = self.tickets.take();
+            publishing.push(&message, &ticket.encode());
+            batch.send();
+            outcome
+        };
+        outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
+    }
+}
+
+#[inline]
+pub fn message<'a>(
+    subject: &'a [u8],
+    headers: &'a [u8],
+    payload: &'a [u8],
+    conditions: Conditions<'a>,
+) -> Publish<'a> {
+    let native = Native {
+        origin: Origin::MQTT,
+        subject,
+        headers,
+        properties: b"",
+        payload,
+    };
+    Publish {
+        conditions,
+        record: mainstem_record::Record::Native(native),
+    }
+}
+
+/// Where a client's session is kept.
+pub fn session_subject(client_id: &str) -> Vec<u8> {
+    let mut subject = SESSIONS.prefix.as_bytes().to_vec();
+    if client_id.len() <= MAX_ID_BYTES {
+        address::name_to_token(client_id.as_bytes(), &mut subject);
+        return subject;
+    }
+    subject.extend_from_slice(DIGEST_PREFIX);
+    for byte in digest(&SHA256, client_id.as_bytes()).as_ref() {
+        subject.extend_from_slice(format!("{byte:02x}").as_bytes());
+    }
+    subject
+}
+
+/// The client ID in a session's subject; `None` if only its digest is stored.
+pub fn session_client_id(subject: &[u8]) -> Option<String> {
+    let token = subject
+        .get(SESSIONS.prefix.len()..)
+        .filter(|token| !token.starts_with(DIGEST_PREFIX))?;
+    let mut id = Vec::new();
+    address::token_to_name(token, &mut id);
+    String::from_utf8(id).ok()
+}

@@ -1,0 +1,191 @@
+//! A subscription's options, and the subjects of its filter.
+
+use mainstem_core::auth::{Principal, Reach};
+use mainstem_core::{address, subject};
+use wire_mqtt::{QoS, shared};
+
+/// How a subscription wants its messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    pub qos: QoS,
+    pub no_local: bool,
+    pub retain_as_published: bool,
+    /// The filter begins with a wildcard, which matches no topic that begins with `$`.
+    pub is_wild: bool,
+    /// It is the `a` of `a/#`.
+    pub is_above: bool,
+    /// Of `a/#` the client may not have `a`.
+    pub is_below: bool,
+    /// 0: none.
+    pub subscription_id: u32,
+}
+
+impl Options {
+    pub(crate) fn to_bits(self) -> u8 {
+        self.qos as u8
+            | u8::from(self.no_local) << 2
+            | u8::from(self.retain_as_published) << 3
+            | u8::from(self.is_wild) << 4
+            | u8::from(self.is_above) << 5
+            | u8::from(self.is_below) << 6
+    }
+
+    pub(crate) fn from_bits(bits: u8, subscription_id: u32) -> Self {
+        Self {
+            qos: QoS::from_bits(bits & 3).unwrap_or_default(),
+            no_local: bits & 4 != 0,
+            retain_as_published: bits & 8 != 0,
+            is_wild: bits & 16 != 0,
+            is_above: bits & 32 != 0,
+            is_below: bits & 64 != 0,
+            subscription_id,
+        }
+    }
+
+    /// The filter of a subscription with these options, as subjects have it.
+    pub fn subjects(self, filter: &str) -> Option<Subjects> {
+        let mut subjects = Subjects::of(filter, usize::MAX)?;
+        if self.is_below {
+            subjects.filters.truncate(1);
+        }
+        Some(subjects)
+    }
+
+    /// The options under which `principal` may have the subscription: `a/#` may lose `a`. `None` if it may not.
+    pub fn authorize(self, principal: &Principal, filter: &str) -> Option<Self> {
+        let Subjects { group, filters } = Subjects::of(filter, subject::MAX_TOKENS)?;
+        let group = group.as_deref();
+        // One consumer serves all members of a share, so it cannot leave out what one of them is denied.
+        let overlaps_deny = |filter: &Vec<u8>| {
+            group.is_some_and(|group| principal.denies_any_in_group(filter, group, Reach::Topics))
+        };
+        let mut allowed = filters
+            .iter()
+            .map(|filter| principal.may_subscribe(filter, group));
+        if !allowed.next()? || filters.iter().any(overlaps_deny) {
+            return None;
+        }
+        Some(Self {
+            is_below: self.is_below || allowed.next() == Some(false),
+            ..self
+        })
+    }
+
+    /// Those of the filters of one subscription: the second is the level above `#`.
+    pub fn at(self, index: usize) -> Self {
+        Self {
+            is_above: index > 0,
+            ..self
+        }
+    }
+
+    /// What the core calls the subscription: equal ones are written once for all connections.
+    pub fn id(self, filter: &[u8], group: Option<&[u8]>) -> Vec<u8> {
+        let mut id = Vec::with_capacity(5 + filter.len());
+        id.push(self.to_bits());
+        id.extend_from_slice(&self.subscription_id.to_le_bytes());
+        id.extend_from_slice(filter);
+        if let Some(group) = group {
+            id.push(b' ');
+            id.extend_from_slice(group);
+        }
+        id
+    }
+
+    #[inline]
+    pub fn of_id(id: &[u8]) -> Self {
+        match id {
+            [bits, a, b, c, d, ..] => Self::from_bits(*bits, u32::from_le_bytes([*a, *b, *c, *d])),
+            _ => Self::default(),
+        }
+    }
+}
+
+/// A filter as subjects have it.
+pub struct Subjects {
+    /// The group of a shared subscription.
+    pub group: Option<Vec<u8>>,
+    /// `a/#` matches `a` as well: that takes two.
+    pub filters: Vec<Vec<u8>>,
+}
+
+impl Subjects {
+    /// `None`: it has too many levels.
+    pub fn of(filter: &str, max_levels: usize) -> Option<Self> {
+        let (group, filter) = match shared(filter) {
+            Some((group, filter)) => (Some(group), filter),
+            None => (None, filter),
+        };
+        if filter.split('/').count() > max_levels {
+            return None;
+        }
+        let mut whole = Vec::with_capacity(filter.len());
+        let mut above = None;
+        for (index, level) in filter.split('/').enumerate() {
+            if level == "#" && index > 0 {
+                above = Some(whole.clone());
+            }
+            if index > 0 {
+                whole.push(subject::SEPARATOR);
+            }
+            match level {
+                "+" => whole.push(b'*'),
+                "#" => whole.push(b'>'),
+                level => address::to_token(level.as_bytes(), &mut whole),
+            }
+        }
+        let group = group.map(|group| {
+            let mut name = Vec::new();
+            address::to_token(group.as_bytes(), &mut name);
+            name
+        });
+        Some(Self {
+            group,
+            filters: [Some(whole), above].into_iter().flatten().collect(),
+        })
+    }
+}
+
+/// The filter begins with a wildcard.
+pub fn is_wild(filter: &str) -> bool {
+    let filter = shared(filter).map_or(filter, |(_, filter)| filter);
+    filter.starts_with(['+', '#'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_are_subjects() {
+        let subjects = |filter| {
+            let subjects = Subjects::of(filter, 10).map(|subjects| subjects.filters);
+            let text = |filter: Vec<u8>| String::from_utf8(filter).unwrap_or_default();
+            subjects
+                .unwrap_or_default()
+                .into_iter()
+                .map(text)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(subjects("a/+/b"), ["a.*.b"]);
+        assert_eq!(subjects("a/#"), ["a.>", "a"]);
+        assert_eq!(subjects("#"), [">"]);
+        assert_eq!(subjects("/+"), ["%00.*"]);
+        assert_eq!(subjects("$share/g/a/#"), ["a.>", "a"]);
+        assert!(Subjects::of("a/b/c/d/e/f/g/h/i/j/k", 10).is_none());
+    }
+
+    #[test]
+    fn options_come_back_from_the_id() {
+        let options = Options {
+            qos: QoS::ExactlyOnce,
+            no_local: true,
+            retain_as_published: true,
+            is_wild: true,
+            is_above: true,
+            is_below: true,
+            subscription_id: 70_000,
+        };
+        assert_eq!(Options::of_id(&options.id(b"a.>", None)), options);
+    }
+}

@@ -1,0 +1,172 @@
+//! The front's streams as tables, and the encoding of reads between nodes.
+
+use bytes::Bytes;
+use mainstem_record::{Origin, Reader, Truncated, Writer};
+use mainstem_streams::table::{Mode, Page, Query, Remote, Schema, Table};
+use mainstem_streams::{Error, StoredMessage};
+
+use crate::record::text;
+use crate::remote::{Question, index_of};
+use crate::store::{Kept, Store};
+
+const REMOTE: Remote = Remote {
+    request: |account, stream, query| {
+        Question::Look {
+            account: account.into(),
+            kept: index_of(stream),
+            look: query.clone(),
+        }
+        .encode()
+    },
+    response: decode_page,
+};
+
+impl Kept {
+    pub(crate) fn schema(&self) -> Schema {
+        Schema {
+            stream: self.name,
+            origin: Origin::MQTT,
+            remote: Some(REMOTE),
+        }
+    }
+}
+
+impl Store {
+    pub fn table<'a>(&'a self, account: &'a str, kept: &Kept) -> Table<'a> {
+        kept.schema().of(&self.streams, account)
+    }
+
+    /// The last sequence that was acknowledged to anybody before this call.
+    pub async fn end_of(&self, account: &str, kept: &Kept) -> Result<u64, Error> {
+        let query = Query {
+            mode: Mode::End,
+            is_fresh: true,
+            ..Query::default()
+        };
+        Ok(self.table(account, kept).read(&query).await?.last_seq)
+    }
+
+    /// Asks the node that leads a stream. `None`: this one does.
+    pub(crate) async fn ask(
+        &self,
+        account: &str,
+        kept: &Kept,
+        question: &Question,
+    ) -> Result<Option<Bytes>, Error> {
+        let stream = self.streams.look_up(account, kept.name).await?;
+        self.streams.ask_leader(&stream, question.encode()).await
+    }
+}
+
+pub(crate) fn encode_query(query: &Query, out: &mut Vec<u8>) {
+    out.put_u8(query.mode as u8 | u8::from(query.is_fresh) << 7);
+    out.put_varint(query.subjects.len() as u64);
+    query
+        .subjects
+        .iter()
+        .for_each(|subject| out.put_bytes(subject.as_bytes()));
+    out.put_varint(query.from);
+    out.put_varint(query.up_to);
+    out.put_varint(query.most as u64);
+}
+
+pub(crate) fn decode_query(reader: &mut Reader<'_>) -> Result<Query, Truncated> {
+    let bits = reader.u8()?;
+    let mode = match bits & 0x7f {
+        0 => Mode::Next,
+        1 => Mode::Last,
+        2 => Mode::End,
+        3 => Mode::Wait,
+        _ => return Err(Truncated),
+    };
+    let mut subjects = Vec::new();
+    for _ in 0..reader.varint()? {
+        subjects.push(text(reader)?);
+    }
+    Ok(Query {
+        mode,
+        subjects,
+        from: reader.varint()?,
+        up_to: reader.varint()?,
+        most: usize::try_from(reader.varint()?).map_err(|_| Truncated)?,
+        is_fresh: bits & 0x80 != 0,
+    })
+}
+
+pub(crate) fn encode_page(page: &Page) -> Bytes {
+    let bytes: usize = page
+        .messages
+        .iter()
+        .map(|message| message.subject.len() + message.headers.len() + message.payload.len() + 32)
+        .sum();
+    let mut out = Vec::with_capacity(bytes + 32);
+    out.put_varint(page.next);
+    out.put_varint(page.last_seq);
+    out.put_u8(u8::from(page.is_cut));
+    out.put_varint(page.messages.len() as u64);
+    for message in &page.messages {
+        out.put_varint(message.seq);
+        out.put_u64(message.timestamp_ns);
+        out.put_bytes(&message.subject);
+        out.put_bytes(&message.headers);
+        out.put_bytes(&message.payload);
+    }
+    out.into()
+}
+
+fn decode_page(answer: &Bytes) -> Result<Page, Truncated> {
+    let mut reader = Reader::new(answer);
+    let (next, last_seq, is_cut) = (reader.varint()?, reader.varint()?, reader.u8()? != 0);
+    let mut messages = Vec::new();
+    for _ in 0..reader.varint()? {
+        messages.push(StoredMessage {
+            seq: reader.varint()?,
+            timestamp_ns: reader.u64()?,
+            subject: answer.slice_ref(reader.bytes()?),
+            headers: answer.slice_ref(reader.bytes()?),
+            payload: answer.slice_ref(reader.bytes()?),
+            last_seq: 0,
+            pending: 0,
+        });
+    }
+    Ok(Page {
+        messages,
+        next,
+        last_seq,
+        is_cut,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_another_node_reads_comes_back(
+            numbers: (u64, u64, bool),
+            messages in prop::collection::vec((any::<u64>(), any::<Vec<u8>>(), any::<Vec<u8>>()), 0..4),
+        ) {
+            let message = |(seq, subject, payload): (u64, Vec<u8>, Vec<u8>)| StoredMessage {
+                seq,
+                timestamp_ns: seq,
+                subject: subject.into(),
+                headers: Bytes::new(),
+                payload: payload.into(),
+                last_seq: 0,
+                pending: 0,
+            };
+            let piece = Page {
+                messages: messages.into_iter().map(message).collect(),
+                next: numbers.0,
+                last_seq: numbers.1,
+                is_cut: numbers.2,
+            };
+            let bytes = encode_page(&piece);
+            prop_assert_eq!(decode_page(&bytes), Ok(piece));
+            prop_assert!(decode_page(&bytes.slice(..bytes.len() - 1)).is_err());
+        }
+    }
+}

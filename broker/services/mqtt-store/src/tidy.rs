@@ -1,0 +1,123 @@
+//! Looks after what nobody connected to this node may ever have asked for: the sessions of accounts whose streams this node
+//! answers for, and what deleted retained messages leave behind.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mainstem_streams::error::Error;
+use mainstem_streams::{GetBatch, Place};
+use tokio::task::JoinSet;
+
+use crate::fence;
+use crate::message::now_ms;
+use crate::store::{Kept, MESSAGES, RETAINED, SESSIONS, Store};
+
+/// Time between two looks.
+const LOOK: Duration = Duration::from_secs(5);
+/// Retained messages that are looked at in one go, and the pause behind them: reading all of them may take a while.
+const PIECE: usize = 256;
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// How far an account's retained messages were scanned.
+#[derive(Default)]
+struct Cursor {
+    next_seq: u64,
+    /// The oldest fence that was skipped, and when to return to it.
+    fence: Option<(u64, u64)>,
+}
+
+/// Works for as long as there is a store.
+pub(crate) async fn run(store: Weak<Store>) {
+    let mut seen: HashMap<Box<str>, Cursor> = HashMap::new();
+    loop {
+        {
+            let Some(store) = store.upgrade() else { return };
+            store.adopt().await;
+        }
+        loop {
+            let Some(store) = store.upgrade() else { return };
+            let mut is_more = false;
+            for shelf in store.shelves() {
+                let account = &*shelf.account.name;
+                if store.streams.place_of(&shelf.retained) != Place::Here {
+                    seen.remove(account);
+                    continue;
+                }
+                match store.tidy(account, seen.entry(account.into()).or_default()).await {
+                    Ok(has_more) => is_more |= has_more,
+                    Err(error) => {
+                        tracing::debug!(account, "retained message cleanup failed; will retry: {error}")
+                    }
+                }
+            }
+            if !is_more {
+                break;
+            }
+            drop(store);
+            tokio::time::sleep(PAUSE).await;
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+impl Store {
+    /// Opens the streams of accounts whose sessions are this node's to look after: their clients may all be elsewhere, or away.
+    async fn adopt(self: &Arc<Self>) {
+        for account in self.node.accounts.all().iter() {
+            let leads = |kept: &Kept| self.streams.place(&account.name, kept.name) == Some(Place::Here);
+            if (leads(&SESSIONS) || leads(&MESSAGES))
+                && let Err(error) = self.shelf(account).await
+            {
+                tracing::debug!(
+                    account = account.name,
+                    "MQTT session maintenance failed; will retry: {error}"
+                );
+            }
+        }
+    }
+
+    /// Removes the empty messages by which retained ones were deleted, and expired fences. Returns whether there may be more.
+    async fn tidy(self: &Arc<Self>, account: &str, cursor: &mut Cursor) -> Result<bool, Error> {
+        let (now_ms, lifetime_ms) = (now_ms(), fence::LIFETIME.as_millis() as u64);
+        if let Some((seq, _)) = cursor.fence.take_if(|(_, due_ms)| *due_ms <= now_ms) {
+            cursor.next_seq = seq;
+        }
+        let get = GetBatch {
+            seq: cursor.next_seq,
+            batch: PIECE,
+            ..GetBatch::default()
+        };
+        let mut batch = self.streams.get_batch(account, RETAINED.name, &get).await?;
+        let piece = batch.read().await?;
+        let Some(last) = piece.last().map(|last| last.seq) else {
+            return Ok(false);
+        };
+        let mut removing = JoinSet::new();
+        for stored in piece.iter().filter(|stored| stored.payload.is_empty()) {
+            let seq = stored.seq;
+            if stored.subject.starts_with(fence::PREFIX.as_bytes())
+                && stored.timestamp_ns / 1_000_000 + lifetime_ms > now_ms
+            {
+                cursor.fence.get_or_insert((seq, now_ms + lifetime_ms));
+                continue;
+            }
+            let (store, account) = (Arc::clone(self), account.to_owned());
+            removing.spawn(async move {
+                store
+                    .streams
+                    .delete_message(&account, RETAINED.name, seq, false)
+                    .await
+            });
+        }
+        while let Some(removed) = removing.join_next().await {
+            match removed {
+                // A newer message has taken its place.
+                Ok(Ok(()) | Err(Error::SequenceNotFound { .. })) | Err(_) => {}
+                Ok(Err(error)) => return Err(error),
+            }
+        }
+        cursor.next_seq = last + 1;
+        Ok(true)
+    }
+}

@@ -1,0 +1,145 @@
+//! What a client wants to be said when it is gone.
+
+use std::sync::Arc;
+
+use mainstem_core::Node;
+use mainstem_core::account::Account;
+use mainstem_core::address;
+use mainstem_core::auth::{Access, Principal};
+use mainstem_message::mqtt::{self, Envelope};
+use mainstem_record::{Origin, Reader, Truncated, Writer};
+use mainstem_routing::Message;
+
+use wire_mqtt::QoS;
+
+use crate::publish::{API_PREFIX, is_reserved};
+use crate::record::{number, text};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Will {
+    pub topic: Box<str>,
+    pub payload: Box<[u8]>,
+    /// As they go out, with what the core and streams need to know.
+    pub headers: Box<[u8]>,
+    pub qos: QoS,
+    pub retain: bool,
+    pub delay_s: u32,
+}
+
+/// A will that its owner may publish now.
+pub struct Authorized(Will);
+
+impl Authorized {
+    pub fn will(&self) -> &Will {
+        &self.0
+    }
+
+    pub(crate) fn message<'a>(&'a self, subject: &'a [u8], id: &'a [u8]) -> Message<'a> {
+        Message {
+            origin: Origin::MQTT,
+            subject,
+            headers: &self.0.headers,
+            payload: &self.0.payload,
+            id,
+            at_least_once: self.0.qos != QoS::AtMostOnce,
+            may_be_set_aside: true,
+            ..Message::default()
+        }
+    }
+
+    /// Publishes it where there are no streams.
+    pub fn send_live(&self, node: &Node, account: &Arc<Account>) {
+        mainstem_routing::inject(node, account, &self.message(&self.0.subject(), b""));
+    }
+}
+
+impl From<&wire_mqtt::Will<'_>> for Will {
+    fn from(will: &wire_mqtt::Will<'_>) -> Self {
+        let envelope = Envelope {
+            qos: will.qos,
+            retain: will.retain,
+            publisher: None,
+        };
+        Self {
+            topic: will.topic.into(),
+            payload: will.payload.into(),
+            headers: mqtt::encode(envelope, will.properties.iter()).into(),
+            qos: will.qos,
+            retain: will.retain,
+            delay_s: will.delay_s,
+        }
+    }
+}
+
+impl Will {
+    pub(crate) fn subject(&self) -> Vec<u8> {
+        let mut subject = Vec::new();
+        address::to_subject(self.topic.as_bytes(), &mut subject);
+        subject
+    }
+
+    /// Keeps the will from its own session's No Local subscriptions.
+    pub fn set_publisher(&mut self, mark: u32) {
+        let [old, new] = [None, Some(mark)].map(|publisher| {
+            mqtt::encode(
+                Envelope {
+                    qos: self.qos,
+                    retain: self.retain,
+                    publisher,
+                },
+                std::iter::empty(),
+            )
+        });
+        if let Some(rest) = self.headers.strip_prefix(old.trim_ascii_end()) {
+            self.headers = [new.trim_ascii_end(), rest].concat().into();
+        }
+    }
+
+    pub fn is_permitted(&self, principal: &Principal) -> bool {
+        let subject = self.subject();
+        !is_reserved(&subject)
+            && !subject.starts_with(API_PREFIX)
+            && principal.may_publish(&subject)
+            && principal.check_payload(self.payload.len()).is_ok()
+    }
+
+    /// Checks a will that is due against its owner's current rights, and logs a refusal.
+    pub fn authorize(
+        self,
+        access: &Access,
+        account: &Arc<Account>,
+        user: &str,
+        client_id: Option<&str>,
+    ) -> Option<Authorized> {
+        let owner = access.owner(user, account, client_id);
+        if owner.is_some_and(|owner| self.is_permitted(&owner)) {
+            return Some(Authorized(self));
+        }
+        tracing::info!(
+            "MQTT will to {:?} discarded: user {user:?} may no longer publish it",
+            self.topic
+        );
+        None
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_bytes(self.topic.as_bytes());
+        out.put_bytes(&self.payload);
+        out.put_bytes(&self.headers);
+        out.put_u8(self.qos as u8 | u8::from(self.retain) << 2);
+        out.put_varint(u64::from(self.delay_s));
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, Truncated> {
+        let (topic, payload, headers) = (text(reader)?, reader.bytes()?.into(), reader.bytes()?.into());
+        let bits = reader.u8()?;
+        Ok(Self {
+            topic,
+            payload,
+            headers,
+            qos: QoS::from_bits(bits & 3).ok_or(Truncated)?,
+            retain: bits & 4 != 0,
+            delay_s: number(reader)?,
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! Publishing wills. A will stays in its session's record until every destination has it or it is set aside.
+
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use mainstem_routing::{is_permanent, is_transient};
+use mainstem_streams::command::Conditions;
+use mainstem_streams::{Error, StoredMessage};
+use tokio::time::{Instant, sleep};
+use wire_mqtt::QoS;
+
+use crate::publish;
+use crate::record::Record;
+use crate::store::{RETAINED, SESSIONS, Shelf, Store, session_client_id};
+use crate::will::{Authorized, Will};
+
+/// How long a full or unavailable destination is retried. It is within the default duplicate window of the others.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The subject and sequence of the session record that holds a will.
+type Holder<'a> = (&'a [u8], u64);
+
+fn retained_subject(will: &Will) -> String {
+    format!("{}{}", RETAINED.prefix, String::from_utf8_lossy(&will.subject()))
+}
+
+impl Store {
+    /// Publishes the will of a stored session, if its user still may. Returns false if that must be tried again.
+    pub(crate) async fn announce_stored(
+        &self,
+        shelf: &Shelf,
+        session: &StoredMessage,
+        record: &Record,
+    ) -> bool {
+        let client_id = session_client_id(&session.subject)
+            .or_else(|| record.extension.client_id.as_deref().map(Into::into));
+        let will = record.will.clone().and_then(|will| {
+            will.authorize(&self.access, &shelf.account, &record.user, client_id.as_deref())
+        });
+        let Some(will) = will else { return true };
+        let holder = (&session.subject[..], session.seq);
+        // After one conflict the checks are repeated but the write is unconditional: many wills may share a topic.
+        for is_conditional in [true, false] {
+            let last_seq = match self.seq_to_replace(shelf, session, record).await {
+                Ok(Some(seq)) => seq,
+                Ok(None) => return true,
+                Err(_) => return false,
+            };
+            if self.is_replaced(shelf, holder).await != Ok(false) {
+                return false;
+            }
+            let conditions = Conditions {
+                expected_last_subject_seq: is_conditional.then_some(last_seq),
+                ..Conditions::default()
+            };
+            match self.announce(shelf, &will, holder, conditions).await {
+                Err(Error::WrongLastSequence { .. }) => {}
+                result => return result.is_ok(),
+            }
+        }
+        false
+    }
+
+    /// The sequence of the retained value that a session's will would replace, or 0. `None` if a node's failure or restart has
+    /// held the will back, and a client has retained a newer value since.
+    pub(crate) async fn seq_to_replace(
+        &self,
+        shelf: &Shelf,
+        session: &StoredMessage,
+        record: &Record,
+    ) -> Result<Option<u64>, Error> {
+        let Some(will) = record.will.as_ref().filter(|will| will.retain) else {
+            return Ok(Some(0));
+        };
+        let Some(value) = self
+            .table(&shelf.account.name, &RETAINED)
+            .get(&retained_subject(will))
+            .await?
+        else {
+            return Ok(Some(0));
+        };
+        let was_held = record.attached != 0 || record.conn != 0 || record.detached_ms < self.started_ms;
+        let last_heartbeat_ns = shelf
+            .last_heartbeats
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&record.attached)
+            .copied();
+        // What was written through the failed process is older than the failure, whatever its time.
+        let is_newer = value.timestamp_ns > session.timestamp_ns.max(last_heartbeat_ns.unwrap_or(0))
+            && publish::writer(&value.headers).is_some_and(|process| process != record.attached);
+        if was_held && is_newer {
+            tracing::info!(
+                "MQTT will to {:?} discarded: a newer value is retained",
+                will.topic
+            );
+            return Ok(None);
+        }
+        Ok(Some(value.seq))
+    }
+
+    async fn is_replaced(&self, shelf: &Shelf, (subject, seq): Holder<'_>) -> Result<bool, Error> {
+        let row = self
+            .table(&shelf.account.name, &SESSIONS)
+            .get(&String::from_utf8_lossy(subject))
+            .await?;
+        Ok(row.is_some_and(|row| row.seq > seq))
+    }
+
+    /// Publishes a will, or sets it aside. `conditions` apply to its retained value.
+    ///
+    /// # Errors
+    /// [`Error::WrongLastSequence`]: the conditions do not hold, and nothing was published. Otherwise it must be tried again.
+    pub async fn announce(
+        &self,
+        shelf: &Shelf,
+        authorized: &Authorized,
+        holder: Holder<'_>,
+        conditions: Conditions<'_>,
+    ) -> Result<(), Error> {
+        let (will, deadline) = (authorized.will(), Instant::now() + RETRY_TIMEOUT);
+        // Any other node that publishes it uses the same ID.
+        let (subject, id) = (will.subject(), format!("mqtt-will/{}", holder.1));
+        let message = authorized.message(&subject, id.as_bytes());
+        // First, so that whoever sees the will and then subscribes gets it as well.
+        let mut retained = self.retain_will(shelf, will, conditions).await;
+        while retained.as_ref().is_err_and(is_transient) && Instant::now() < deadline {
+            sleep(RETRY_DELAY).await;
+            retained = self.retain_will(shelf, will, conditions).await;
+        }
+        if let Err(Error::WrongLastSequence { .. }) = retained {
+            return retained;
+        }
+        let mut publication = shelf.routes.send(&message);
+        let mut stored = match will.qos {
+            QoS::AtMostOnce => Ok(()),
+            _ => publication.stored().await,
+        };
+        publication.publish_live();
+        while stored.as_ref().is_err_and(|error| !is_permanent(error)) && Instant::now() < deadline {
+            sleep(RETRY_DELAY).await;
+            match self.is_replaced(shelf, holder).await {
+                Ok(false) => stored = shelf.routes.send(&message).stored().await,
+                // The client is back, and the will would now follow its newer messages.
+                Ok(true) => break,
+                Err(_) => {}
+            }
+        }
+        let Err(error) = stored.and(retained) else {
+            return Ok(());
+        };
+        publish::set_aside(
+            &shelf.routes,
+            &session_client_id(holder.0).unwrap_or_default(),
+            message,
+            &error,
+        )
+        .await
+    }
+
+    async fn retain_will(&self, shelf: &Shelf, will: &Will, conditions: Conditions<'_>) -> Result<(), Error> {
+        if will.retain {
+            self.publish(
+                &shelf.retained,
+                retained_subject(will).as_bytes(),
+                (&will.headers, &will.payload),
+                conditions,
+            )
+            .await?;
+        }
+        Ok(())
+    }
+}
