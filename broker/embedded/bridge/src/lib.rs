@@ -41,7 +41,7 @@ use crate::status::{State, Status};
 use crate::topics::Topics;
 
 pub use crate::error::BridgeError;
-pub use crate::monitor::{Outbound, register};
+pub use crate::monitor::register;
 pub use crate::topics::is_filter;
 
 /// How long a bridge may take to part from its peer.

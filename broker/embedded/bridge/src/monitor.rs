@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_monitoring::{BoxFuture, Registry, Reply, handler};
+use mainstem_mqtt_store::admin::{BridgeStatus, Outbound};
 use serde::Serialize;
 
 use crate::Bridges;
@@ -90,21 +91,8 @@ async fn seen(bridges: &Bridges) -> Vec<Seen> {
     all
 }
 
-/// A bridge that sends a topic to its peer.
-pub struct Outbound {
-    pub name: String,
-    /// The client ID of its session on this broker.
-    pub session: String,
-    pub address: String,
-    pub remote_topic: String,
-    pub is_connected: bool,
-    /// Messages of all topics, since the start.
-    pub sent: u64,
-}
-
-impl Bridges {
-    /// The bridges that this node runs for a local topic.
-    pub fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
+impl BridgeStatus for Bridges {
+    fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound> {
         let describe = |bridge: Arc<Bridge>| {
             let ((remote_topic, _), state) =
                 (bridge.topics.carry(Way::Out, topic)?, bridge.status.now().state);

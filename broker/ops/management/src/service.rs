@@ -6,10 +6,9 @@ use arc_swap::ArcSwapOption;
 use front_clients::Clients;
 use front_common::census::Source;
 use front_nats::jetstream::Republisher;
-use mainstem_bridge::Bridges;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
-use mainstem_mqtt_store::admin::Frontend;
+use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
 use mainstem_queues::Queues;
 use mainstem_routing::Router;
 use mainstem_routing::sources::Sources;
@@ -57,7 +56,7 @@ pub struct Service {
     pub(crate) mqtt: Arc<dyn Frontend>,
     pub(crate) kafka: Arc<front_kafka::Front>,
     pub(crate) sources: Vec<(Protocol, Source)>,
-    pub(crate) bridges: OnceLock<Arc<Bridges>>,
+    pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
     pub(crate) runtime: Handle,
     /// Tells this process from the node's earlier ones, whose connections had the same numbers.
     pub(crate) process: u32,
@@ -94,8 +93,8 @@ impl Service {
         })
     }
 
-    pub fn set_bridges(&self, bridges: &Arc<Bridges>) {
-        self.bridges.get_or_init(|| Arc::clone(bridges));
+    pub fn set_bridges(&self, bridges: Arc<dyn BridgeStatus>) {
+        self.bridges.get_or_init(|| bridges);
     }
 
     pub fn set_store(self: &Arc<Self>, store: Option<Store>) {

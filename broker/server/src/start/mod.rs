@@ -208,7 +208,7 @@ impl Broker {
         ));
         let mut others = Others::new(&options, &front);
         let bridges = bridges::new(&options, &others.mqtt.front);
-        others.management.set_bridges(&bridges);
+        others.management.set_bridges(Arc::<Bridges>::clone(&bridges));
         announce::identity(&front, &options);
         let mut cluster = cluster::Clustered::start(&options, &front, open_files.of_nodes())?;
         if let Some(cluster) = &mut cluster {

@@ -67,3 +67,21 @@ pub struct Order {
     /// Who asks: its account, and the subject that it listens to.
     pub to: (Arc<Account>, Box<[u8]>),
 }
+
+/// This node's bridges, as operators see them.
+pub trait BridgeStatus: Send + Sync {
+    /// The bridges that this node runs for a local topic.
+    fn outbound(&self, account: &str, topic: &str) -> Vec<Outbound>;
+}
+
+/// A bridge that sends a topic to its peer.
+pub struct Outbound {
+    pub name: String,
+    /// The client ID of its session on this broker.
+    pub session: String,
+    pub address: String,
+    pub remote_topic: String,
+    pub is_connected: bool,
+    /// Messages of all topics, since the start.
+    pub sent: u64,
+}
