@@ -21,6 +21,7 @@ pub struct Options {
 }
 
 impl Options {
+    #[inline]
     pub(crate) fn to_bits(self) -> u8 {
         self.qos as u8
             | u8::from(self.no_local) << 2
@@ -30,6 +31,7 @@ impl Options {
             | u8::from(self.is_below) << 6
     }
 
+    #[inline]
     pub(crate) fn from_bits(bits: u8, subscription_id: u32) -> Self {
         Self {
             qos: QoS::from_bits(bits & 3).unwrap_or_default(),
