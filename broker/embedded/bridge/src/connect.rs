@@ -17,6 +17,7 @@ use crate::dialect::{Dialect, Negotiation};
 use crate::error::{BridgeError, Result};
 use crate::link::{Link, Socket};
 use crate::pen::Hello;
+use crate::pipe::PipeSocket;
 use crate::retained::rows;
 use crate::subscribe::Confirmed;
 use crate::tls;
@@ -108,7 +109,7 @@ pub(crate) async fn in_time<T>(what: &'static str, step: impl Future<Output = Re
 }
 
 async fn connect_home(bridge: &Bridge, is_last: bool) -> Result<(Link, Welcome)> {
-    let socket = bridge.front.connect_inside().await?;
+    let socket = PipeSocket(bridge.front.connect_inside());
     let mut home = Link::new(HOME, Version::V5, Box::new(socket));
     let hello = Hello {
         client_id: bridge.home_id.clone(),

@@ -17,6 +17,7 @@ mod flow;
 mod link;
 mod monitor;
 mod pen;
+mod pipe;
 mod relay;
 mod retained;
 mod status;

@@ -1,6 +1,6 @@
 //! Connections of clients in this process, which act for a principal that is already authenticated.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime};
 
@@ -59,15 +59,24 @@ impl Facts {
 
 /// Connects to a frontend, whether or not it has a listener.
 pub fn connect<S: Session>(front: &Arc<S::Front>, embedded: Arc<Embedded>) -> Pipe {
+    connect_from::<S>(front, (Ipv4Addr::LOCALHOST, 0).into(), Some(embedded))
+}
+
+/// Connects with `peer` as the client's address. Without `embedded`, the frontend treats it like a client on a socket.
+pub fn connect_from<S: Session>(
+    front: &Arc<S::Front>,
+    peer: SocketAddr,
+    embedded: Option<Arc<Embedded>>,
+) -> Pipe {
     let [client, server] = Pipe::pair();
     let facts = Facts {
-        peer: (Ipv4Addr::LOCALHOST, 0).into(),
+        peer,
         start: Instant::now(),
         started_at: SystemTime::now(),
         tls: None,
         ws: None,
         tls_first: false,
-        embedded: Some(embedded),
+        embedded,
     };
     crate::accept::on_worker::<S>(front, move |local| {
         Connection::serve(local, Transport::of_pipe(server), facts, None, Vec::new());

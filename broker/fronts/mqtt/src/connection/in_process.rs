@@ -1,9 +1,9 @@
-//! Clients inside this process, such as bridges: each has a socket of its own, and is not asked who it is.
+//! Clients inside this process, such as bridges: each has a pipe of its own, and is not asked who it is.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use front_common::embedded;
 use mainstem_core::account::Account;
 use mainstem_core::auth::Principal;
 use mainstem_mqtt_store::admin::clients;
@@ -11,10 +11,9 @@ use mainstem_mqtt_store::journal;
 use mainstem_mqtt_store::message::is_of_log;
 use mainstem_mqtt_store::record::Record;
 use mainstem_mqtt_store::store::{SESSIONS, session_subject};
-use mainstem_net::Accepted;
+use mainstem_net::Pipe;
 use mainstem_streams::error::Error;
 use mainstem_streams::{InfoOptions, Place};
-use tokio::net::{TcpListener, TcpStream};
 
 use crate::connection::dispatch::Session;
 use crate::connection::{Connection, Local, WithClient};
@@ -57,35 +56,8 @@ pub(crate) fn principal(account: Arc<Account>) -> Principal {
 
 impl Front {
     /// A connection to this front that needs no listener, no password and no permissions. CONNECT names the account as its user.
-    ///
-    /// # Errors
-    /// The system has no more sockets.
-    pub async fn connect_inside(self: &Arc<Self>) -> io::Result<TcpStream> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let client = TcpStream::connect(listener.local_addr()?).await?;
-        let own = client.local_addr()?;
-        let served = loop {
-            // Whoever else has found the port is let go.
-            let (stream, peer) = listener.accept().await?;
-            if peer == own {
-                break stream;
-            }
-        };
-        client.set_nodelay(true)?;
-        served.set_nodelay(true)?;
-        let accepted = Accepted {
-            local: served.local_addr()?,
-            stream: served.into_std()?,
-            place: None,
-            peer: NOWHERE,
-            layers: None,
-            tls: None,
-            ws: None,
-            early: Vec::new(),
-            state: None,
-        };
-        front_common::accept::hand_over::<Session>(self, accepted);
-        Ok(client)
+    pub fn connect_inside(self: &Arc<Self>) -> Pipe {
+        embedded::connect_from::<Session>(self, NOWHERE, None)
     }
 
     /// Where the sessions of an account are looked after. Its streams are made if they are not there yet.
