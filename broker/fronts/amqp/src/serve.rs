@@ -8,9 +8,9 @@ use front_common::accept::{close_all, gone, open_pairs};
 use front_common::embedded::{self, Embedded};
 use front_common::ports::{Bound, OpenPorts, Ports};
 use front_common::serving::Served;
+use front_queues::consumers;
 use mainstem_core::auth::AuthError;
 use mainstem_net::Pipe;
-use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 
 use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};

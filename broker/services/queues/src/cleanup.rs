@@ -25,7 +25,7 @@ const FAILOVER: Duration = Duration::from_secs(1);
 pub(crate) const DECLARED_KEY: &str = "mainstem.queue.declared_us";
 
 /// The consumers of an auto-delete queue subscribe to this. The leader knows only those with room or messages.
-pub(crate) fn keeper_subject(queue: &StreamRef) -> String {
+pub fn keeper_subject(queue: &StreamRef) -> String {
     format!("$AMQP.keeps.{}", queue.id().0)
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn clock_us() -> u64 {
 
 impl Backend {
     /// Deletes an auto-delete queue if the consumer that has just left was its last.
-    pub(crate) fn consumer_left(&self, queue: &StreamRef) {
+    pub fn consumer_left(&self, queue: &StreamRef) {
         if !self.queues.life_of(queue).is_auto_delete {
             return;
         }

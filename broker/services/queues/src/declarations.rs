@@ -73,7 +73,7 @@ impl Queues {
         Ok(())
     }
 
-    pub(crate) fn check_consume(&self, who: &Principal, wish: &Wish) -> Result<(), Denied> {
+    pub fn check_consume(&self, who: &Principal, wish: &Wish) -> Result<(), Denied> {
         let streams = self.streams().ok().filter(|_| who.is_restricted());
         let config =
             streams.and_then(|streams| streams.config(&who.account().name, &names::stream_of(&wish.name)));

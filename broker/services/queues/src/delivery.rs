@@ -20,6 +20,7 @@ pub struct Held {
 
 impl Held {
     /// Says what became of it. `reply`: where that is confirmed.
+    #[inline]
     pub fn say(self, streams: &Streams, stream: &StreamRef, kind: AckKind, reply: Option<Bytes>) {
         let ack = Ack {
             kind,

@@ -89,7 +89,8 @@ fn confirmation(subject: &[u8], reply: &[u8], body: &[u8]) -> Option<(u64, u64)>
 }
 
 /// The inbox is that of a consumer.
-pub(crate) fn is_of_consumer(inbox: &[u8]) -> bool {
+#[inline]
+pub fn is_of_consumer(inbox: &[u8]) -> bool {
     !inbox.starts_with(INBOXES[Side::AmqpGet as usize].as_bytes())
 }
 

@@ -5,15 +5,13 @@
 
 mod arguments;
 mod cleanup;
-pub mod consumers;
 mod counts;
 mod dead_letters;
 mod declarations;
 mod delays;
 mod delivery;
 mod departures;
-mod fence;
-mod inboxes;
+pub mod inboxes;
 mod life;
 mod logs;
 mod names;
@@ -24,26 +22,25 @@ mod policies;
 mod policy;
 mod priorities;
 mod queues;
-mod reader;
 mod records;
 mod refused;
 mod routes;
 mod suspension;
 mod tickets;
 pub mod topics;
-mod unconfirmed;
 mod vhosts;
 
 use async_recursion::async_recursion as boxed;
 
 pub use arguments::{ArgumentError, Arguments, Inequivalent, Value};
+pub use cleanup::keeper_subject;
 pub use counts::Counts;
 pub use delays::delayed;
 pub use delivery::{Held, Word};
 pub use departures::{Departure, Departures};
 pub use inboxes::{Inboxes, MAX_SELECTOR_BYTES, Side, is_inbox, selector_of, urgency};
 pub use life::{Life, owner_subject};
-pub use logs::{Offset, StreamFilter, is_log};
+pub use logs::{Course, Offset, StreamFilter, is_log};
 pub use mainstem_message::{DELAY, OFFSET, priority as priority_of};
 pub use names::{
     TOPICS, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
@@ -54,8 +51,8 @@ pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_time
 pub use policy::{life_ns, policy_of};
 pub use priorities::{subject_by_priority, urgent_subjects};
 pub use queues::{Backend, CONSUMER, QueueError, Queues, Wish};
-pub use reader::{MAX_ASKED, Reader};
 pub use records::{MAX_SHORT_BLOCK_BYTES, record};
 pub use refused::MAX_COPIED_BYTES;
+pub use routes::Presence;
 pub use tickets::{Outcome, Ticket, tell_workers};
 pub use vhosts::{VHOST_STREAM, VhostError};

@@ -119,7 +119,7 @@ pub(crate) fn interval_ns(text: &str) -> Option<u64> {
 }
 
 /// A reader's way through a log. It ends when this is dropped.
-pub(crate) struct Course {
+pub struct Course {
     credit: Arc<Semaphore>,
     caught_up: Arc<Notify>,
     task: AbortHandle,
@@ -133,7 +133,7 @@ impl Drop for Course {
 
 impl Course {
     /// Nothing comes before somebody takes it.
-    pub(crate) fn begin(
+    pub fn begin(
         runtime: &Handle,
         (streams, node): (&Arc<Streams>, &Arc<Node>),
         (stream, inbox): (StreamRef, Bytes),
@@ -170,12 +170,13 @@ impl Course {
     }
 
     /// Little is buffered for the client.
-    pub(crate) fn resume(&self) {
+    #[inline]
+    pub fn resume(&self) {
         self.caught_up.notify_one();
     }
 
     /// So many more messages may come.
-    pub(crate) fn take(&self, count: u32) {
+    pub fn take(&self, count: u32) {
         self.credit.add_permits(count as usize);
     }
 }

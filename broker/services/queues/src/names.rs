@@ -1,6 +1,6 @@
 //! What the stream of a queue is called, and what it captures.
 
-use front_common::address;
+use mainstem_core::address;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::StreamConfig;
 

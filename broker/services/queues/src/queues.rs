@@ -322,7 +322,7 @@ impl Queues {
     }
 
     /// A reader was told that a queue has no consumer: it is made. False: the queue is deleted.
-    pub(crate) async fn restore_consumer(&self, stream: &StreamRef) -> bool {
+    pub async fn restore_consumer(&self, stream: &StreamRef) -> bool {
         let found = async { self.streams()?.look_up(stream.account(), stream.name()).await };
         let is_there = match found.await {
             Ok(now) => now.id() == stream.id(),

@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use front_common::Progress;
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use mainstem_streams::Streams;
 use wire_amqp::{
     ConnectionClose, ConnectionCloseOk, Expected, Frame, FrameKind, Greeting, Method, PROTOCOL_HEADER,

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use wire_amqp::ReplyCode;
 use wire_amqp::encode::HEART_BEAT;
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use front_common::{Ended, Progress};
+use front_queues::consumers::{self, Maintenance};
 use mainstem_core::{Conn, Encoder, Picked, Run};
-use mainstem_queues::consumers::{self, Maintenance};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
 

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use mainstem_streams::AckKind;
 use wire_amqp::BasicRecoverOk;
 

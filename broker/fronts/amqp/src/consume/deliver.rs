@@ -4,11 +4,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_core::Conn;
-use mainstem_core::auth::Principal;
-use mainstem_queues::consumers::{
+use front_queues::consumers::{
     self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
 };
+use mainstem_core::Conn;
+use mainstem_core::auth::Principal;
 use mainstem_queues::{Side, Wish};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
@@ -34,7 +34,7 @@ pub struct Reader {
     counts_deliveries: bool,
     /// The queue's name.
     pub(crate) queue: Box<str>,
-    pub(crate) of_queue: mainstem_queues::Reader,
+    pub(crate) of_queue: front_queues::Reader,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,8 +91,8 @@ pub(crate) fn begin(
     })
 }
 
-impl AsMut<mainstem_queues::Reader> for Reader {
-    fn as_mut(&mut self) -> &mut mainstem_queues::Reader {
+impl AsMut<front_queues::Reader> for Reader {
+    fn as_mut(&mut self) -> &mut front_queues::Reader {
         &mut self.of_queue
     }
 }
@@ -122,7 +122,7 @@ impl Host for Session {
         Some((&mut client.readers, &client.principal))
     }
 
-    fn demands(&mut self, mut visit: impl FnMut(u32, &mut mainstem_queues::Reader, Demand)) {
+    fn demands(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
         let Some(client) = self.client.as_deref_mut() else {
             return;
         };

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use front_queues::consumers::Options;
 use mainstem_core::Conn;
-use mainstem_queues::consumers::Options;
 use mainstem_queues::permissions;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Place, StreamRef};

@@ -10,9 +10,10 @@ use std::rc::Rc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use front_queues::MAX_ASKED;
+use front_queues::consumers::{self, Options};
 use mainstem_core::Conn;
-use mainstem_queues::consumers::{self, Options};
-use mainstem_queues::{MAX_ASKED, OFFSET, Offset, StreamFilter, permissions};
+use mainstem_queues::{OFFSET, Offset, StreamFilter, permissions};
 use wire_amqp::{
     BasicCancel, BasicCancelOk, BasicConsume, BasicConsumeOk, MethodId, ReplyCode, Table, Value,
 };

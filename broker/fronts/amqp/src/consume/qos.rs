@@ -7,8 +7,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use wire_amqp::{BasicQos, BasicQosOk};
 
 use crate::connection::{Connection, WithClient, say};

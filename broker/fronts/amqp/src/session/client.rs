@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_queues::consumers::Readers;
 use mainstem_core::auth::{Connected, Principal};
 use mainstem_exchanges::Topology;
-use mainstem_queues::consumers::Readers;
 use mainstem_routing::Routes;
 
 use crate::consume::deliver::Reader;

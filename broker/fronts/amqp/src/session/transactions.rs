@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::{Side, consumers};
+use mainstem_queues::Side;
 use mainstem_streams::{AckKind, StreamRef};
 use wire_amqp::{MethodId, ReplyCode, TxCommitOk, TxRollbackOk, TxSelectOk};
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use front_common::Progress;
+use front_queues::consumers;
 use mainstem_core::{Conn, Entry, Picked, Run, Span};
-use mainstem_queues::consumers;
 use wire_stomp::{Command, Frame, Limits, Parsed, Parser, Version, encode};
 
 use crate::connection::connect;

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use wire_stomp::encode::HEART_BEAT;
 
 use crate::connection::{Connection, WithClient};

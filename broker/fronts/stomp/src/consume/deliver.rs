@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use front_queues::MAX_ASKED;
+use front_queues::consumers::{
+    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
+};
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_message::stomp;
-use mainstem_queues::consumers::{
-    self, ConsumeError, Delivery, Demand, Event, Host, Maintenance, Options, Readers,
-};
-use mainstem_queues::{MAX_ASKED, Offset, Side, StreamFilter, Wish};
+use mainstem_queues::{Offset, Side, StreamFilter, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
@@ -48,7 +49,7 @@ pub struct Reader {
     /// An embedded client takes no more messages for now, and keeps those that it has.
     pub(crate) is_paused: bool,
     /// Without acknowledgements it has what the client's socket has not taken yet.
-    pub(crate) of_queue: mainstem_queues::Reader,
+    pub(crate) of_queue: front_queues::Reader,
 }
 
 /// Begins to read a queue. Gives the reader's number.
@@ -98,8 +99,8 @@ pub(crate) fn begin(
     })
 }
 
-impl AsMut<mainstem_queues::Reader> for Reader {
-    fn as_mut(&mut self) -> &mut mainstem_queues::Reader {
+impl AsMut<front_queues::Reader> for Reader {
+    fn as_mut(&mut self) -> &mut front_queues::Reader {
         &mut self.of_queue
     }
 }
@@ -129,7 +130,7 @@ impl Host for Session {
         Some((&mut client.readers, &client.principal))
     }
 
-    fn demands(&mut self, mut visit: impl FnMut(u32, &mut mainstem_queues::Reader, Demand)) {
+    fn demands(&mut self, mut visit: impl FnMut(u32, &mut front_queues::Reader, Demand)) {
         let Some(client) = self.client.as_deref_mut() else {
             return;
         };

@@ -4,10 +4,9 @@ use std::borrow::Cow;
 use std::rc::Rc;
 use std::str::FromStr;
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::{
-    Life, MAX_SELECTOR_BYTES, OFFSET, Offset, StreamFilter, Wish, consumers, permissions, topics,
-};
+use mainstem_queues::{Life, MAX_SELECTOR_BYTES, OFFSET, Offset, StreamFilter, Wish, permissions, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_stomp::selector::Selector;

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_queues::consumers::Readers;
 use mainstem_core::auth::Connected;
-use mainstem_queues::consumers::Readers;
 use mainstem_queues::{QueueError, Wish};
 use mainstem_routing::Routes;
 use mainstem_streams::StreamRef;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 
+use front_queues::consumers;
 use mainstem_core::Conn;
-use mainstem_queues::consumers;
 use wire_stomp::Frame;
 
 use crate::connection::dispatch::{Turn, done};

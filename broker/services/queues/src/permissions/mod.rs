@@ -1,6 +1,6 @@
 //! The permission rules for queues, exchanges and bindings, for every frontend.
 //!
-//! [`Queues`](crate::Queues) and [`consumers`](crate::consumers) apply them. Frontends call [`publish`] for each message.
+//! [`Queues`](crate::Queues) and `front_queues::consumers` apply them. Frontends call [`publish`] for each message.
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use mainstem_streams::{Error, StreamRef};
 use tokio::time::Instant;
 
 use self::bindings::Bindings;
-pub(crate) use self::presence::Presence;
+pub use self::presence::Presence;
 use crate::queues::Queues;
 use crate::{names, topics};
 

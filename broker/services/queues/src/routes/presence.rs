@@ -11,7 +11,7 @@ use super::lock;
 use crate::queues::Queues;
 
 /// Interest in a subject that nobody publishes to. A node's consumers of a queue share one.
-pub(crate) struct Presence {
+pub struct Presence {
     account: Arc<Account>,
     tap: Option<TapId>,
 }
@@ -39,7 +39,7 @@ pub(super) fn has_consumer(account: &Account, queue: &StreamRef) -> bool {
 }
 
 impl Queues {
-    pub(crate) fn presence(&self, queue: &StreamRef) -> Arc<Presence> {
+    pub fn presence(&self, queue: &StreamRef) -> Arc<Presence> {
         let mut consumed = lock(&self.routes.consumed);
         let known = consumed.entry(queue.id()).or_default();
         known.upgrade().unwrap_or_else(|| {

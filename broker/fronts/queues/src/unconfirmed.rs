@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mainstem_queues::Held;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{AckKind, StreamRef, Streams};
 
-use crate::delivery::Held;
 use crate::reader::Reader;
 
 /// How long a confirmation may take before the same is said again, and before the client is told that nobody knows.

@@ -6,16 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use mainstem_queues::inboxes::is_of_consumer;
+use mainstem_queues::{Backend, CONSUMER, Course, Held, Presence, Wish, consumer_timeout};
 use mainstem_streams::{AckKind, Place, PullRequest, Said, StreamRef, Streams, Window};
 
 use crate::consumers::Options;
-use crate::delivery::Held;
 use crate::fence::Fence;
-use crate::inboxes::is_of_consumer;
-use crate::logs::Course;
-use crate::policies::consumer_timeout;
-use crate::queues::{Backend, CONSUMER, Wish};
-use crate::routes::Presence;
 
 /// Messages that are asked for at once.
 pub const MAX_ASKED: u32 = 256;

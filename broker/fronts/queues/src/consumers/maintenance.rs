@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use front_common::{Local, Pair};
+use mainstem_queues::Backend;
 
 use super::{Demand, Event, Host, pump, with_readers};
-use crate::queues::Backend;
 
 /// A new leader waits longer than this for consumers to claim their messages.
 const TICK: Duration = Duration::from_millis(500);

@@ -13,17 +13,14 @@ use front_common::{Connection, Session};
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Picked, Run, SubscribeError};
 use mainstem_message::reply;
+use mainstem_queues::inboxes::{self, Side};
+use mainstem_queues::permissions::Denied;
+use mainstem_queues::{Backend, Held, Offset, StreamFilter, Wish, Word, keeper_subject};
 use mainstem_streams::StreamRef;
 
 pub use self::maintenance::Maintenance;
 use self::maintenance::{Task, defer};
 pub use self::readers::Readers;
-use crate::cleanup::keeper_subject;
-use crate::delivery::{Held, Word};
-use crate::inboxes::{self, Side};
-use crate::logs::{Offset, StreamFilter};
-use crate::permissions::Denied;
-use crate::queues::{Backend, Wish};
 use crate::reader::Reader;
 
 /// No messages are requested while more than this is buffered for the client.
