@@ -8,10 +8,10 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use front_common::Open;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_queues::Backend;
 
 use crate::config::AmqpConfig;
 use crate::consume::get::Returning;
-use crate::session::store::Store;
 
 /// Shared state of the front.
 pub struct Front {
@@ -23,7 +23,7 @@ pub struct Front {
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
     pub(crate) returning: Returning,
-    store: ArcSwapOption<Store>,
+    store: ArcSwapOption<Backend>,
 }
 
 /// Rare events since the start.
@@ -59,11 +59,11 @@ impl Front {
     }
 
     /// There are streams now; `None`: not any more, and there are no queues.
-    pub fn set_store(&self, store: Option<Arc<Store>>) {
+    pub fn set_store(&self, store: Option<Arc<Backend>>) {
         self.store.store(store);
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Store>> {
+    pub(crate) fn store(&self) -> Option<Arc<Backend>> {
         self.store.load_full()
     }
 }

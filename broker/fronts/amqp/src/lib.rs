@@ -25,4 +25,3 @@ pub use session::exchanges::topology;
 pub use session::queue::{
     Asker, delete_now as delete_queue, make as declare_queue, purge_now as purge_queue,
 };
-pub use session::store::Store;

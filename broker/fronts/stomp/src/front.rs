@@ -8,11 +8,11 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use front_common::Open;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
+use mainstem_queues::Backend;
 use mainstem_streams::Guest;
 use wire_stomp::Limits;
 
 use crate::config::StompConfig;
-use crate::session::store::Store;
 
 /// A frame of who is not let in yet.
 const HELLO_BYTES: usize = 64 << 10;
@@ -26,7 +26,7 @@ pub struct Front {
     pub config: ArcSwap<StompConfig>,
     pub(crate) access: Arc<Access>,
     pub(crate) counts: Counts,
-    store: ArcSwapOption<Store>,
+    store: ArcSwapOption<Backend>,
     /// Set on a cluster node without streams.
     pub guest: ArcSwapOption<Guest>,
 }
@@ -61,11 +61,11 @@ impl Front {
     }
 
     /// There are streams now; `None`: not any more, and there are no queues.
-    pub fn set_store(&self, store: Option<Arc<Store>>) {
+    pub fn set_store(&self, store: Option<Arc<Backend>>) {
         self.store.store(store);
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Store>> {
+    pub(crate) fn store(&self) -> Option<Arc<Backend>> {
         self.store.load_full()
     }
 

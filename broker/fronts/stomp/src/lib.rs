@@ -22,4 +22,3 @@ pub use consume::selectors::selector_of;
 pub use error::CloseReason;
 pub use front::Front;
 pub use publish::outcomes::published;
-pub use session::store::Store;

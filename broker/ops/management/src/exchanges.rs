@@ -22,7 +22,7 @@ const STEP: usize = 2_048;
 impl Service {
     /// The account's exchanges and bindings, with all confirmed changes.
     pub(crate) async fn topology(&self, actor: &Actor) -> Result<Arc<Topology>> {
-        Ok(front_amqp::topology(&self.store()?.amqp, &actor.account().name).await?)
+        Ok(front_amqp::topology(&self.store()?.backend, &actor.account().name).await?)
     }
 
     /// The same or, without a leader, this node's last copy and the nodes that it misses.
@@ -31,7 +31,7 @@ impl Service {
             return Ok((current?, Vec::new()));
         }
         let store = self.store()?;
-        let copy = store.amqp.topologies.follow(&actor.account().name);
+        let copy = store.backend.topologies.follow(&actor.account().name);
         if !copy.is_loaded() {
             return Ok((self.topology(actor).await?, Vec::new()));
         }
@@ -227,7 +227,7 @@ impl Service {
     async fn check_destination(&self, actor: &Actor, link: Link<'_>) -> Result<()> {
         if let Destination::Queue(queue) = link.destination {
             Asker::operator(actor.principal())
-                .find(&self.store()?.amqp, queue)
+                .find(&self.store()?.backend, queue)
                 .await?;
         }
         Ok(())

@@ -47,7 +47,7 @@ impl Service {
         let work = async {
             let wish = wish(new)?;
             permissions::declare_queue(actor.principal(), &wish)?;
-            front_amqp::declare_queue(&Asker::operator(actor.principal()), &self.store()?.amqp, &wish)
+            front_amqp::declare_queue(&Asker::operator(actor.principal()), &self.store()?.backend, &wish)
                 .await?;
             Ok(())
         };
@@ -61,7 +61,7 @@ impl Service {
         let work = async {
             permissions::read_queue(actor.principal(), named(name)?)?;
             Ok(
-                front_amqp::purge_queue(&Asker::operator(actor.principal()), &self.store()?.amqp, name)
+                front_amqp::purge_queue(&Asker::operator(actor.principal()), &self.store()?.backend, name)
                     .await?,
             )
         };
@@ -80,8 +80,8 @@ impl Service {
             permissions::delete_queue(actor.principal(), &Wish::named(named(name)?))?;
             let (store, asker) = (self.store()?, Asker::operator(actor.principal()));
             // In AMQP, deleting a missing queue succeeds. An operator has mistyped its name.
-            asker.find(&store.amqp, name).await?;
-            Ok(front_amqp::delete_queue(&asker, &store.amqp, name, (if_unused, if_empty)).await?)
+            asker.find(&store.backend, name).await?;
+            Ok(front_amqp::delete_queue(&asker, &store.backend, name, (if_unused, if_empty)).await?)
         };
         actor
             .change(Role::Administrator, "queue.delete", name, work)

@@ -9,7 +9,7 @@ use front_nats::jetstream::Republisher;
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_mqtt_store::admin::{BridgeStatus, Frontend};
-use mainstem_queues::Queues;
+use mainstem_queues::{Backend, Queues};
 use mainstem_routing::Router;
 use mainstem_routing::sources::Sources;
 use mainstem_storage::Storage;
@@ -43,7 +43,7 @@ pub struct Store {
     pub republisher: Arc<Republisher>,
     pub queues: Arc<Queues>,
     pub topics: Arc<Topics>,
-    pub amqp: Arc<front_amqp::Store>,
+    pub backend: Arc<Backend>,
 }
 
 pub struct Service {

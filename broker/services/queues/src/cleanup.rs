@@ -9,8 +9,8 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::time::{Instant, sleep};
 
-use crate::life::owner_subject;
 use crate::names;
+use crate::ownership::is_owner_there;
 use crate::queues::{Backend, CONSUMER, Queues, Wish};
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -126,7 +126,7 @@ impl Queues {
         else {
             return Ok(());
         };
-        let is_present = || account.has_named_interest(owner_subject(&owner).as_bytes());
+        let is_present = || is_owner_there(account, &owner);
         if streams.is_clustered() && is_present() {
             // A client can fail over faster than this node notices the failure.
             sleep(FAILOVER).await;

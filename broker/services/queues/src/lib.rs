@@ -16,6 +16,7 @@ mod life;
 mod logs;
 mod names;
 mod orders;
+mod ownership;
 mod pattern;
 pub mod permissions;
 mod policies;
@@ -46,6 +47,7 @@ pub use names::{
     TOPICS, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
     topics_of,
 };
+pub use ownership::is_owner_there;
 pub use pattern::Pattern;
 pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_timeout};
 pub use policy::{life_ns, policy_of};

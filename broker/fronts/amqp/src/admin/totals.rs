@@ -3,10 +3,8 @@
 use std::cmp::Reverse;
 
 use mainstem_monitoring::metrics::Family;
-use mainstem_queues::{Counts, name_of};
+use mainstem_queues::{Backend, Counts, name_of};
 use mainstem_streams::{Place, StreamRef};
-
-use crate::session::store::Store;
 
 /// The streams of queues capture these.
 const SUBJECTS: &str = "$QUEUE.>";
@@ -26,7 +24,7 @@ struct Totals {
     by_queue: Vec<(StreamRef, Counts)>,
 }
 
-pub(crate) async fn families(store: &Store) -> Vec<Family> {
+pub(crate) async fn families(store: &Backend) -> Vec<Family> {
     let totals = totals(store).await;
     let gauge =
         |name: &'static str, help: &'static str, value: u64| Family::gauge(name, help).with(&[], value);
@@ -89,7 +87,7 @@ fn per_queue(mut queues: Vec<(StreamRef, Counts)>) -> [Family; 3] {
     [ready, inflight, consumers]
 }
 
-async fn totals(store: &Store) -> Totals {
+async fn totals(store: &Backend) -> Totals {
     let mut totals = Totals::default();
     for account in store.streams.accounts() {
         let mut offset = 0;

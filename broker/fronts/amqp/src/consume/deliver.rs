@@ -9,7 +9,7 @@ use front_queues::consumers::{
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_queues::{Side, Wish};
+use mainstem_queues::{Backend, Side, Wish};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -23,7 +23,6 @@ use crate::front::Front;
 use crate::publish::{authorization, outcomes};
 use crate::session::channel::{self, Channel};
 use crate::session::client::Client;
-use crate::session::store::Store;
 
 pub struct Reader {
     pub(crate) channel: u16,
@@ -99,9 +98,8 @@ impl AsMut<front_queues::Reader> for Reader {
 
 impl Host for Session {
     type Reader = Reader;
-    type Store = Store;
 
-    fn store(front: &Front) -> Option<Arc<Store>> {
+    fn store(front: &Front) -> Option<Arc<Backend>> {
         front.store()
     }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use front_queues::consumers::Options;
 use mainstem_core::Conn;
-use mainstem_queues::permissions;
+use mainstem_queues::{Backend, permissions};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Place, StreamRef};
 use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
@@ -17,7 +17,6 @@ use crate::connection::{Connection, WithClient, say};
 use crate::consume::deliver::{self, Kind};
 use crate::error::Refusal;
 use crate::session::queue::{self, Asker, task};
-use crate::session::store::Store;
 
 /// When the queue is asked again: the answer may be lost between nodes.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -34,7 +33,7 @@ pub(crate) struct Returning(Mutex<HashMap<StreamId, Instant>>);
 
 impl Returning {
     /// A reader of the queue has ended.
-    pub(crate) fn note(&self, store: &Store, queue: &StreamRef) {
+    pub(crate) fn note(&self, store: &Backend, queue: &StreamRef) {
         // A local leader hears of that before any later request.
         if store.streams.place_of(queue) == Place::Here {
             return;
@@ -47,7 +46,7 @@ impl Returning {
     }
 
     /// Waits until what was on its way to readers that have ended is back in the queue, or has had its time.
-    pub(crate) async fn wait(&self, store: &Store, queue: &StreamRef) {
+    pub(crate) async fn wait(&self, store: &Backend, queue: &StreamRef) {
         if !self.is_one(queue) {
             return;
         }

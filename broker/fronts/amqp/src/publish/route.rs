@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Topology};
-use mainstem_queues::{MAX_SHORT_BLOCK_BYTES, stream_of, topics};
+use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, stream_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
@@ -16,7 +16,6 @@ use crate::publish::{self, Content};
 use crate::publish::{authorization, delayed, replies, topic};
 use crate::session::exchanges;
 use crate::session::queue::{self, task};
-use crate::session::store::Store;
 
 /// Headers with more routing keys; the second one is for nobody's eyes.
 const CC: &str = "CC";
@@ -90,7 +89,7 @@ fn route(
     conn: &Rc<Conn>,
     number: u16,
     content: Content,
-    store: Arc<Store>,
+    store: Arc<Backend>,
 ) -> Result<(), Refusal> {
     if content.exchange.is_empty() {
         let names = content.keys().map(|key| String::from_utf8_lossy(key).into());
@@ -242,7 +241,7 @@ fn to_queues(
     conn: &Rc<Conn>,
     number: u16,
     content: Content,
-    (store, names): (Arc<Store>, Vec<Box<str>>),
+    (store, names): (Arc<Backend>, Vec<Box<str>>),
 ) -> Result<(), Refusal> {
     let account = queue::account(connection);
     let (mut queues, mut missing) = (Vec::new(), Vec::new());

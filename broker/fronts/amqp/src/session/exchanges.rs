@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Destination, Exchange, Link, Topology};
-use mainstem_queues::{QueueError, permissions};
+use mainstem_queues::{Backend, QueueError, permissions};
 use wire_amqp::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
     ExchangeUnbind, ExchangeUnbindOk, Method, MethodId, QueueBind, QueueBindOk, QueueUnbind, QueueUnbindOk,
@@ -15,10 +15,9 @@ use wire_amqp::{
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::session::queue::{self, Asker, task};
-use crate::session::store::Store;
 
 /// An account's exchanges, as this node knows them.
-pub async fn topology(store: &Store, account: &str) -> Result<Arc<Topology>, Refusal> {
+pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, Refusal> {
     store.queues.topology(account).await.map_err(|error| {
         let text = match error {
             QueueError::Disabled => error.to_string(),
@@ -33,7 +32,7 @@ fn change<W>(
     connection: &Connection,
     conn: &Rc<Conn>,
     (number, method): (u16, MethodId),
-    work: impl FnOnce(Arc<Store>, Asker) -> W,
+    work: impl FnOnce(Arc<Backend>, Asker) -> W,
     answer: Option<Method<'static>>,
 ) -> Result<(), Refusal>
 where
@@ -76,7 +75,7 @@ pub(crate) fn declare(
         internal: declare.internal,
         ..Exchange::new(declare.kind, &declare.arguments)
     };
-    let work = async move |store: Arc<Store>, asker: Asker| {
+    let work = async move |store: Arc<Backend>, asker: Asker| {
         let topology = topology(&store, asker.account()).await?;
         if topology.exchange(&name).is_ok_and(|known| known.auto_delete) {
             // Its last binding may be going with a queue.
@@ -111,7 +110,7 @@ pub(crate) fn delete(
 ) -> Result<(), Refusal> {
     check_not_default(delete.exchange)?;
     let (name, if_unused): (Box<str>, _) = (delete.exchange.into(), delete.if_unused);
-    let work = async move |store: Arc<Store>, asker: Asker| {
+    let work = async move |store: Arc<Backend>, asker: Asker| {
         let deleted = store
             .queues
             .delete_exchange(&asker.principal, &name, if_unused)
@@ -135,7 +134,7 @@ struct Wanted {
 
 /// Adds or removes a binding.
 async fn change_binding(
-    store: &Store,
+    store: &Backend,
     asker: &Asker,
     link: Link<'_>,
     arguments: &Table<'_>,
@@ -173,7 +172,7 @@ impl Wanted {
         if self.leads_to_exchange {
             check_not_default(&self.destination)?;
         }
-        let work = move |store: Arc<Store>, asker: Asker| async move {
+        let work = move |store: Arc<Backend>, asker: Asker| async move {
             let destination = match self.leads_to_exchange {
                 true => Destination::Exchange(&self.destination),
                 false => Destination::Queue(&self.destination),

@@ -6,5 +6,4 @@ pub(crate) mod client;
 pub(crate) mod exchanges;
 pub(crate) mod presence;
 pub(crate) mod queue;
-pub(crate) mod store;
 pub(crate) mod transactions;

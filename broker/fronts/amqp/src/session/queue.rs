@@ -9,7 +9,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_queues::permissions::{self, Denied};
-use mainstem_queues::{Arguments, Counts, Inequivalent, Life, QueueError, Value, Wish, stream_of};
+use mainstem_queues::{
+    Arguments, Backend, Counts, Inequivalent, Life, QueueError, Value, Wish, is_owner_there, stream_of,
+};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{
@@ -22,7 +24,6 @@ use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
 use crate::publish::replies;
 use crate::session::client::Client;
-use crate::session::store::Store;
 use crate::session::{channel, exchanges, presence};
 
 /// Names that are the broker's to give.
@@ -87,7 +88,7 @@ impl Asker {
     }
 
     /// The stream of a queue that is there, and that is nobody else's. It has a consumer.
-    pub async fn find(&self, store: &Store, queue: &str) -> Result<StreamRef, Refusal> {
+    pub async fn find(&self, store: &Backend, queue: &str) -> Result<StreamRef, Refusal> {
         self.get(store, &Wish::named(queue)).await
     }
 
@@ -100,13 +101,13 @@ impl Asker {
         Refusal::not_implemented(&text)
     }
 
-    async fn get(&self, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
+    async fn get(&self, store: &Backend, wish: &Wish) -> Result<StreamRef, Refusal> {
         for _ in 0..LOOKS {
             let found = store.queues.queue(&self.principal, wish).await;
             let found = found.map_err(|error| self.refusal(&error, &wish.name))?;
             match store.queues.life_of(&found).owner {
                 Some(owner) if owner == self.owner => return Ok(found),
-                Some(owner) if presence::is_owner_there(self.principal.account(), &owner) => break,
+                Some(owner) if is_owner_there(self.principal.account(), &owner) => break,
                 // It is being removed.
                 Some(_) => tokio::time::sleep(PAUSE).await,
                 None => return Ok(found),
@@ -153,7 +154,7 @@ fn new_name() -> String {
 }
 
 /// What there is in a queue, with what this client has sent just now.
-async fn counts(store: &Store, stream: &StreamRef) -> Result<Counts, Error> {
+async fn counts(store: &Backend, stream: &StreamRef) -> Result<Counts, Error> {
     store.streams.settle(stream.account(), stream.name()).await;
     store.queues.counts(stream).await
 }
@@ -280,7 +281,7 @@ fn forget_gone(connection: &Connection, client: &mut Client) {
 }
 
 /// The queue that is wished for: made just now, or there already and the same.
-pub async fn make(asker: &Asker, store: &Store, wish: &Wish) -> Result<StreamRef, Refusal> {
+pub async fn make(asker: &Asker, store: &Backend, wish: &Wish) -> Result<StreamRef, Refusal> {
     let stream = asker.get(store, wish).await?;
     if wish.is_made {
         let has = store.queues.life_of(&stream);
@@ -369,7 +370,7 @@ pub(crate) fn delete(
 /// Deletes a queue, perhaps only if nobody reads it or if it is empty. Gives how many messages nobody had.
 pub async fn delete_now(
     asker: &Asker,
-    store: &Arc<Store>,
+    store: &Arc<Backend>,
     name: &str,
     (if_unused, if_empty): (bool, bool),
 ) -> Result<u64, Refusal> {
@@ -429,7 +430,7 @@ pub(crate) fn purge(
 }
 
 /// Removes all messages of a queue that nobody has. Gives how many there were.
-pub async fn purge_now(asker: &Asker, store: &Store, name: &str) -> Result<u64, Refusal> {
+pub async fn purge_now(asker: &Asker, store: &Backend, name: &str) -> Result<u64, Refusal> {
     let stream = asker.find(store, name).await?;
     if store.queues.is_log(&stream) {
         return Err(asker.not_of_logs("queue.purge", name));

@@ -4,7 +4,6 @@
 mod maintenance;
 mod readers;
 
-use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,9 +29,8 @@ const AHEAD_BYTES: usize = 1 << 20;
 pub trait Host: Session {
     /// The frontend's state of one consumer.
     type Reader: AsMut<Reader>;
-    type Store: Deref<Target = Backend>;
 
-    fn store(front: &Self::Front) -> Option<Arc<Self::Store>>;
+    fn store(front: &Self::Front) -> Option<Arc<Backend>>;
     /// Makes inboxes unique to this start of the process.
     fn process_id(front: &Self::Front) -> u64;
     fn maintenance(own: &Self::Own) -> &Maintenance;

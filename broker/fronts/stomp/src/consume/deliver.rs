@@ -10,7 +10,7 @@ use front_queues::consumers::{
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_message::stomp;
-use mainstem_queues::{Offset, Side, StreamFilter, Wish};
+use mainstem_queues::{Backend, Offset, Side, StreamFilter, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
@@ -22,7 +22,6 @@ use crate::error::{CloseReason, Kind, Refusal};
 use crate::front::Front;
 
 use crate::session::destination::{self, Route};
-use crate::session::store::Store;
 
 /// What a SUBSCRIBE asks for.
 pub(crate) struct Wanted {
@@ -107,9 +106,8 @@ impl AsMut<front_queues::Reader> for Reader {
 
 impl Host for Session {
     type Reader = Reader;
-    type Store = Store;
 
-    fn store(front: &Front) -> Option<Arc<Store>> {
+    fn store(front: &Front) -> Option<Arc<Backend>> {
         front.store()
     }
 

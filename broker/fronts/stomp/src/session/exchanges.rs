@@ -7,7 +7,7 @@ use std::sync::Arc;
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Refusal as Refused, Topology};
 use mainstem_message::stomp::Header;
-use mainstem_queues::{DELAY, Life, QueueError, Wish, owner_subject, stream_of};
+use mainstem_queues::{Backend, DELAY, Life, QueueError, Wish, owner_subject, stream_of};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{MAX_SHORT_BYTES, Properties, Table, Value};
@@ -20,7 +20,6 @@ use crate::error::{CloseReason, Kind, Refusal};
 
 use crate::session::destination::Route;
 use crate::session::queue;
-use crate::session::store::Store;
 
 /// What a client knows of exchanges.
 #[derive(Default)]
@@ -179,7 +178,7 @@ fn topology(
     Ok(None)
 }
 
-fn parts(connection: &Connection) -> Result<(Arc<Store>, Box<str>), Refusal> {
+fn parts(connection: &Connection) -> Result<(Arc<Backend>, Box<str>), Refusal> {
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let account = connection.with_client(|client| client.principal.account().name.as_str().into());
     Ok((store, account.unwrap_or_default()))

@@ -4,5 +4,4 @@ pub(crate) mod client;
 pub(crate) mod destination;
 pub(crate) mod exchanges;
 pub(crate) mod queue;
-pub(crate) mod store;
 pub(crate) mod transactions;

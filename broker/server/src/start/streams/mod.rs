@@ -10,7 +10,7 @@ use front_nats::Front;
 use front_nats::jetstream::{GuestFront, JetStream, Republisher};
 use mainstem_exchanges::Topologies;
 use mainstem_monitoring::{HealthCheck, Unhealthy};
-use mainstem_queues::{Inboxes, Queues};
+use mainstem_queues::{Backend, Inboxes, Queues};
 use mainstem_routing::Router;
 use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
@@ -234,15 +234,16 @@ pub(super) async fn start(
     let topologies = Topologies::new(Arc::clone(&streams), Handle::current());
     queues.open(&streams, &topologies);
     streams.serve(Service::Topology, &topologies, Topologies::answer);
-    let of_amqp = front_amqp::Store::new(
-        &front.node,
-        (Arc::clone(&streams), Arc::clone(&queues), Arc::clone(&topologies)),
-        Handle::current(),
-    );
-    amqp.set_store(Some(Arc::clone(&of_amqp)));
-    let ways = (Arc::clone(&streams), Arc::clone(&queues), topologies);
-    let of_stomp = front_stomp::Store::new(&front.node, ways, Handle::current());
-    stomp.set_store(Some(of_stomp));
+    let backend = Backend {
+        node: Arc::clone(&front.node),
+        streams: Arc::clone(&streams),
+        queues: Arc::clone(&queues),
+        topologies,
+        runtime: Handle::current(),
+    }
+    .start();
+    amqp.set_store(Some(Arc::clone(&backend)));
+    stomp.set_store(Some(Arc::clone(&backend)));
     others.clients.streams.store(Some(Arc::clone(&streams)));
     others.clients.router.store(Some(Arc::clone(&router)));
     kafka.set_streams(Some((Arc::clone(&streams), topics)));
@@ -257,7 +258,7 @@ pub(super) async fn start(
             router: Arc::clone(&router),
             queues: Arc::clone(&queues),
             topics,
-            amqp: of_amqp,
+            backend,
         }));
     let http = others.http_fronts();
     if options.personality == Personality::Mainstem {
