@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use front_common::{Close, Ended};
-use mainstem_core::auth::Principal;
 use mainstem_core::budget::Exhausted;
-use mainstem_queues::permissions::Denied;
-use mainstem_streams::error::Error;
+use mainstem_queues::operations::OperationError;
+use mainstem_routing::is_transient;
 use wire_amqp::{MethodId, ProtocolError, ReplyCode};
 
 /// Why a connection was closed.
@@ -38,8 +37,8 @@ pub struct Told {
 pub struct Refusal {
     pub code: ReplyCode,
     pub(crate) text: String,
-    /// Set where the code alone does not tell a wrong request from an unavailable queue.
-    pub cause: Option<Box<Error>>,
+    /// Whether the queue is unavailable only for now, such as during an election.
+    pub(crate) is_transient: bool,
 }
 
 impl Refusal {
@@ -47,7 +46,7 @@ impl Refusal {
         Self {
             code,
             text: text.into(),
-            cause: None,
+            is_transient: false,
         }
     }
 
@@ -63,62 +62,8 @@ impl Refusal {
         Self::new(ReplyCode::CHANNEL_ERROR, "the connection is not open")
     }
 
-    pub(crate) fn denied(denied: &Denied, vhost: &str, who: &Principal) -> Self {
-        let user = who.user().unwrap_or("guest");
-        Self::new(
-            ReplyCode::ACCESS_REFUSED,
-            format!("{denied} in vhost '{vhost}' refused for user '{user}'"),
-        )
-    }
-
-    pub(crate) fn no_queue(queue: &str, vhost: &str) -> Self {
-        Self::new(
-            ReplyCode::NOT_FOUND,
-            format!("no queue '{queue}' in vhost '{vhost}'"),
-        )
-    }
-
-    pub fn no_queues() -> Self {
-        Self::new(
-            ReplyCode::RESOURCE_ERROR,
-            "queues are unavailable: streams are disabled (streams.enabled)",
-        )
-    }
-
-    pub(crate) fn locked(queue: &str, vhost: &str) -> Self {
-        let text = format!(
-            "cannot obtain exclusive access to locked queue '{queue}' in vhost '{vhost}'. It could be originally declared on \
-             another connection or the exclusive property value does not match that of the original declaration."
-        );
-        Self::new(ReplyCode::RESOURCE_LOCKED, text)
-    }
-
-    /// A queue can not be used.
-    pub(crate) fn of_queue(error: &Error, queue: &str, vhost: &str) -> Self {
-        match error {
-            Error::StreamNotFound => Self::no_queue(queue, vhost),
-            error => Self {
-                cause: Some(Box::new(error.clone())),
-                ..Self::precondition(format!(
-                    "queue '{queue}' in vhost '{vhost}' is unavailable: {error}"
-                ))
-            },
-        }
-    }
-
-    /// Whether the queue is unavailable only for now, such as during an election.
-    pub(crate) fn is_transient(&self) -> bool {
-        matches!(
-            self.cause.as_deref(),
-            Some(
-                Error::NotAvailable
-                    | Error::Moving
-                    | Error::OutcomeUnknown
-                    | Error::TooManyRequests
-                    | Error::NodeGone
-                    | Error::NodeRolledBack
-            )
-        )
+    pub(crate) fn no_queues() -> Self {
+        OperationError::no_queues().into()
     }
 
     /// Ends the connection for a method.
@@ -127,6 +72,16 @@ impl Refusal {
             refusal: self,
             method,
         }))
+    }
+}
+
+impl From<OperationError> for Refusal {
+    fn from(error: OperationError) -> Self {
+        Self {
+            code: error.code,
+            text: error.text,
+            is_transient: error.cause.as_deref().is_some_and(is_transient),
+        }
     }
 }
 

@@ -18,10 +18,6 @@ mod session;
 
 pub use admin::metrics::register;
 pub use connection::Local;
-pub use error::{CloseReason, Refusal};
+pub use error::CloseReason;
 pub use front::Front;
 pub use publish::outcomes::published;
-pub use session::exchanges::topology;
-pub use session::queue::{
-    Asker, delete_now as delete_queue, make as declare_queue, purge_now as purge_queue,
-};

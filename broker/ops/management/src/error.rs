@@ -6,6 +6,7 @@ use mainstem_core::auth::{ChangeError, Outcome};
 use mainstem_core::budget::NoRoom;
 use mainstem_exchanges::Refusal;
 use mainstem_queues::QueueError;
+use mainstem_queues::operations::OperationError;
 use serde::{Deserialize, Serialize};
 use wire_amqp::ReplyCode;
 use wire_kafka::ErrorCode;
@@ -161,8 +162,8 @@ impl From<QueueError> for Error {
     }
 }
 
-impl From<front_amqp::Refusal> for Error {
-    fn from(refusal: front_amqp::Refusal) -> Self {
+impl From<OperationError> for Error {
+    fn from(refusal: OperationError) -> Self {
         let kind = match (&refusal.cause, refusal.code) {
             (Some(cause), _) => Self::from((**cause).clone()).kind,
             (_, ReplyCode::NOT_FOUND) => Kind::NotFound,

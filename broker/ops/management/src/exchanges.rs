@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use front_amqp::Asker;
 use mainstem_core::auth::{Actor, Role};
 use mainstem_exchanges::{self as topology, Destination, Link, Place, Topology};
+use mainstem_queues::operations::{self, Asker};
 use mainstem_queues::permissions;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -22,7 +22,7 @@ const STEP: usize = 2_048;
 impl Service {
     /// The account's exchanges and bindings, with all confirmed changes.
     pub(crate) async fn topology(&self, actor: &Actor) -> Result<Arc<Topology>> {
-        Ok(front_amqp::topology(&self.store()?.backend, &actor.account().name).await?)
+        Ok(operations::topology(&self.store()?.backend, &actor.account().name).await?)
     }
 
     /// The same or, without a leader, this node's last copy and the nodes that it misses.

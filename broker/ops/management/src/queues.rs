@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use front_amqp::Asker;
 use mainstem_core::auth::{Actor, Role};
+use mainstem_queues::operations::{self, Asker};
 use mainstem_queues::{
     Arguments, Life, Policy, PolicyError, Value as Argument, VhostError, Wish, permissions,
 };
@@ -47,7 +47,7 @@ impl Service {
         let work = async {
             let wish = wish(new)?;
             permissions::declare_queue(actor.principal(), &wish)?;
-            front_amqp::declare_queue(&Asker::operator(actor.principal()), &self.store()?.backend, &wish)
+            operations::declare_queue(&Asker::operator(actor.principal()), &self.store()?.backend, &wish)
                 .await?;
             Ok(())
         };
@@ -61,7 +61,7 @@ impl Service {
         let work = async {
             permissions::read_queue(actor.principal(), named(name)?)?;
             Ok(
-                front_amqp::purge_queue(&Asker::operator(actor.principal()), &self.store()?.backend, name)
+                operations::purge_queue(&Asker::operator(actor.principal()), &self.store()?.backend, name)
                     .await?,
             )
         };
@@ -81,7 +81,7 @@ impl Service {
             let (store, asker) = (self.store()?, Asker::operator(actor.principal()));
             // In AMQP, deleting a missing queue succeeds. An operator has mistyped its name.
             asker.find(&store.backend, name).await?;
-            Ok(front_amqp::delete_queue(&asker, &store.backend, name, (if_unused, if_empty)).await?)
+            Ok(operations::delete_queue(&asker, &store.backend, name, (if_unused, if_empty)).await?)
         };
         actor
             .change(Role::Administrator, "queue.delete", name, work)

@@ -15,6 +15,7 @@ pub mod inboxes;
 mod life;
 mod logs;
 mod names;
+pub mod operations;
 mod orders;
 mod ownership;
 mod pattern;
@@ -47,7 +48,6 @@ pub use names::{
     TOPICS, is_queue, name_of, queue_of, stream_of, subject_of, subject_of_exchange, subject_of_stream,
     topics_of,
 };
-pub use ownership::is_owner_there;
 pub use pattern::Pattern;
 pub use policies::{Policy, PolicyError, applied as applied_policy, consumer_timeout};
 pub use policy::{life_ns, policy_of};

@@ -26,7 +26,7 @@ impl Backend {
 }
 
 /// The connection that a queue belongs to is there.
-pub fn is_owner_there(account: &Account, owner: &str) -> bool {
+pub(crate) fn is_owner_there(account: &Account, owner: &str) -> bool {
     account.has_named_interest(owner_subject(owner).as_bytes())
 }
 

@@ -16,7 +16,7 @@ use crate::connection::dispatch::with_streams;
 use crate::connection::{Connection, WithClient, say};
 use crate::consume::deliver::{self, Kind};
 use crate::error::Refusal;
-use crate::session::queue::{self, Asker, task};
+use crate::session::queue::{self, task};
 
 /// When the queue is asked again: the answer may be lost between nodes.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -85,14 +85,14 @@ pub(crate) fn get(
     method: MethodId,
 ) -> Result<(), Refusal> {
     let name = queue::name_of(connection, number, get.queue)?;
-    let asker = Asker::of(connection, conn)?;
+    let asker = queue::requester(connection, conn)?;
     asker.check(|who| permissions::read_queue(who, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let (no_ack, of_work) = (get.no_ack, name.clone());
     let work = async move {
         let stream = asker.find(&store, &of_work).await?;
         if store.queues.is_log(&stream) {
-            return Err(asker.not_of_logs("basic.get", &of_work));
+            return Err(asker.not_of_logs("basic.get", &of_work).into());
         }
         store.streams.settle(stream.account(), stream.name()).await;
         Ok(stream)

@@ -24,7 +24,7 @@ use crate::consume::encoder::Id;
 use crate::error::Refusal;
 use crate::publish::replies;
 use crate::session::presence;
-use crate::session::queue::{self, Asker, task};
+use crate::session::queue::{self, task};
 
 pub(crate) fn consume(
     connection: &Connection,
@@ -62,7 +62,7 @@ pub(crate) fn consume(
             .ok_or_else(|| Refusal::precondition("invalid arg 'x-priority': expected a number"))?,
     };
     let name = queue::name_of(connection, number, consume.queue)?;
-    let asker = Asker::of(connection, conn)?;
+    let asker = queue::requester(connection, conn)?;
     asker.check(|who| permissions::read_queue(who, &name))?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let of_work = name.clone();

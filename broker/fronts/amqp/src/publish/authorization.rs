@@ -2,6 +2,7 @@
 
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
+use mainstem_queues::operations::OperationError;
 use mainstem_queues::permissions::{self, Denied};
 use mainstem_queues::{subject_of, topics};
 
@@ -52,6 +53,6 @@ pub(crate) fn of_payload(connection: &Connection, bytes: usize) -> Result<(), Re
 
 pub(crate) fn refused(connection: &Connection, denied: &Denied) -> Refusal {
     connection
-        .with_client(|client| Refusal::denied(denied, &client.vhost, &client.principal))
+        .with_client(|client| OperationError::denied(denied, &client.vhost, &client.principal).into())
         .unwrap_or_else(Refusal::not_open)
 }

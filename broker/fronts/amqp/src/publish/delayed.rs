@@ -10,7 +10,7 @@ use wire_amqp::Properties;
 use crate::connection::Connection;
 use crate::error::Refusal;
 use crate::publish::{self, Content};
-use crate::session::queue::{self, Asker, task};
+use crate::session::queue::{self, task};
 
 /// As with RabbitMQ, whose timers take no more: those that say something else do not wait.
 const MAX_MS: i64 = u32::MAX as i64;
@@ -42,10 +42,10 @@ pub(crate) fn publish(
     if let Some(known) = store.queues.known_delay(&account, delay_ms) {
         return publish::routed(connection, conn, number, content, vec![known]);
     }
-    let asker = Asker::of(connection, conn)?;
+    let asker = queue::requester(connection, conn)?;
     let work = async move {
         let made = store.queues.delay(asker.account(), delay_ms).await;
-        made.map_err(|error| asker.refusal(&error, "amq.delay"))
+        made.map_err(|error| asker.refusal(&error, "amq.delay").into())
     };
     task(
         connection,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mainstem_core::Conn;
 use mainstem_exchanges::{Message, Topology};
-use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, stream_of, topics};
+use mainstem_queues::{Backend, MAX_SHORT_BLOCK_BYTES, operations, stream_of, topics};
 use mainstem_streams::StreamRef;
 use mainstem_streams::error::Error;
 use wire_amqp::{Properties, ReplyCode, Table, Value, encode};
@@ -14,7 +14,6 @@ use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
 use crate::publish::{self, Content};
 use crate::publish::{authorization, delayed, replies, topic};
-use crate::session::exchanges;
 use crate::session::queue::{self, task};
 
 /// Headers with more routing keys; the second one is for nobody's eyes.
@@ -100,7 +99,7 @@ fn route(
         Some(topology) => by_exchange(connection, conn, number, content, &topology),
         None => {
             let account = queue::account(connection);
-            let work = async move { exchanges::topology(&store, &account).await };
+            let work = async move { Ok(operations::topology(&store, &account).await?) };
             let then = move |connection: &Connection, conn: &Rc<Conn>, topology: Arc<Topology>| {
                 connection.with_client(|client| client.topology = Some(Arc::clone(&topology)));
                 by_exchange(connection, conn, number, content, &topology)
@@ -231,7 +230,7 @@ fn by_exchange(
             };
             task(connection, (number, publish::METHOD), work, then)
         }
-        Err(refusal) => Err(exchanges::refused(&refusal, &vhost())),
+        Err(refusal) => Err(operations::refused(&refusal, &vhost()).into()),
     }
 }
 

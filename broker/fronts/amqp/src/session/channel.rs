@@ -223,7 +223,7 @@ pub(crate) fn refuse(
         client.channels.insert(number, channel);
     });
     // An embedded client chooses an HTTP status by the code, which must therefore tell it to retry.
-    let code = if refusal.is_transient() && connection.facts.embedded.is_some() {
+    let code = if refusal.is_transient && connection.facts.embedded.is_some() {
         ReplyCode::RESOURCE_ERROR
     } else {
         refusal.code

@@ -4,7 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use mainstem_core::Conn;
-use mainstem_exchanges::{Destination, Exchange, Link, Topology};
+use mainstem_exchanges::{Destination, Exchange, Link};
+use mainstem_queues::operations::{Asker, topology};
 use mainstem_queues::{Backend, QueueError, permissions};
 use wire_amqp::{
     ExchangeBind, ExchangeBindOk, ExchangeDeclare, ExchangeDeclareOk, ExchangeDelete, ExchangeDeleteOk,
@@ -14,18 +15,7 @@ use wire_amqp::{
 
 use crate::connection::{Connection, WithClient, say};
 use crate::error::Refusal;
-use crate::session::queue::{self, Asker, task};
-
-/// An account's exchanges, as this node knows them.
-pub async fn topology(store: &Backend, account: &str) -> Result<Arc<Topology>, Refusal> {
-    store.queues.topology(account).await.map_err(|error| {
-        let text = match error {
-            QueueError::Disabled => error.to_string(),
-            _ => format!("exchanges are unavailable: {error}"),
-        };
-        Refusal::new(ReplyCode::RESOURCE_ERROR, text)
-    })
-}
+use crate::session::queue::{self, task};
 
 /// Changes exchanges or bindings, and answers when every node routes by that.
 fn change<W>(
@@ -38,7 +28,7 @@ fn change<W>(
 where
     W: Future<Output = Result<(), Refusal>> + Send + 'static,
 {
-    let asker = Asker::of(connection, conn)?;
+    let asker = queue::requester(connection, conn)?;
     let store = connection.local.front.store().ok_or_else(Refusal::no_queues)?;
     let work = work(store, asker);
     task(connection, (number, method), work, move |connection, conn, ()| {
@@ -94,7 +84,7 @@ pub(crate) fn declare(
         done.map_err(|error| {
             let current = topology.exchange(&name).ok();
             differs(&error, &asker.vhost, (&exchange, current))
-                .unwrap_or_else(|| asker.refusal(&error, &name))
+                .unwrap_or_else(|| asker.refusal(&error, &name).into())
         })
     };
     let answer = (!declare.no_wait).then_some(ExchangeDeclareOk {}.into());
@@ -115,7 +105,7 @@ pub(crate) fn delete(
             .queues
             .delete_exchange(&asker.principal, &name, if_unused)
             .await;
-        deleted.map_err(|error| asker.refusal(&error, &name))
+        deleted.map_err(|error| asker.refusal(&error, &name).into())
     };
     let answer = (!delete.no_wait).then_some(ExchangeDeleteOk {}.into());
     change(connection, conn, (number, method), work, answer)
@@ -157,7 +147,7 @@ async fn change_binding(
         true => store.queues.bind(&asker.principal, link, arguments).await,
         false => store.queues.unbind(&asker.principal, link, arguments).await,
     };
-    changed.map_err(|error| asker.refusal(&error, link.source))
+    changed.map_err(|error| asker.refusal(&error, link.source).into())
 }
 
 impl Wanted {
@@ -302,22 +292,4 @@ fn differs(
         value(wanted),
         value(&current?)
     )))
-}
-
-/// Why exchanges or bindings can not be so, in RabbitMQ's words.
-pub(crate) fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> Refusal {
-    use mainstem_exchanges::Refusal as Of;
-    match refusal {
-        Of::NoExchange(name) => {
-            let text = format!("no exchange '{name}' in vhost '{vhost}'");
-            Refusal::new(ReplyCode::NOT_FOUND, text)
-        }
-        Of::InUse(name) => Refusal::precondition(format!("exchange '{name}' in vhost '{vhost}' in use")),
-        Of::Reserved(name) => {
-            let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
-            Refusal::new(ReplyCode::ACCESS_REFUSED, text)
-        }
-        Of::Failed(_) | Of::Stale => Refusal::new(ReplyCode::RESOURCE_ERROR, refusal.to_string()),
-        refusal => Refusal::precondition(refusal.to_string()),
-    }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use front_common::desk::{self, Asked, Desk};
 use mainstem_core::auth::{Actor, Principal};
 use mainstem_exchanges::Place;
+use mainstem_queues::operations::OperationError;
 use mainstem_queues::{Wish, permissions};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -181,7 +182,7 @@ impl desk::Clerk for Clerk {
 }
 
 async fn respond(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result<Value> {
-    let store = service.store().map_err(|_| front_amqp::Refusal::no_queues())?;
+    let store = service.store().map_err(|_| OperationError::no_queues())?;
     let wanted = read::<Scope>(&asked.body)?.account;
     if asked.verb == "VHOST.ADD" {
         service

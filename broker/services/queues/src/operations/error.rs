@@ -1,0 +1,109 @@
+//! Failed operations, with RabbitMQ's reply codes and texts. AMQP clients and operators see the same ones.
+
+use mainstem_core::auth::Principal;
+use mainstem_streams::error::Error;
+use wire_amqp::ReplyCode;
+
+use crate::arguments::{Inequivalent, Value};
+use crate::permissions::Denied;
+
+/// A failed operation on a queue or an exchange.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{code} - {text}")]
+pub struct OperationError {
+    pub code: ReplyCode,
+    pub text: String,
+    /// Set where the code alone does not tell a wrong request from an unavailable queue.
+    pub cause: Option<Box<Error>>,
+}
+
+impl OperationError {
+    pub(super) fn new(code: ReplyCode, text: impl Into<String>) -> Self {
+        Self {
+            code,
+            text: text.into(),
+            cause: None,
+        }
+    }
+
+    pub(super) fn precondition(why: impl Into<String>) -> Self {
+        Self::new(ReplyCode::PRECONDITION_FAILED, why)
+    }
+
+    pub fn denied(denied: &Denied, vhost: &str, who: &Principal) -> Self {
+        let user = who.user().unwrap_or("guest");
+        Self::new(
+            ReplyCode::ACCESS_REFUSED,
+            format!("{denied} in vhost '{vhost}' refused for user '{user}'"),
+        )
+    }
+
+    pub fn no_queue(queue: &str, vhost: &str) -> Self {
+        Self::new(
+            ReplyCode::NOT_FOUND,
+            format!("no queue '{queue}' in vhost '{vhost}'"),
+        )
+    }
+
+    pub fn no_queues() -> Self {
+        Self::new(
+            ReplyCode::RESOURCE_ERROR,
+            "queues are unavailable: streams are disabled (streams.enabled)",
+        )
+    }
+
+    pub(super) fn locked(queue: &str, vhost: &str) -> Self {
+        let text = format!(
+            "cannot obtain exclusive access to locked queue '{queue}' in vhost '{vhost}'. It could be originally declared on \
+             another connection or the exclusive property value does not match that of the original declaration."
+        );
+        Self::new(ReplyCode::RESOURCE_LOCKED, text)
+    }
+
+    /// A queue can not be used.
+    pub fn of_queue(error: &Error, queue: &str, vhost: &str) -> Self {
+        match error {
+            Error::StreamNotFound => Self::no_queue(queue, vhost),
+            error => Self {
+                cause: Some(Box::new(error.clone())),
+                ..Self::precondition(format!(
+                    "queue '{queue}' in vhost '{vhost}' is unavailable: {error}"
+                ))
+            },
+        }
+    }
+}
+
+pub(super) fn inequivalent(differs: &Inequivalent, vhost: &str) -> OperationError {
+    let shown = |value: &Option<Value>| match value {
+        Some(value) => format!("the value '{value}'"),
+        None => "none".to_owned(),
+    };
+    OperationError::precondition(format!(
+        "inequivalent arg '{}' for queue '{}' in vhost '{vhost}': received {} but current is {}",
+        differs.name,
+        differs.queue,
+        shown(&differs.received),
+        shown(&differs.current)
+    ))
+}
+
+/// Why exchanges or bindings can not be so, in RabbitMQ's words.
+pub fn refused(refusal: &mainstem_exchanges::Refusal, vhost: &str) -> OperationError {
+    use mainstem_exchanges::Refusal as Of;
+    match refusal {
+        Of::NoExchange(name) => {
+            let text = format!("no exchange '{name}' in vhost '{vhost}'");
+            OperationError::new(ReplyCode::NOT_FOUND, text)
+        }
+        Of::InUse(name) => {
+            OperationError::precondition(format!("exchange '{name}' in vhost '{vhost}' in use"))
+        }
+        Of::Reserved(name) => {
+            let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
+            OperationError::new(ReplyCode::ACCESS_REFUSED, text)
+        }
+        Of::Failed(_) | Of::Stale => OperationError::new(ReplyCode::RESOURCE_ERROR, refusal.to_string()),
+        refusal => OperationError::precondition(refusal.to_string()),
+    }
+}
