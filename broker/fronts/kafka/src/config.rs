@@ -107,6 +107,7 @@ impl KafkaConfig {
         Options {
             max_batch_bytes: self.max_batch_bytes,
             partitions: self.partitions,
+            auto_create: self.auto_create,
             max_transaction_ms: self.max_transaction_ms,
             session_timeout_ms: self.session_timeout_ms,
             min_session_ms: self.min_session_ms,

@@ -30,7 +30,6 @@ pub struct Parts {
     pub max_memory_bytes: u64,
     pub clients: Arc<Clients>,
     pub mqtt: Arc<dyn Frontend>,
-    pub kafka: Arc<front_kafka::Front>,
     pub connections: Vec<(Protocol, Source)>,
 }
 
@@ -54,7 +53,6 @@ pub struct Service {
     pub(crate) max_memory_bytes: u64,
     pub(crate) clients: Arc<Clients>,
     pub(crate) mqtt: Arc<dyn Frontend>,
-    pub(crate) kafka: Arc<front_kafka::Front>,
     pub(crate) sources: Vec<(Protocol, Source)>,
     pub(crate) bridges: OnceLock<Arc<dyn BridgeStatus>>,
     pub(crate) runtime: Handle,
@@ -79,7 +77,6 @@ impl Service {
             max_memory_bytes: parts.max_memory_bytes,
             clients: parts.clients,
             mqtt: parts.mqtt,
-            kafka: parts.kafka,
             sources: parts.connections,
             bridges: OnceLock::new(),
             runtime: Handle::current(),

@@ -108,7 +108,6 @@ impl Others {
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),
             mqtt: Arc::<front_mqtt::Front>::clone(&mqtt.front),
-            kafka: Arc::clone(&kafka.front),
             connections,
         });
         Self {

@@ -27,6 +27,8 @@ pub struct Options {
     pub max_batch_bytes: usize,
     /// Default partition count.
     pub partitions: u32,
+    /// Whether the first use of an unknown topic may create it.
+    pub auto_create: bool,
     pub max_transaction_ms: u64,
     /// Session timeout of KIP-848 group members.
     pub session_timeout_ms: u64,
@@ -155,6 +157,10 @@ impl Topics {
     pub fn reload(&self, options: Options) {
         self.options.store(Arc::new(options));
         self.routes.reauthorize();
+    }
+
+    pub fn auto_creates(&self) -> bool {
+        self.options.load().auto_create
     }
 
     pub fn routes(&self) -> &TopicRoutes {

@@ -44,7 +44,7 @@ async fn groups(service: &Service, desk: &Desk<Clerk>, asked: &Asked) -> Result<
     let question: Question = desk::read(&asked.body)?;
     let scope = desk.scope(asked.account, question.account.as_deref())?;
     let (mut groups, mut bytes, mut left_out) = (Vec::new(), 0, 0);
-    if let Some(store) = service.kafka.store() {
+    if let Ok(store) = service.store().map(|store| Arc::clone(&store.topics)) {
         for account in scope.map_or_else(
             || store.streams().accounts(),
             |account| vec![Arc::from(&*account.name)],

@@ -79,7 +79,7 @@ async fn respond(service: &Service, asked: &Asked) -> Result<Value> {
         "INFO" => return Ok(info(scope, &scope.open_topic(name, false).await?).await?),
         "FETCH" => return Ok(fetch(scope, &scope.open_topic(name, false).await?, &request.cursors).await?),
         "PRODUCE" => {
-            let creates = service.kafka.config.load().auto_create;
+            let creates = store.topics.auto_creates();
             return Ok(produce(
                 scope,
                 &scope.open_topic(name, creates).await?,
