@@ -1,87 +1,73 @@
-//! What all connections of the front share, on every worker.
+//! The AMQP part of the shared [`front_queues::Front`]: ports, further state, and close reasons for a reload or shutdown.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::rc::Rc;
+use std::sync::atomic::AtomicU64;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use front_common::Open;
-use mainstem_core::Node;
-use mainstem_core::auth::Access;
-use mainstem_queues::Backend;
+use front_common::ports::Ports;
+use front_queues::{Protocol, consumers};
+use mainstem_core::Conn;
+use mainstem_core::auth::Connected;
+use wire_amqp::ReplyCode;
 
-use crate::config::AmqpConfig;
+use crate::config::{AmqpConfig, DEFAULT_PORT, DEFAULT_TLS_PORT};
+use crate::connection::Connection;
+use crate::connection::dispatch::Session;
 use crate::consume::get::Returning;
+use crate::error::CloseReason;
+use crate::publish::authorization;
 
-/// Shared state of the front.
-pub struct Front {
-    /// New with each start of the process: part of the names of inboxes.
-    pub(crate) start: u64,
-    pub node: Arc<Node>,
-    pub(crate) open: Open,
-    pub config: ArcSwap<AmqpConfig>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) counts: Counts,
+pub type Front = front_queues::Front<Session>;
+
+#[derive(Default)]
+pub struct State {
     pub(crate) returning: Returning,
-    store: ArcSwapOption<Backend>,
-}
-
-/// Rare events since the start.
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) connections: AtomicU64,
-    pub(crate) refused: AtomicU64,
-    pub(crate) slow_consumers: AtomicU64,
-    pub(crate) stalls: AtomicU64,
-    /// Connections that the broker closed for an error.
-    pub(crate) errors: AtomicU64,
     pub(crate) channel_errors: AtomicU64,
     /// Messages that no queue took.
     pub(crate) unroutable: AtomicU64,
 }
 
-pub(crate) fn count(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
-}
+impl Protocol for Session {
+    type Config = AmqpConfig;
+    type State = State;
+    const CONNECTION_TYPES: [&'static str; 2] = ["AMQP"; 2];
 
-impl Front {
-    pub fn new(node: Arc<Node>, config: AmqpConfig, access: Arc<Access>) -> Self {
-        Self {
-            start: rand::random(),
-            node,
-            open: Open::default(),
-            config: ArcSwap::from_pointee(config),
-            access,
-            counts: Counts::default(),
-            returning: Returning::default(),
-            store: ArcSwapOption::empty(),
+    fn is_enabled(config: &AmqpConfig) -> bool {
+        config.enabled
+    }
+
+    fn ports(config: &AmqpConfig) -> Ports<'_> {
+        Ports {
+            protocol: "AMQP",
+            host: config.host.as_deref(),
+            port: config.port,
+            default_port: match config.tls {
+                Some(_) => DEFAULT_TLS_PORT,
+                None => DEFAULT_PORT,
+            },
+            tls: config.tls.as_ref(),
+            websocket: None,
+            subprotocols: &[],
         }
     }
 
-    /// There are streams now; `None`: not any more, and there are no queues.
-    pub fn set_store(&self, store: Option<Arc<Backend>>) {
-        self.store.store(store);
+    fn write_deadline_ms(config: &AmqpConfig) -> u64 {
+        config.write_deadline_ms
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Backend>> {
-        self.store.load_full()
-    }
-}
-
-impl front_common::Front for Front {
-    fn node(&self) -> &Arc<Node> {
-        &self.node
+    fn connected(&mut self) -> Option<&mut Connected> {
+        Some(&mut self.client.as_mut()?.principal)
     }
 
-    fn open(&self) -> &Open {
-        &self.open
+    fn reauthorize(connection: &Connection, _: &Rc<Conn>) -> Result<(), String> {
+        consumers::recheck(connection).map_err(|denied| authorization::refused(connection, &denied).text)
     }
 
-    fn write_deadline(&self) -> Duration {
-        Duration::from_millis(self.config.load().write_deadline_ms)
+    fn revoked(why: String) -> CloseReason {
+        CloseReason::told(ReplyCode::CONNECTION_FORCED, why)
     }
 
-    fn stalled(&self) {
-        count(&self.counts.stalls);
+    fn stopping() -> CloseReason {
+        let why = "broker forced connection closure with reason 'shutdown'";
+        CloseReason::told(ReplyCode::CONNECTION_FORCED, why)
     }
 }

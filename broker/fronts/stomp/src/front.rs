@@ -1,100 +1,86 @@
-//! What all connections of the front share, on every worker.
+//! The STOMP part of the shared [`front_queues::Front`]: ports, further state, and close reasons for a reload or shutdown.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::rc::Rc;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use front_common::Open;
-use mainstem_core::Node;
-use mainstem_core::auth::Access;
-use mainstem_queues::Backend;
+use arc_swap::ArcSwapOption;
+use front_common::ports::Ports;
+use front_queues::Protocol;
+use mainstem_core::Conn;
+use mainstem_core::auth::Connected;
 use mainstem_streams::Guest;
 use wire_stomp::Limits;
 
-use crate::config::StompConfig;
+use crate::config::{DEFAULT_PORT, StompConfig};
+use crate::connection::Connection;
+use crate::connection::dispatch::Session;
+use crate::consume::subscribe;
+use crate::error::{CloseReason, Kind};
 
 /// A frame of who is not let in yet.
 const HELLO_BYTES: usize = 64 << 10;
 
-/// Shared state of the front.
-pub struct Front {
-    /// New with each start of the process: part of the names of inboxes.
-    pub(crate) start: u64,
-    pub node: Arc<Node>,
-    pub(crate) open: Open,
-    pub config: ArcSwap<StompConfig>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) counts: Counts,
-    store: ArcSwapOption<Backend>,
+pub type Front = front_queues::Front<Session>;
+
+#[derive(Default)]
+pub struct State {
     /// Set on a cluster node without streams.
     pub guest: ArcSwapOption<Guest>,
 }
 
-/// Rare events since the start.
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    pub(crate) connections: AtomicU64,
-    pub(crate) refused: AtomicU64,
-    pub(crate) slow_consumers: AtomicU64,
-    pub(crate) stalls: AtomicU64,
-    /// Connections that ended with an ERROR.
-    pub(crate) errors: AtomicU64,
+/// What a client may send, before and after it was let in.
+pub(crate) fn limits(front: &Front, is_known: bool) -> Limits {
+    let config = front.config.load();
+    let most = if is_known { usize::MAX } else { HELLO_BYTES };
+    Limits {
+        max_frame_bytes: config.max_frame_bytes.min(most),
+        max_line_bytes: config.max_header_bytes,
+        max_headers: config.max_headers,
+    }
 }
 
-pub(crate) fn count(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
-}
+impl Protocol for Session {
+    type Config = StompConfig;
+    type State = State;
+    const CONNECTION_TYPES: [&'static str; 2] = ["STOMP", "STOMP_WS"];
 
-impl Front {
-    pub fn new(node: Arc<Node>, config: StompConfig, access: Arc<Access>) -> Self {
-        Self {
-            start: rand::random(),
-            node,
-            open: Open::default(),
-            config: ArcSwap::from_pointee(config),
-            access,
-            counts: Counts::default(),
-            store: ArcSwapOption::empty(),
-            guest: ArcSwapOption::empty(),
+    fn is_enabled(config: &StompConfig) -> bool {
+        config.enabled
+    }
+
+    fn ports(config: &StompConfig) -> Ports<'_> {
+        Ports {
+            protocol: "STOMP",
+            host: config.host.as_deref(),
+            port: config.port,
+            default_port: DEFAULT_PORT,
+            tls: config.tls.as_ref(),
+            websocket: config.websocket.as_ref(),
+            subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
         }
     }
 
-    /// There are streams now; `None`: not any more, and there are no queues.
-    pub fn set_store(&self, store: Option<Arc<Backend>>) {
-        self.store.store(store);
+    fn write_deadline_ms(config: &StompConfig) -> u64 {
+        config.write_deadline_ms
     }
 
-    pub(crate) fn store(&self) -> Option<Arc<Backend>> {
-        self.store.load_full()
+    fn connected(&mut self) -> Option<&mut Connected> {
+        Some(&mut self.client.as_mut()?.principal)
     }
 
-    /// What a client may send, before and after it was let in.
-    pub(crate) fn limits(&self, is_known: bool) -> Limits {
-        let config = self.config.load();
-        let most = if is_known { usize::MAX } else { HELLO_BYTES };
-        Limits {
-            max_frame_bytes: config.max_frame_bytes.min(most),
-            max_line_bytes: config.max_header_bytes,
-            max_headers: config.max_headers,
+    fn reauthorize(connection: &Connection, conn: &Rc<Conn>) -> Result<(), String> {
+        if subscribe::recheck(connection, conn) {
+            Ok(())
+        } else {
+            Err("a subscription is no longer authorized".to_owned())
         }
     }
-}
 
-impl front_common::Front for Front {
-    fn node(&self) -> &Arc<Node> {
-        &self.node
+    fn revoked(why: String) -> CloseReason {
+        CloseReason::refused(why)
     }
 
-    fn open(&self) -> &Open {
-        &self.open
-    }
-
-    fn write_deadline(&self) -> Duration {
-        Duration::from_millis(self.config.load().write_deadline_ms)
-    }
-
-    fn stalled(&self) {
-        count(&self.counts.stalls);
+    fn stopping() -> CloseReason {
+        let why = "server is shutting down: reconnect to another node";
+        CloseReason::told(Kind::Stopping, why, None)
     }
 }

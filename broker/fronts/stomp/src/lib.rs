@@ -13,7 +13,6 @@ mod consume;
 mod error;
 mod front;
 mod publish;
-mod serve;
 mod session;
 
 pub use admin::metrics::register;

@@ -41,7 +41,7 @@ impl MetricSource for Metrics {
             (
                 "mainstem_amqp_channel_errors_total",
                 "Channels closed by the broker because of an error.",
-                &counts.channel_errors,
+                &self.0.state.channel_errors,
             ),
             (
                 "mainstem_amqp_slow_consumers_total",
@@ -56,7 +56,7 @@ impl MetricSource for Metrics {
             (
                 "mainstem_amqp_unroutable_messages_total",
                 "Messages not routed to any queue.",
-                &counts.unroutable,
+                &self.0.state.unroutable,
             ),
         ];
         let counter = |(name, help, counter): (_, _, &std::sync::atomic::AtomicU64)| {

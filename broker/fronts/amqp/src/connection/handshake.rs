@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use front_common::census::shorten;
+use front_queues::count;
 use mainstem_core::Conn;
 use wire_amqp::{
     ConnectionOpen, ConnectionOpenOk, ConnectionStart, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
@@ -15,7 +16,6 @@ use crate::connection::heartbeat;
 use crate::connection::sasl::{self, Login};
 use crate::connection::{Connection, WithClient, say};
 use crate::error::{CloseReason, Refusal};
-use crate::front::count;
 use crate::session::client::{Client, Tuned};
 
 /// The least that both sides have to take.

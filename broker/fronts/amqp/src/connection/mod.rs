@@ -16,8 +16,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use front_common::{Ended, Progress};
+use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
+use front_queues::count;
 use mainstem_core::{Conn, Encoder, Picked, Run};
 use mainstem_streams::{FrontId, PublishBatch};
 use wire_amqp::{Method, encode};
@@ -25,7 +26,7 @@ use wire_amqp::{Method, encode};
 use crate::connection::dispatch::Session;
 use crate::consume::encoder::{self, Id};
 use crate::error::CloseReason;
-use crate::front::{Front, count};
+use crate::front::Front;
 use crate::publish::header_cache::{Read, Written};
 use crate::publish::replies;
 use crate::session::channel::Channel;
@@ -156,10 +157,7 @@ impl front_common::Session for Session {
 
     fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
-        if matches!(
-            reason,
-            CloseReason::WriteDeadline | CloseReason::Ended(Ended::Behind { .. })
-        ) {
+        if reason.is_slow_consumer() {
             count(&counts.slow_consumers);
             tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
         }

@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
+use front_queues::Protocol;
 use mainstem_core::Conn;
 use mainstem_core::auth::{self, AuthError, Certificate, Credentials, Principal};
 use wire_amqp::{ReplyCode, Table};
 
 use crate::connection::Connection;
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Session, Step, Then};
 use crate::error::{CloseReason, Refusal};
-use crate::serve::{CONNECTION_TYPES, ports};
 
 /// What a client shows.
 #[derive(Debug, PartialEq, Eq)]
@@ -65,9 +65,7 @@ impl Login {
 /// Certificates name users.
 pub(crate) fn takes_certificates(connection: &Connection) -> bool {
     let config = connection.local.front.config.load();
-    ports(&config)
-        .endpoint(CONNECTION_TYPES, &connection.facts)
-        .maps_certificates()
+    Session::endpoint(&config, &connection.facts).maps_certificates()
 }
 
 /// Finds out who it is, and goes on with that; `None`: nobody that is known.
@@ -90,7 +88,7 @@ pub(crate) fn check(
             outcome => then(connection, conn, outcome.ok()),
         }
     };
-    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    let endpoint = Session::endpoint(&config, &connection.facts);
     match endpoint.authenticate(&front.access, &connection.label(conn), shown) {
         auth::Login::Done(outcome) => conclude(connection, conn, outcome),
         auth::Login::Pending(pending) => {

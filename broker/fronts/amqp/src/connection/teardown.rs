@@ -6,7 +6,6 @@ use mainstem_core::Conn;
 
 use crate::connection::Connection;
 use crate::session::client::Client;
-use crate::session::presence;
 
 /// The client is gone: all that it has is others' at once.
 pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Client) {
@@ -18,6 +17,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
         connection
             .local
             .front
+            .state
             .returning
             .note(&store, reader.of_queue.stream());
     }
@@ -25,7 +25,7 @@ pub(crate) fn leave(connection: &Connection, conn: &Rc<Conn>, client: &mut Clien
         store.owner_left(
             &client.principal.account().name,
             name,
-            &presence::owner(connection, conn),
+            &connection.local.front.owner(conn),
         );
     }
 }

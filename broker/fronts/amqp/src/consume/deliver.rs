@@ -1,7 +1,6 @@
 //! Who reads queues: what comes to consumers and to `basic.get` is written to their clients.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use front_queues::consumers::{
@@ -9,7 +8,7 @@ use front_queues::consumers::{
 };
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
-use mainstem_queues::{Backend, Side, Wish};
+use mainstem_queues::{Side, Wish};
 use mainstem_streams::StreamRef;
 use wire_amqp::{BasicDeliver, BasicGetOk, Method, MethodId, ReplyCode, ShortBytes, encode};
 
@@ -19,7 +18,6 @@ use crate::consume;
 use crate::consume::encoder::Id;
 use crate::consume::get;
 use crate::error::{CloseReason, Refusal};
-use crate::front::Front;
 use crate::publish::{authorization, outcomes};
 use crate::session::channel::{self, Channel};
 use crate::session::client::Client;
@@ -98,14 +96,6 @@ impl AsMut<front_queues::Reader> for Reader {
 
 impl Host for Session {
     type Reader = Reader;
-
-    fn store(front: &Front) -> Option<Arc<Backend>> {
-        front.store()
-    }
-
-    fn process_id(front: &Front) -> u64 {
-        front.start
-    }
 
     fn maintenance(own: &Own) -> &Maintenance {
         &own.consumers
@@ -273,6 +263,7 @@ pub(crate) fn end(connection: &Connection, conn: &Rc<Conn>, number: u32) {
         connection
             .local
             .front
+            .state
             .returning
             .note(&store, reader.of_queue.stream());
     }

@@ -172,7 +172,12 @@ pub(crate) fn nothing(connection: &Connection, conn: &Rc<Conn>, number: u32) {
     let again_at = Instant::now() + PAUSE;
     let channel = connection.with_client(|client| {
         let reader = client.readers.get(&number)?;
-        let is_returning = connection.local.front.returning.is_one(reader.of_queue.stream());
+        let is_returning = connection
+            .local
+            .front
+            .state
+            .returning
+            .is_one(reader.of_queue.stream());
         let getting = client
             .getting
             .as_mut()

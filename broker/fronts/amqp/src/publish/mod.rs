@@ -14,6 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use front_queues::count;
 use mainstem_core::Conn;
 use mainstem_queues::topics::Subjects;
 use mainstem_queues::{MAX_COPIED_BYTES, Ticket, delayed, subject_by_priority};
@@ -26,7 +27,6 @@ use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::consume::deliver::write_message;
 use crate::error::Refusal;
-use crate::front::count;
 use crate::publish::awaited::Awaiting;
 use crate::session::channel::{Channel, Mode};
 
@@ -312,7 +312,7 @@ pub(crate) fn send(
             .routed(&*content.exchange, queues.len())
     });
     if queues.is_empty() && !content.has_receiver {
-        count(&connection.local.front.counts.unroutable);
+        count(&connection.local.front.state.unroutable);
         if content.is_mandatory {
             give_back(connection, conn, number, content);
         }

@@ -16,16 +16,10 @@ use crate::session::queue::task;
 
 pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     connection.with_client(|client| {
-        Routes::cached(&mut client.routes, || {
-            Some(
-                connection
-                    .local
-                    .front
-                    .store()?
-                    .queues
-                    .routes(&client.principal.account().name),
-            )
-        })
+        connection
+            .local
+            .front
+            .routes(&mut client.routes, &client.principal)
     })?
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 use std::time::Instant;
 
+use front_queues::count;
 use mainstem_core::Conn;
 use wire_amqp::{
     ChannelClose, ChannelCloseOk, ChannelFlowOk, ChannelOpenOk, Expected, Frame, Method, MethodId, Part,
@@ -14,7 +15,6 @@ use crate::connection::methods;
 use crate::connection::{Connection, WithClient, say};
 use crate::consume::deliver;
 use crate::error::{CloseReason, Refusal};
-use crate::front::count;
 use crate::publish::confirms::Confirms;
 use crate::publish::replies;
 use crate::publish::{self, Content};
@@ -212,7 +212,7 @@ pub(crate) fn refuse(
     if refusal.code.closes() != Some(wire_amqp::Scope::Channel) {
         return Err(refusal.of(method));
     }
-    count(&connection.local.front.counts.channel_errors);
+    count(&connection.local.front.state.channel_errors);
     tracing::info!("{} - channel {number} closed: {refusal}", connection.label(conn));
     leave(connection, conn, number);
     connection.with_client(|client| {

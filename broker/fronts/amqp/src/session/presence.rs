@@ -12,11 +12,6 @@ use crate::connection::Connection;
 use crate::consume::encoder::Id;
 use crate::error::Refusal;
 
-/// What the exclusive queues of a connection are marked with.
-pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
-    format!("{:016x}.{}", connection.local.front.start, conn.id()).into()
-}
-
 fn of_sole_reader(queue: &str) -> String {
     format!("$AMQP.sole.{}", subject_of(queue))
 }

@@ -35,7 +35,7 @@ pub(crate) fn requester(connection: &Connection, conn: &Rc<Conn>) -> Result<Aske
     let asker = connection.with_client(|client| Asker {
         principal: client.principal.clone(),
         vhost: client.vhost.clone(),
-        owner: presence::owner(connection, conn),
+        owner: connection.local.front.owner(conn),
     });
     asker.ok_or_else(Refusal::not_open)
 }
@@ -260,7 +260,7 @@ pub(crate) fn purge(
     let front = Arc::clone(&connection.local.front);
     let work = async move {
         let stream = asker.find(&store, &name).await?;
-        front.returning.wait(&store, &stream).await;
+        front.state.returning.wait(&store, &stream).await;
         Ok(purge_queue(&asker, &store, &name).await?)
     };
     task(

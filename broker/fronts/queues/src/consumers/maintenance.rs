@@ -72,7 +72,7 @@ fn restore<H: Host>(Pair { connection, conn }: &Pair<H>, number: u32) {
     let queue = with_readers(connection, |readers| {
         Some(readers.get_mut(&number)?.as_mut().stream().clone())
     });
-    let (Some(queue), Some(store)) = (queue, H::store(&connection.local.front)) else {
+    let (Some(queue), Some(store)) = (queue, connection.local.front.store()) else {
         return;
     };
     let (backend, worker, conn) = (Backend::clone(&store), connection.local.worker.index(), conn.id());
@@ -126,7 +126,7 @@ async fn tick<H: Host>(local: Rc<Local<H>>) {
 /// Repeats claims, requests and acknowledgements that a new leader does not know. Returns whether to keep watching.
 fn follow_leaders<H: Host>(Pair { connection, conn }: &Pair<H>) -> bool {
     let local = &connection.local;
-    let Some(store) = H::store(&local.front) else {
+    let Some(store) = local.front.store() else {
         return true;
     };
     let (mut needs_pump, mut overdue) = (false, None);

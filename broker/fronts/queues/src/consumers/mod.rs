@@ -5,34 +5,31 @@ mod maintenance;
 mod readers;
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use front_common::{Connection, Session};
+use front_common::Connection;
 use mainstem_core::auth::Principal;
 use mainstem_core::{Conn, Picked, Run, SubscribeError};
 use mainstem_message::reply;
 use mainstem_queues::inboxes::{self, Side};
 use mainstem_queues::permissions::Denied;
-use mainstem_queues::{Backend, Held, Offset, StreamFilter, Wish, Word, keeper_subject};
+use mainstem_queues::{Held, Offset, StreamFilter, Wish, Word, keeper_subject};
 use mainstem_streams::StreamRef;
 
 pub use self::maintenance::Maintenance;
 use self::maintenance::{Task, defer};
 pub use self::readers::Readers;
 use crate::reader::Reader;
+use crate::serve::Protocol;
 
 /// No messages are requested while more than this is buffered for the client.
 const AHEAD_BYTES: usize = 1 << 20;
 
 /// A session that consumes from queues.
-pub trait Host: Session {
+pub trait Host: Protocol {
     /// The frontend's state of one consumer.
     type Reader: AsMut<Reader>;
 
-    fn store(front: &Self::Front) -> Option<Arc<Backend>>;
-    /// Makes inboxes unique to this start of the process.
-    fn process_id(front: &Self::Front) -> u64;
     fn maintenance(own: &Self::Own) -> &Maintenance;
     /// The ID of the subscription whose runs the frontend passes to [`arrive`].
     fn inbox_id(reader: u32) -> Vec<u8>;
@@ -130,7 +127,7 @@ pub fn begin<H: Host>(
     wrap: impl FnOnce(Reader) -> H::Reader,
 ) -> Result<u32, ConsumeError> {
     let local = &connection.local;
-    let store = H::store(&local.front).ok_or(ConsumeError::Unavailable)?;
+    let store = local.front.store().ok_or(ConsumeError::Unavailable)?;
     let number = {
         let mut session = connection.session.borrow_mut();
         let (readers, principal) = session.readers().ok_or(ConsumeError::Unavailable)?;
@@ -140,7 +137,7 @@ pub fn begin<H: Host>(
     };
     let inbox = inboxes::inbox_of(
         side,
-        H::process_id(&local.front),
+        local.front.start,
         conn.id(),
         (number, options.priority, options.selector),
     );
@@ -178,7 +175,7 @@ pub fn end<H: Host>(connection: &Connection<H>, conn: &Conn, number: u32) -> Opt
         connection.local.worker.unsubscribe(&subscription);
     }
     let mut reader = with_readers(connection, |readers| readers.remove(&number))?;
-    if let Some(store) = H::store(&connection.local.front) {
+    if let Some(store) = connection.local.front.store() {
         reader.as_mut().close(&store, conn.pending_bytes() == 0);
     }
     Some(reader)
@@ -193,7 +190,7 @@ pub fn closable<H: Host>(connection: &Connection<H>) -> Vec<u32> {
     numbers
 }
 
-/// Call it from [`Session::sent`].
+/// Call it from [`Session::sent`](front_common::Session::sent).
 pub fn sent<H: Host>(connection: &Connection<H>) {
     let mut blocked = H::maintenance(&connection.local.own).blocked.borrow_mut();
     if !blocked.is_empty()
@@ -206,7 +203,7 @@ pub fn sent<H: Host>(connection: &Connection<H>) {
 /// Checks all readers against the principal's permissions after a reload. On an error the connection must close.
 pub fn recheck<H: Host>(connection: &Connection<H>) -> Result<(), Denied> {
     let mut session = connection.session.borrow_mut();
-    let (Some(store), Some((readers, principal))) = (H::store(&connection.local.front), session.readers())
+    let (Some(store), Some((readers, principal))) = (connection.local.front.store(), session.readers())
     else {
         return Ok(());
     };
@@ -289,7 +286,7 @@ pub fn arrive<H: Host>(connection: &Connection<H>, run: &Run<'_>, number: u32, o
 /// Sends outstanding acknowledgements, and requests what the client has room for. Call it after deliveries were flushed, and
 /// on the connection's timer.
 pub fn pump<H: Host>(connection: &Connection<H>, conn: &Rc<Conn>) {
-    let Some(store) = H::store(&connection.local.front).filter(|_| !conn.is_closed()) else {
+    let Some(store) = connection.local.front.store().filter(|_| !conn.is_closed()) else {
         return;
     };
     let buffered = conn.pending_bytes();
@@ -332,7 +329,7 @@ pub fn expect_confirmations<H: Host>(
         return Ok(());
     }
     let local = &connection.local;
-    let filter = inboxes::confirmations_of(side, H::process_id(&local.front), conn.id());
+    let filter = inboxes::confirmations_of(side, local.front.start, conn.id());
     local
         .worker
         .subscribe_internal(conn, filter.as_bytes(), None, id)

@@ -3,17 +3,17 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use front_queues::{Protocol, count};
 use mainstem_core::Conn;
 use mainstem_core::auth::{AuthError, Credentials, Login, Principal};
 use wire_stomp::{Frame, HeartBeat, Version, encode};
 
 use crate::connection::Connection;
-use crate::connection::dispatch::{Step, Then};
+use crate::connection::dispatch::{Session, Step, Then};
 use crate::connection::heartbeat;
 use crate::consume::encoder;
 use crate::error::CloseReason;
-use crate::front::count;
-use crate::serve::{CONNECTION_TYPES, ports};
+use crate::front::limits;
 use crate::session::client::Client;
 
 const SERVER: &str = concat!("mainstem/", env!("CARGO_PKG_VERSION"));
@@ -44,7 +44,7 @@ pub(crate) fn connect(
     };
     let (front, config) = (&connection.local.front, connection.local.front.config.load());
     let [user, password] = ["login", "passcode"].map(|name| frame.headers.get(name).unwrap_or_default());
-    let endpoint = ports(&config).endpoint(CONNECTION_TYPES, &connection.facts);
+    let endpoint = Session::endpoint(&config, &connection.facts);
     match endpoint.authenticate(
         &front.access,
         &connection.label(conn),
@@ -121,7 +121,7 @@ fn admit(
         let mut session = connection.session.borrow_mut();
         session.version = Some(hello.version);
         session.next_beat = client.beat.map(|beat| now + beat);
-        session.enter(client, front.limits(true));
+        session.enter(client, limits(front, true));
     }
     let name = format!("{:x}-{}", front.start, conn.id());
     let worker = &connection.local.worker;

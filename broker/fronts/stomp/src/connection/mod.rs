@@ -12,17 +12,17 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use front_common::{Ended, Progress};
+use front_common::{Close, Progress};
 use front_queues::consumers::{self, Maintenance};
+use front_queues::count;
 use mainstem_core::{Conn, Encoder, Picked, Run};
 use mainstem_streams::{FrontId, PublishBatch};
 
 use crate::connection::dispatch::Session;
 use crate::consume::encoder;
 use crate::error::CloseReason;
-use crate::front::{Front, count};
+use crate::front::{Front, limits};
 use crate::session::client::Client;
-use crate::session::exchanges;
 
 pub(crate) type Connection = front_common::Connection<Session>;
 /// The front on one worker.
@@ -63,7 +63,7 @@ impl front_common::Session for Session {
     type Own = Own;
 
     fn new(front: &Arc<Front>, _greeting: Option<()>) -> Self {
-        Self::new(front.limits(false))
+        Self::new(limits(front, false))
     }
 
     fn encoder() -> &'static dyn Encoder {
@@ -136,10 +136,7 @@ impl front_common::Session for Session {
 
     fn closed(connection: &Connection, conn: &Rc<Conn>, reason: &CloseReason) {
         let counts = &connection.local.front.counts;
-        if matches!(
-            reason,
-            CloseReason::WriteDeadline | CloseReason::Ended(Ended::Behind { .. })
-        ) {
+        if reason.is_slow_consumer() {
             count(&counts.slow_consumers);
             tracing::info!("{} - slow consumer: {}", connection.label(conn), reason.name());
         }
@@ -161,7 +158,7 @@ impl front_common::Session for Session {
                 store.owner_left(
                     &client.principal.account().name,
                     name,
-                    &exchanges::owner(connection, conn),
+                    &connection.local.front.owner(conn),
                 );
             }
         }

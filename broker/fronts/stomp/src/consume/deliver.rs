@@ -1,7 +1,6 @@
 //! Subscriptions to queues: what comes to them is written to their clients.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use front_queues::MAX_ASKED;
 use front_queues::consumers::{
@@ -10,7 +9,7 @@ use front_queues::consumers::{
 use mainstem_core::Conn;
 use mainstem_core::auth::Principal;
 use mainstem_message::stomp;
-use mainstem_queues::{Backend, Offset, Side, StreamFilter, Wish};
+use mainstem_queues::{Offset, Side, StreamFilter, Wish};
 use mainstem_streams::StreamRef;
 use wire_stomp::{AckMode, Version, encode};
 
@@ -19,7 +18,6 @@ use crate::connection::{Connection, Own, WithClient};
 use crate::consume::encoder::Id;
 use crate::consume::selectors::Selection;
 use crate::error::{CloseReason, Kind, Refusal};
-use crate::front::Front;
 
 use crate::session::destination::{self, Route};
 
@@ -106,14 +104,6 @@ impl AsMut<front_queues::Reader> for Reader {
 
 impl Host for Session {
     type Reader = Reader;
-
-    fn store(front: &Front) -> Option<Arc<Backend>> {
-        front.store()
-    }
-
-    fn process_id(front: &Front) -> u64 {
-        front.start
-    }
 
     fn maintenance(own: &Own) -> &Maintenance {
         &own.consumers

@@ -125,16 +125,10 @@ pub(crate) fn send(
 
 pub(crate) fn routes(connection: &Connection) -> Option<Arc<Routes>> {
     connection.with_client(|client| {
-        Routes::cached(&mut client.routes, || {
-            Some(
-                connection
-                    .local
-                    .front
-                    .store()?
-                    .queues
-                    .routes(&client.principal.account().name),
-            )
-        })
+        connection
+            .local
+            .front
+            .routes(&mut client.routes, &client.principal)
     })?
 }
 
@@ -330,7 +324,7 @@ fn publish(
     let routes = routes(connection);
     if ack.is_some()
         && routes.is_none()
-        && let Some(guest) = &*connection.local.front.guest.load()
+        && let Some(guest) = &*connection.local.front.state.guest.load()
         && let Some(account) = connection.local.front.node.accounts.get(conn.account())
         && !guest.is_live_only(&account.name)
     {

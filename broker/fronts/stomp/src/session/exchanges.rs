@@ -93,7 +93,7 @@ pub(crate) fn route(
 
 /// Announces the connection as an owner of exclusive queues.
 pub(crate) fn own(connection: &Connection, conn: &Rc<Conn>) -> Result<Box<str>, Refusal> {
-    let (owner, id) = (owner(connection, conn), Id::Owner.write());
+    let (owner, id) = (connection.local.front.owner(conn), Id::Owner.write());
     if conn.subscription(&id).is_none() {
         // Before it is there, so that nobody takes it for a lost one.
         let subject = owner_subject(&owner);
@@ -123,11 +123,6 @@ pub(crate) fn temporary(connection: &Connection, conn: &Rc<Conn>) -> Result<Wish
         },
         ..Wish::default()
     })
-}
-
-/// What the temporary queues of a connection are marked with.
-pub(crate) fn owner(connection: &Connection, conn: &Conn) -> Box<str> {
-    format!("{:016x}.{}", connection.local.front.start, conn.id()).into()
 }
 
 /// Makes a queue, and binds it. False: that is under way, and the frame has to wait.

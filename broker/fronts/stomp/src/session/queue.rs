@@ -9,7 +9,6 @@ use wire_stomp::Frame;
 use crate::connection::dispatch::{Step, Then};
 use crate::connection::{Connection, WithClient};
 use crate::error::Refusal;
-use crate::session::exchanges;
 
 /// Queues that a connection remembers; those beyond are looked up again.
 const MAX_KNOWN: usize = 1_024;
@@ -74,7 +73,7 @@ pub(crate) fn readable(
     };
     let store = connection.local.front.store();
     let owner = store.and_then(|store| store.queues.life_of(&stream).owner);
-    if owner.is_some_and(|owner| owner != exchanges::owner(connection, conn)) {
+    if owner.is_some_and(|owner| owner != connection.local.front.owner(conn)) {
         let why = "is exclusive to another connection";
         return Err(Refusal::Destination(frame.require("destination")?.into(), why));
     }

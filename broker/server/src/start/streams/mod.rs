@@ -362,7 +362,7 @@ pub(super) fn hand_over(
         options.cluster.peers.len(),
         Box::new(move |captured| told.captured(captured)),
     );
-    others.stomp.front.guest.store(Some(Arc::clone(&guest)));
+    others.stomp.front.state.guest.store(Some(Arc::clone(&guest)));
     others.clients.guest.store(Some(Arc::clone(&guest)));
     others.management.serve_as_guest(&guest);
     of_front.open(guest);

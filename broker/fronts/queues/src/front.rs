@@ -1,0 +1,105 @@
+//! What all connections of the front share, on every worker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use front_common::Open;
+use front_common::embedded::{self, Embedded};
+use mainstem_core::auth::{Access, Principal};
+use mainstem_core::{Conn, Node};
+use mainstem_net::Pipe;
+use mainstem_queues::Backend;
+use mainstem_routing::Routes;
+
+use crate::serve::Protocol;
+
+/// Shared state of the front.
+pub struct Front<P: Protocol> {
+    /// New with each start of the process: part of the names of inboxes.
+    pub start: u64,
+    pub node: Arc<Node>,
+    pub open: Open,
+    pub config: ArcSwap<P::Config>,
+    pub access: Arc<Access>,
+    pub counts: Counts,
+    pub state: P::State,
+    store: ArcSwapOption<Backend>,
+}
+
+/// Rare events since the start.
+#[derive(Debug, Default)]
+pub struct Counts {
+    pub connections: AtomicU64,
+    pub refused: AtomicU64,
+    pub slow_consumers: AtomicU64,
+    pub stalls: AtomicU64,
+    /// Connections that the broker closed for an error.
+    pub errors: AtomicU64,
+}
+
+#[inline]
+pub fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
+}
+
+impl<P: Protocol> Front<P> {
+    pub fn new(node: Arc<Node>, config: P::Config, access: Arc<Access>) -> Self {
+        Self {
+            start: rand::random(),
+            node,
+            open: Open::default(),
+            config: ArcSwap::from_pointee(config),
+            access,
+            counts: Counts::default(),
+            state: P::State::default(),
+            store: ArcSwapOption::empty(),
+        }
+    }
+
+    /// There are streams now; `None`: not any more, and there are no queues.
+    pub fn set_store(&self, store: Option<Arc<Backend>>) {
+        self.store.store(store);
+    }
+
+    pub fn store(&self) -> Option<Arc<Backend>> {
+        self.store.load_full()
+    }
+
+    /// The routing table of the principal's account, kept in the connection's `cache`.
+    #[inline]
+    pub fn routes(&self, cache: &mut Option<Arc<Routes>>, principal: &Principal) -> Option<Arc<Routes>> {
+        Routes::cached(cache, || {
+            Some(self.store()?.queues.routes(&principal.account().name))
+        })
+    }
+
+    /// The owner ID in the exclusive queues of a connection.
+    pub fn owner(&self, conn: &Conn) -> Box<str> {
+        format!("{:016x}.{}", self.start, conn.id()).into()
+    }
+
+    /// Connects a client in this process.
+    pub fn connect_embedded(self: &Arc<Self>, client: Arc<Embedded>) -> Pipe {
+        embedded::connect::<P>(self, client)
+    }
+}
+
+impl<P: Protocol> front_common::Front for Front<P> {
+    fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    fn open(&self) -> &Open {
+        &self.open
+    }
+
+    fn write_deadline(&self) -> Duration {
+        Duration::from_millis(P::write_deadline_ms(&self.config.load()))
+    }
+
+    fn stalled(&self) {
+        count(&self.counts.stalls);
+    }
+}

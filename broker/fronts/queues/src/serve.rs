@@ -1,0 +1,96 @@
+//! The front's ports, and what a reload and a stop mean for its clients.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use front_common::accept::{close_all, gone, open_pairs};
+use front_common::login::Endpoint;
+use front_common::ports::{Bound, OpenPorts, Ports};
+use front_common::serving::Served;
+use front_common::{Connection, Facts, Local, Pair, Session};
+use mainstem_core::Conn;
+use mainstem_core::auth::{AuthError, Connected, Principal};
+
+use crate::front::Front;
+
+/// The protocol-specific part of a [`Front`], implemented by the protocol's session.
+pub trait Protocol: Session<Front = Front<Self>, Greeting = (), Close: Sync> {
+    type Config: Clone + Send + Sync;
+    /// Further state that all connections share.
+    type State: Default + Send + Sync;
+    /// Without and with WebSocket.
+    const CONNECTION_TYPES: [&'static str; 2];
+
+    fn is_enabled(config: &Self::Config) -> bool;
+    fn ports(config: &Self::Config) -> Ports<'_>;
+    fn write_deadline_ms(config: &Self::Config) -> u64;
+    /// The client's principal; `None` before the login.
+    fn connected(&mut self) -> Option<&mut Connected>;
+    /// Checks the subscriptions against a renewed principal. An error closes the connection.
+    fn reauthorize(connection: &Connection<Self>, conn: &Rc<Conn>) -> Result<(), String>;
+    /// The close reason for a client that lost access in a reload.
+    fn revoked(why: String) -> Self::Close;
+    /// The close reason at shutdown.
+    fn stopping() -> Self::Close;
+
+    fn endpoint<'a>(config: &'a Self::Config, facts: &'a Facts) -> Endpoint<'a> {
+        Self::ports(config).endpoint(Self::CONNECTION_TYPES, facts)
+    }
+}
+
+impl<P: Protocol> Served for Front<P> {
+    type Config = P::Config;
+
+    fn ports(config: &P::Config) -> Option<Ports<'_>> {
+        P::is_enabled(config).then(|| P::ports(config))
+    }
+
+    fn accept(self: &Arc<Self>, bound: Bound) -> OpenPorts {
+        bound.open::<P>(self)
+    }
+
+    async fn reload(&self, config: P::Config) {
+        self.config.store(Arc::new(config));
+        self.node.ask_all(|_| reload_worker::<P>()).await;
+    }
+
+    async fn end_clients(self: &Arc<Self>, timeout: Duration) {
+        close_all::<P>(self, &P::stopping()).await;
+        gone(&**self, timeout).await;
+    }
+}
+
+fn reload_worker<P: Protocol>() {
+    let Some(local) = Local::<P>::current() else {
+        return;
+    };
+    for pair in open_pairs::<P>() {
+        if let Err(why) = recheck(&pair) {
+            // Nothing may be delivered while the connection closes.
+            local.worker.unsubscribe_all(&pair.conn);
+            pair.connection.close(P::revoked(why));
+        }
+    }
+    local.worker.invalidate_routes();
+    local.worker.finish_batch();
+}
+
+fn recheck<P: Protocol>(Pair { connection, conn }: &Pair<P>) -> Result<(), String> {
+    let (local, config) = (&connection.local, connection.local.front.config.load());
+    let endpoint = P::endpoint(&config, &connection.facts);
+    let renewed = connection.session.borrow_mut().connected().map(|connected| {
+        endpoint
+            .recheck(&local.front.access, connected)
+            .map(|()| Principal::clone(connected))
+    });
+    match renewed {
+        None => return Ok(()),
+        Some(Ok(principal)) => local.worker.set_principal(conn, &principal),
+        Some(Err(AuthError::Credentials)) => {
+            return Err("user was deleted or its credentials changed".to_owned());
+        }
+        Some(Err(error)) => return Err(error.to_string()),
+    }
+    P::reauthorize(connection, conn)
+}
