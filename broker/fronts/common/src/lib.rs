@@ -15,6 +15,7 @@ pub mod login;
 pub mod ports;
 pub mod serving;
 mod session;
+mod step;
 mod timers;
 
 pub use accept::Accepting;
@@ -22,4 +23,5 @@ pub use connection::{Connection, Facts};
 pub use local::{Local, Pair, conn as local_conn};
 pub use mainstem_core::address;
 pub use session::{Close, Ended, Front, Hearing, Open, Progress, Session};
+pub use step::{Step, Then};
 pub use timers::Timers;

@@ -1,8 +1,7 @@
 //! The protocol of one connection: frames in, effects out. No IO.
 
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use front_common::Progress;
@@ -54,17 +53,8 @@ pub(crate) enum Phase {
     Running,
 }
 
-/// What is done when a step is over.
-pub(crate) type Then = Box<dyn FnOnce(&Connection, &Rc<Conn>) -> Result<(), CloseReason>>;
-
-/// Something that is done elsewhere, before the next frame has its turn.
-pub(crate) struct Step(Pin<Box<dyn Future<Output = Then>>>);
-
-impl Step {
-    pub(crate) fn new(step: impl Future<Output = Then> + 'static) -> Self {
-        Self(Box::pin(step))
-    }
-}
+pub(crate) type Step = front_common::Step<Session>;
+pub(crate) type Then = front_common::Then<Session>;
 
 impl Default for Session {
     fn default() -> Self {
@@ -191,27 +181,15 @@ fn one(connection: &Connection, conn: &Rc<Conn>, frame: &Frame<'_>) -> Result<()
 
 /// Goes on when what frames waited for is there.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
-    let then = {
-        let mut session = connection.session.borrow_mut();
-        let Some(step) = &mut session.step else {
-            // Whoever answers the client wakes the connection.
-            return if session.is_busy() {
-                Poll::Pending
-            } else {
-                Poll::Ready(())
-            };
-        };
-        let then = ready!(step.0.as_mut().poll(cx));
-        session.step = None;
-        then
-    };
-    if let Err(reason) = then(connection, conn) {
-        connection.close(reason);
-    }
-    connection.local.own.batch.borrow_mut().send();
-    channel::confirm(connection, conn);
-    connection.local.worker.finish_batch();
-    Poll::Ready(())
+    connection.poll_step(
+        conn,
+        cx,
+        |session| &mut session.step,
+        || {
+            connection.local.own.batch.borrow_mut().send();
+            channel::confirm(connection, conn);
+        },
+    )
 }
 
 /// Has something done where streams are, and goes on with what came of it.

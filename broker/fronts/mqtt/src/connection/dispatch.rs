@@ -1,9 +1,8 @@
 //! The protocol of one connection: packets in, effects out. No IO.
 
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -62,25 +61,8 @@ pub(crate) struct Seat {
     pub(crate) user: Option<Arc<str>>,
 }
 
-/// What is done when a step is over.
-pub(crate) type Then = Box<dyn FnOnce(&Connection, &Rc<Conn>) -> Result<(), CloseReason>>;
-
-/// Something that is done elsewhere, before the next packet has its turn.
-pub(crate) struct Step(Pin<Box<dyn Future<Output = Then>>>);
-
-impl Step {
-    pub(crate) fn new(step: impl Future<Output = Then> + 'static) -> Self {
-        Self(Box::pin(step))
-    }
-
-    /// Lets the worker's other connections run before `then`.
-    pub(crate) fn next_turn(then: Then) -> Self {
-        Self::new(async move {
-            tokio::task::yield_now().await;
-            then
-        })
-    }
-}
+pub(crate) type Step = front_common::Step<Session>;
+pub(crate) type Then = front_common::Then<Session>;
 
 impl Session {
     pub(crate) fn new() -> Self {
@@ -250,32 +232,16 @@ fn one(connection: &Connection, conn: &Rc<Conn>, packet: &Packet<'_>) -> Result<
 
 /// Goes on when what packets waited for is there.
 pub(crate) fn poll_resume(connection: &Connection, conn: &Rc<Conn>, cx: &mut Context<'_>) -> Poll<()> {
-    let then = {
-        let mut session = connection.session.borrow_mut();
-        if session.step.is_none() {
-            session.step = session
-                .client
-                .as_mut()
-                .and_then(|client| retained::next_step(connection, conn, client));
-        }
-        let Some(step) = &mut session.step else {
-            // Whoever answers the client wakes the connection.
-            return if session.is_busy() || session.has_barrier() {
-                Poll::Pending
-            } else {
-                Poll::Ready(())
-            };
-        };
-        let then = ready!(step.0.as_mut().poll(cx));
-        session.step = None;
-        then
-    };
-    if let Err(reason) = then(connection, conn) {
-        connection.close(reason);
+    let mut session = connection.session.borrow_mut();
+    if session.step.is_none() {
+        session.step = session
+            .client
+            .as_mut()
+            .and_then(|client| retained::next_step(connection, conn, client));
     }
-    connection.local.own.batch.borrow_mut().send();
-    connection.local.worker.finish_batch();
-    Poll::Ready(())
+    drop(session);
+    let flush = || connection.local.own.batch.borrow_mut().send();
+    connection.poll_step(conn, cx, |session| &mut session.step, flush)
 }
 
 /// Streams have said what became of publishes of this worker's connections.

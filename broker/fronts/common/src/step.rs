@@ -1,0 +1,62 @@
+//! Asynchronous work that pauses a session's commands until it completes.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use mainstem_core::Conn;
+
+use crate::{Connection, Session};
+
+/// What is done when a step is over.
+pub type Then<S> = Box<dyn FnOnce(&Connection<S>, &Rc<Conn>) -> Result<(), <S as Session>::Close>>;
+
+/// Something that is done elsewhere, before the next frame has its turn.
+pub struct Step<S: Session>(Pin<Box<dyn Future<Output = Then<S>>>>);
+
+impl<S: Session> Step<S> {
+    pub fn new(step: impl Future<Output = Then<S>> + 'static) -> Self {
+        Self(Box::pin(step))
+    }
+
+    /// Lets the worker's other connections run before `then`.
+    pub fn next_turn(then: Then<S>) -> Self {
+        Self::new(async move {
+            tokio::task::yield_now().await;
+            then
+        })
+    }
+}
+
+impl<S: Session> Connection<S> {
+    /// Implements [`Session::poll_resume`] for a session that keeps its step in `slot`. `flush` runs after a step's continuation.
+    pub fn poll_step(
+        &self,
+        conn: &Rc<Conn>,
+        cx: &mut Context<'_>,
+        slot: impl FnOnce(&mut S) -> &mut Option<Step<S>>,
+        flush: impl FnOnce(),
+    ) -> Poll<()> {
+        let then = {
+            let mut session = self.session.borrow_mut();
+            let slot = slot(&mut session);
+            let Some(step) = slot else {
+                // Whoever answers the client wakes the connection.
+                return if session.is_paused() {
+                    Poll::Pending
+                } else {
+                    Poll::Ready(())
+                };
+            };
+            let then = ready!(step.0.as_mut().poll(cx));
+            *slot = None;
+            then
+        };
+        if let Err(reason) = then(self, conn) {
+            self.close(reason);
+        }
+        flush();
+        self.local.worker.finish_batch();
+        Poll::Ready(())
+    }
+}
