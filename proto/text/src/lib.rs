@@ -2,6 +2,7 @@
 //!
 //! The configuration and fixtures share it. It must not know the keys of either.
 
+pub mod duration;
 pub mod lookalike;
 mod problem;
 pub mod suggest;

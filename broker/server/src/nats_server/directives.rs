@@ -1,9 +1,9 @@
 //! The keys at the top of the file.
 
+use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
 
 use super::draft::Draft;
-use super::duration::{self, SECOND};
 use super::reading::{
     Read, Report, complaint, duration_ns, go_type, host_port, map_or, switch, text, texts, whole,
 };

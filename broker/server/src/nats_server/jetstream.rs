@@ -1,9 +1,9 @@
 //! `jetstream`: checked key by key, remembered as asked for, and without an effect until streams are built.
 
+use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
 use super::draft::Draft;
-use super::duration;
 use super::permissions::shown;
 use super::reading::{Read, Report, complaint, go_type, map_or, switch, text, whole};
 use super::schema::{self, Key, Kind};

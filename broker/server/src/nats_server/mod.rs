@@ -20,7 +20,6 @@ mod authorization;
 mod cluster;
 mod directives;
 mod draft;
-mod duration;
 mod files;
 mod flags;
 mod help;

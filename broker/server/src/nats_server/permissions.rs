@@ -1,10 +1,11 @@
 //! `permissions`: what a user may publish and subscribe to.
 
 use mainstem_core::config::{Permissions, ResponsePermission, SubjectPermission};
+use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
 use super::reading::{Read, Report, complaint, go_type, map, whole};
-use super::{duration, subject};
+use super::subject;
 
 pub(super) fn permissions(node: &Node, report: &mut Report) -> Read<Permissions> {
     let Value::Map(map) = &node.value else {

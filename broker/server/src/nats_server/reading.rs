@@ -4,9 +4,8 @@
 
 use std::fmt::Display;
 
+use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
-
-use super::duration::{self, SECOND};
 
 /// One line on what is wrong, its place first.
 #[derive(Clone, Debug, PartialEq, Eq)]

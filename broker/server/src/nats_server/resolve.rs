@@ -11,9 +11,9 @@ use mainstem_core::auth::is_hashed;
 use mainstem_core::config::{AuthConfig, CoreLimits, Credential, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, UserConfig};
 use mainstem_monitoring::config::AdminConfig;
 use mainstem_net::config::{ListenAddr, TlsConfig};
+use mainstem_text::duration;
 
 use super::draft::{DEFAULT_HOST, Draft, port};
-use super::duration;
 use super::reading::split_host_port;
 use super::tls::{self, Tls};
 use crate::config::topic_filters;

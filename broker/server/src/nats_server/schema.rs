@@ -1,12 +1,13 @@
 //! Blocks that have no effect yet are still checked: an unknown key or a wrong type is an error, as in nats-server.
 
+use mainstem_text::duration;
 use nats_conf::{Map, Node, Value};
 
 use super::reading::{
     Read, Report, array_or, complaint, duration_ns, go_type, host_port, map_or, seconds, switch, text, texts,
     whole,
 };
-use super::{authorization, duration, permissions, tls};
+use super::{authorization, permissions, tls};
 
 /// Keys of one type.
 pub(super) struct Key {

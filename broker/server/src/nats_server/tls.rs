@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use mainstem_net::config::{HandshakeFirst, TlsConfig};
 use mainstem_net::tls::server_config;
+use mainstem_text::duration;
 use nats_conf::{Node, Value};
 
+use super::files;
 use super::reading::{Read, Report, array_or, complaint, go_type, map, seconds};
-use super::{duration, files};
 
 /// Cipher suites that nats-server knows and takes. The listener offers those of them that have forward secrecy and
 /// authenticated encryption, whatever the file says.

@@ -1,10 +1,10 @@
 //! `websocket`: a listener for browsers.
 
 use mainstem_net::config::{ListenAddr, WebsocketConfig};
+use mainstem_text::duration::{self, SECOND};
 use nats_conf::{Map, Node, Value};
 
 use super::draft::{DEFAULT_HOST, port};
-use super::duration::{self, SECOND};
 use super::reading::{
     Read, Report, complaint, duration_ns, go_type, host_port, map_or, split_host_port, switch, text, texts,
     whole,

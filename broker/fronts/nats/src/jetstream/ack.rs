@@ -4,8 +4,8 @@
 //! carry. The newer form with a domain and an account's hash in front, and more tokens behind, is understood as well.
 
 use bytes::Bytes;
-use mainstem_streams::timed::duration;
 use mainstem_streams::{Ack, AckKind, ConsumerRef, Delivery};
+use mainstem_text::duration;
 
 use super::json::request::Nak;
 use super::pull;
@@ -159,7 +159,7 @@ fn nak_delay(argument: &[u8]) -> u64 {
     }
     std::str::from_utf8(argument)
         .ok()
-        .and_then(duration::parse)
+        .and_then(duration::parse_unsigned)
         .unwrap_or(0)
 }
 

@@ -175,7 +175,7 @@ impl From<&Error> for ApiError {
             }
             Error::ConsumerInactiveThresholdExceeded { limit_ns } => {
                 let limit = std::time::Duration::from_nanos(u64::try_from(*limit_ns).unwrap_or(0));
-                let limit = crate::monitor::duration(limit);
+                let limit = mainstem_text::duration::format(limit);
                 format!("consumer inactive threshold exceeds system limit of {limit}")
             }
             other => other.to_string(),

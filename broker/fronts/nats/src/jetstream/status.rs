@@ -6,9 +6,9 @@ use std::time::Duration;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Node, Run};
 use mainstem_streams::Status;
+use mainstem_text::duration;
 
 use super::headers::Builder;
-use crate::monitor::duration;
 
 const PENDING_MESSAGES: &str = "Nats-Pending-Messages";
 const PENDING_BYTES: &str = "Nats-Pending-Bytes";
@@ -49,7 +49,7 @@ pub(crate) fn block(status: &Status, flow_control: impl Fn(u64) -> String) -> Ve
         Status::PushBased => plain(409, "Consumer is push based"),
         Status::MaxBatch { limit } => plain(409, &format!("Exceeded MaxRequestBatch of {limit}")),
         Status::MaxExpires { limit_ns } => {
-            let limit = duration(Duration::from_nanos(*limit_ns));
+            let limit = duration::format(Duration::from_nanos(*limit_ns));
             plain(409, &format!("Exceeded MaxRequestExpires of {limit}"))
         }
         Status::MaxBytes { limit } => plain(409, &format!("Exceeded MaxRequestMaxBytes of {limit}")),

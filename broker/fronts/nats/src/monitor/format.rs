@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use mainstem_text::duration;
 use serde::{Serialize, Serializer};
 
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -36,39 +37,6 @@ fn civil(day: u64) -> (u64, u64, u64) {
     (era * 400 + year + u64::from(month <= 2), month, day)
 }
 
-/// A duration with its largest unit at most a second: `741µs`, `5.52203ms`, `2.5s`; from a minute on `1m0.5s`.
-pub(crate) fn duration(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    match nanos {
-        0 => "0s".into(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => scaled(nanos, 3, "µs"),
-        1_000_000..1_000_000_000 => scaled(nanos, 6, "ms"),
-        _ => {
-            let seconds = duration.as_secs();
-            let rest = format!(
-                "{}{}s",
-                seconds % 60,
-                fraction(u128::from(duration.subsec_nanos()), 9)
-            );
-            match (seconds / 3600, seconds / 60 % 60) {
-                (0, 0) => rest,
-                (0, minutes) => format!("{minutes}m{rest}"),
-                (hours, minutes) => format!("{hours}h{minutes}m{rest}"),
-            }
-        }
-    }
-}
-
-fn scaled(nanos: u128, digits: u32, unit: &str) -> String {
-    let scale = 10_u128.pow(digits);
-    format!(
-        "{}{}{unit}",
-        nanos / scale,
-        fraction(nanos % scale, digits as usize)
-    )
-}
-
 /// `.` and `part` as `digits` decimals without the zeros at the end; nothing for 0.
 fn fraction(part: u128, digits: usize) -> String {
     if part == 0 {
@@ -84,7 +52,7 @@ pub(crate) fn rtt(rtt: Option<Duration>) -> String {
         1_001..1_000_000 => Duration::from_micros(rtt.subsec_micros().into()),
         _ => rtt,
     };
-    duration(shown)
+    duration::format(shown)
 }
 
 /// Whole seconds with all larger units, from the largest that is not zero: `1y2d3h4m5s`, `3h0m1s`, `0s`.
@@ -165,18 +133,6 @@ mod tests {
         );
         assert_eq!(timestamp(at(4_107_542_399, 1)), "2100-02-28T23:59:59.000000001Z");
         assert_eq!(timestamp(at(4_107_542_400, 0)), "2100-03-01T00:00:00Z");
-    }
-
-    #[test]
-    fn durations() {
-        let shown = |nanos| duration(Duration::from_nanos(nanos));
-        assert_eq!(shown(0), "0s");
-        assert_eq!(shown(7), "7ns");
-        assert_eq!(shown(1_100), "1.1µs");
-        assert_eq!(shown(5_522_030), "5.52203ms");
-        assert_eq!(shown(2_500_000_000), "2.5s");
-        assert_eq!(shown(60_000_000_000), "1m0s");
-        assert_eq!(shown(3_600_000_000_001), "1h0m0.000000001s");
     }
 
     #[test]

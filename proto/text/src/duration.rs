@@ -1,14 +1,16 @@
 //! Durations as Go's `time.ParseDuration` reads and prints them: `1h30m`, `2.5s`, `100ms`, `-1s`.
 
+use std::time::Duration;
+
 const MICROSECOND: u64 = 1_000;
 const MILLISECOND: u64 = 1_000 * MICROSECOND;
 /// Nanoseconds of a second.
-pub(super) const SECOND: i64 = 1_000_000_000;
+pub const SECOND: i64 = 1_000_000_000;
 const MINUTE: u64 = 60 * SECOND as u64;
 const HOUR: u64 = 60 * MINUTE;
 
 /// Nanoseconds of a Go duration, or Go's words on what is wrong with it.
-pub(super) fn parse(text: &str) -> Result<i64, String> {
+pub fn parse(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
@@ -20,11 +22,7 @@ pub(super) fn parse(text: &str) -> Result<i64, String> {
     }
     let mut total: u64 = 0;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(number_len(rest));
-        let unit_end = after
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(after.len());
-        let (unit, after) = after.split_at(unit_end);
+        let (number, unit, after) = split_term(rest);
         if !number.bytes().any(|byte| byte.is_ascii_digit()) {
             return Err(invalid());
         }
@@ -40,6 +38,37 @@ pub(super) fn parse(text: &str) -> Result<i64, String> {
     }
     let total = i64::try_from(total).map_err(|_| invalid())?;
     Ok(if negative { -total } else { total })
+}
+
+/// Nanoseconds of a duration in a message header or an acknowledgement; `None` if it is invalid or has a minus sign.
+///
+/// Unlike [`parse`], this sums in floating point, so the two can round differently. Replicas compute TTLs and schedules with it,
+/// so its results must not change between versions.
+pub fn parse_unsigned(text: &str) -> Option<u64> {
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    if rest == "0" {
+        return Some(0);
+    }
+    if rest.is_empty() {
+        return None;
+    }
+    let mut nanos = 0.0;
+    while !rest.is_empty() {
+        let (number, unit, after) = split_term(rest);
+        nanos += number.parse::<f64>().ok()? * unit_ns(unit)? as f64;
+        rest = after;
+    }
+    (nanos < i64::MAX as f64).then_some(nanos as u64)
+}
+
+/// Splits `1h30m` into its first number, that number's unit, and the remainder.
+fn split_term(rest: &str) -> (&str, &str, &str) {
+    let (number, after) = rest.split_at(number_len(rest));
+    let unit_end = after
+        .find(|c: char| c.is_ascii_digit() || c == '.')
+        .unwrap_or(after.len());
+    let (unit, after) = after.split_at(unit_end);
+    (number, unit, after)
 }
 
 /// Digits, at most one point, digits.
@@ -74,47 +103,59 @@ fn scaled(number: &str, unit_ns: u64) -> Option<u64> {
 }
 
 /// As Go prints a duration: `2m0s`, `1.5s`, `300ms`.
-pub(super) fn show(ns: i64) -> String {
+pub fn show(ns: i64) -> String {
     let sign = if ns < 0 { "-" } else { "" };
-    let ns = ns.unsigned_abs();
-    let decimal = |unit: u64| {
-        let text = format!(
-            "{}.{:0width$}",
-            ns / unit,
-            ns % unit,
-            width = unit.ilog10() as usize
-        );
-        text.trim_end_matches('0').trim_end_matches('.').to_owned()
-    };
-    if ns == 0 {
-        return "0s".into();
-    }
-    if ns < MICROSECOND {
-        return format!("{sign}{ns}ns");
-    }
-    if ns < MILLISECOND {
-        return format!("{sign}{}µs", decimal(MICROSECOND));
-    }
-    if ns < SECOND as u64 {
-        return format!("{sign}{}ms", decimal(MILLISECOND));
-    }
-    let seconds = format!("{}.{:09}", ns % MINUTE / SECOND as u64, ns % SECOND as u64);
-    let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
-    let (hours, minutes) = (ns / HOUR, ns % HOUR / MINUTE);
-    match (hours, minutes) {
-        (0, 0) => format!("{sign}{seconds}s"),
-        (0, _) => format!("{sign}{minutes}m{seconds}s"),
-        _ => format!("{sign}{hours}h{minutes}m{seconds}s"),
+    sign.to_owned() + &format(Duration::from_nanos(ns.unsigned_abs()))
+}
+
+/// A duration with its largest unit at most a second: `741µs`, `5.52203ms`, `2.5s`; from a minute on `1m0.5s`.
+pub fn format(duration: Duration) -> String {
+    let nanos = duration.as_nanos();
+    match nanos {
+        0 => "0s".into(),
+        1..1_000 => format!("{nanos}ns"),
+        1_000..1_000_000 => decimal(nanos, 3, "µs"),
+        1_000_000..1_000_000_000 => decimal(nanos, 6, "ms"),
+        _ => {
+            let seconds = duration.as_secs();
+            let rest = format!(
+                "{}{}s",
+                seconds % 60,
+                fraction(u128::from(duration.subsec_nanos()), 9)
+            );
+            match (seconds / 3600, seconds / 60 % 60) {
+                (0, 0) => rest,
+                (0, minutes) => format!("{minutes}m{rest}"),
+                (hours, minutes) => format!("{hours}h{minutes}m{rest}"),
+            }
+        }
     }
 }
 
+fn decimal(nanos: u128, digits: u32, unit: &str) -> String {
+    let scale = 10_u128.pow(digits);
+    format!(
+        "{}{}{unit}",
+        nanos / scale,
+        fraction(nanos % scale, digits as usize)
+    )
+}
+
+/// `.` and `part` as `digits` decimals without the zeros at the end; nothing for 0.
+fn fraction(part: u128, digits: usize) -> String {
+    if part == 0 {
+        return String::new();
+    }
+    format!(".{part:0digits$}").trim_end_matches('0').into()
+}
+
 /// Milliseconds of a duration that is not negative; what is shorter than one counts as one.
-pub(super) fn to_ms(ns: i64) -> u64 {
+pub fn to_ms(ns: i64) -> u64 {
     u64::try_from(ns).map_or(0, |ns| ns.div_ceil(MILLISECOND))
 }
 
 /// Milliseconds of a number of seconds, as nats-server's timeouts have it.
-pub(super) fn seconds_to_ms(seconds: f64) -> u64 {
+pub fn seconds_to_ms(seconds: f64) -> u64 {
     // The cast saturates: negative and NaN become 0.
     (seconds * 1000.0).ceil() as u64
 }
@@ -165,6 +206,35 @@ mod tests {
         ] {
             assert_eq!(show(ns), text);
         }
+    }
+
+    #[test]
+    fn durations() {
+        let shown = |nanos| format(Duration::from_nanos(nanos));
+        assert_eq!(shown(0), "0s");
+        assert_eq!(shown(7), "7ns");
+        assert_eq!(shown(1_100), "1.1µs");
+        assert_eq!(shown(5_522_030), "5.52203ms");
+        assert_eq!(shown(2_500_000_000), "2.5s");
+        assert_eq!(shown(60_000_000_000), "1m0s");
+        assert_eq!(shown(3_600_000_000_001), "1h0m0.000000001s");
+    }
+
+    #[test]
+    fn units_add_up() {
+        assert_eq!(parse_unsigned("1h1m1.5s"), Some(3_661_500_000_000));
+        assert_eq!(parse_unsigned("250ms"), Some(250_000_000));
+        assert_eq!(parse_unsigned("1µs2us"), Some(3_000));
+        assert_eq!(parse_unsigned("0"), Some(0));
+        for text in ["", "5", "s", "1x", "-1s", ".s", "1.2.3s"] {
+            assert_eq!(parse_unsigned(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn unsigned_durations_keep_their_floating_point_rounding() {
+        assert_eq!(parse("2.05m"), Ok(123 * SECOND));
+        assert_eq!(parse_unsigned("2.05m"), Some(122_999_999_999));
     }
 
     #[test]
