@@ -7,6 +7,7 @@ pub mod lookalike;
 mod problem;
 pub mod suggest;
 pub mod text;
+pub mod time;
 mod tree;
 pub mod units;
 

@@ -7,13 +7,14 @@ use std::time::SystemTime;
 
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Missed, Subscription, Tap, Witness};
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::request::Request;
 use crate::connection::Local;
 use crate::front::Front;
 use crate::jetstream::API_PREFIX;
-use crate::monitor::{is_default, timestamp};
+use crate::monitor::is_default;
 use crate::system::ServerInfo;
 
 /// What a connection is, by nats-server's number.

@@ -2,10 +2,11 @@
 
 use std::time::SystemTime;
 
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::BadRequest;
-use super::format::{is_default, timestamp};
+use super::format::is_default;
 use super::snapshot::{AccountSnapshot, ServerSnapshot};
 use super::subsz::SublistStats;
 

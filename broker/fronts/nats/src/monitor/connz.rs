@@ -4,10 +4,11 @@ use std::time::SystemTime;
 
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_core::subject;
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::connz_options::{ConnState, ConnzOptions, Subscriptions};
-use super::format::{is_default, rtt, timestamp, uptime};
+use super::format::{is_default, rtt, uptime};
 use super::snapshot::{ClientKind, ConnSnapshot, PeerCertificate, SubSnapshot};
 use super::subsz::SubDetail;
 

@@ -1,49 +1,11 @@
 //! Times, durations and numbers as Go writes them.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use mainstem_text::duration;
 use serde::{Serialize, Serializer};
 
 const SECONDS_PER_DAY: u64 = 86_400;
-
-/// A time in RFC 3339 with as many digits of the second as needed: `2026-11-21T08:05:54.4936Z`. Times before
-/// 1970 do not occur and are shown as 1970.
-pub(crate) fn timestamp(time: SystemTime) -> String {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (year, month, day) = civil(since.as_secs() / SECONDS_PER_DAY);
-    let second = since.as_secs() % SECONDS_PER_DAY;
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
-    let fraction = fraction(u128::from(since.subsec_nanos()), 9);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-}
-
-/// Year, month and day of a day counted from 1970-01-01, in the Gregorian calendar.
-///
-/// Counts in eras of 400 years (146,097 days) from the first of March of year 0, so that the leap day is the last
-/// of its year and months follow a straight line of 153 days for five.
-fn civil(day: u64) -> (u64, u64, u64) {
-    let day = day + 719_468;
-    let (era, day) = (day / 146_097, day % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month_from_march = (5 * day + 2) / 153;
-    let day = day - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 {
-        month_from_march + 3
-    } else {
-        month_from_march - 9
-    };
-    (era * 400 + year + u64::from(month <= 2), month, day)
-}
-
-/// `.` and `part` as `digits` decimals without the zeros at the end; nothing for 0.
-fn fraction(part: u128, digits: usize) -> String {
-    if part == 0 {
-        return String::new();
-    }
-    format!(".{part:0digits$}").trim_end_matches('0').into()
-}
 
 /// A round trip: whole microseconds below a millisecond.
 pub(crate) fn rtt(rtt: Option<Duration>) -> String {
@@ -115,24 +77,12 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use std::time::UNIX_EPOCH;
 
     use super::*;
 
     fn at(seconds: u64, nanos: u32) -> SystemTime {
         UNIX_EPOCH + Duration::new(seconds, nanos)
-    }
-
-    #[test]
-    fn timestamps() {
-        assert_eq!(timestamp(at(0, 0)), "1970-01-01T00:00:00Z");
-        assert_eq!(timestamp(at(951_782_400, 0)), "2000-02-29T00:00:00Z");
-        assert_eq!(
-            timestamp(at(1_795_248_354, 493_600_000)),
-            "2026-11-21T08:05:54.4936Z"
-        );
-        assert_eq!(timestamp(at(4_107_542_399, 1)), "2100-02-28T23:59:59.000000001Z");
-        assert_eq!(timestamp(at(4_107_542_400, 0)), "2100-03-01T00:00:00Z");
     }
 
     #[test]
@@ -160,25 +110,5 @@ mod tests {
         assert_eq!(json(2.0), "2");
         assert_eq!(json(0.25), "0.25");
         assert_eq!(json(0.666_666_666_666_666_6), "0.6666666666666666");
-    }
-
-    proptest! {
-        #[test]
-        fn the_next_day_is_the_next_date(day in 0_u64..200_000) {
-            let (year, month, date) = civil(day);
-            let next = civil(day + 1);
-            let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-            let last = match month {
-                2 => 28 + u64::from(leap),
-                4 | 6 | 9 | 11 => 30,
-                _ => 31,
-            };
-            let expected = match (month, date == last) {
-                (12, true) => (year + 1, 1, 1),
-                (_, true) => (year, month + 1, 1),
-                (_, false) => (year, month, date + 1),
-            };
-            prop_assert_eq!(next, expected);
-        }
     }
 }

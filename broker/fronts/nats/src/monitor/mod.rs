@@ -30,7 +30,7 @@ pub use accountz::{AccountStatz, Accountz, accountz, accstatz};
 pub use connz::{Connz, connz};
 pub use connz_options::{ConnState, ConnzOptions};
 pub use families::families;
-pub(crate) use format::{Number, is_default, timestamp};
+pub(crate) use format::{Number, is_default};
 pub use routez::{Routez, routez};
 pub use subsz::{Subsz, SubszOptions, subsz};
 pub use varz::{Varz, varz};

@@ -1,8 +1,9 @@
 //! `/routez`: the links to other nodes.
 
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
-use super::format::{rtt, timestamp, uptime};
+use super::format::{rtt, uptime};
 use super::snapshot::{RouteSnapshot, ServerSnapshot};
 
 /// The answer.

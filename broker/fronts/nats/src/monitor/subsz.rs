@@ -4,11 +4,12 @@ use std::time::SystemTime;
 
 use mainstem_core::subject;
 use mainstem_monitoring::Query;
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::BadRequest;
 use super::connz_options::page;
-use super::format::{Number, timestamp};
+use super::format::Number;
 use super::snapshot::{AccountSnapshot, InterestSnapshot, SubSnapshot};
 
 /// The query.

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use mainstem_net::config::WebsocketConfig;
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
-use super::format::{Number, is_default, nanos, timestamp, uptime};
+use super::format::{Number, is_default, nanos, uptime};
 use super::snapshot::{ClusterSnapshot, ServerSnapshot};
 use crate::jetstream::JetStreamVarz;
 

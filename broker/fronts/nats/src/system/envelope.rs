@@ -2,11 +2,12 @@
 
 use std::time::SystemTime;
 
+use mainstem_text::time::timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::front::Front;
-use crate::monitor::{is_default, timestamp};
+use crate::monitor::is_default;
 
 /// It has JetStream.
 const JETSTREAM: u64 = 1;

@@ -1,10 +1,11 @@
 //! What a server counts, as the system account is told it.
 
+use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use crate::jetstream::JetStreamVarz;
 use crate::monitor::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSnapshot};
-use crate::monitor::{Number, is_default, timestamp};
+use crate::monitor::{Number, is_default};
 
 /// The counts.
 #[derive(Debug, Serialize)]
