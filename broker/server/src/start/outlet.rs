@@ -4,12 +4,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_nats::jetstream::{Enabled, JetStream, Republisher};
+use front_nats::jetstream::{Enabled, JetStream};
 use mainstem_core::Node;
 use mainstem_core::auth::Reader;
 use mainstem_queues::{Inboxes, Queues, is_inbox};
 use mainstem_record::{Batch, Native};
-use mainstem_routing::{BoxFuture, Router};
+use mainstem_routing::{BoxFuture, Republisher, Router};
 use mainstem_streams::config::{ConsumerConfig, StreamConfig};
 use mainstem_streams::{
     Advisory, Cause, ClusterEvent, ConsumerRef, DeadLetters, Delivery, Error, FrontId, Outlet, Published,

@@ -111,7 +111,7 @@ impl Chains {
 }
 
 /// Copies that wait for their commit. Dropping it does not withdraw them.
-pub struct Submitted {
+pub(crate) struct Submitted {
     outcomes: Vec<oneshot::Receiver<Outcome>>,
     skips_refusals: bool,
 }
@@ -121,7 +121,7 @@ impl Submitted {
     ///
     /// # Errors
     /// A destination is full or unavailable. One that a message can never fit is skipped, counted and logged instead.
-    pub async fn stored(self) -> Result<(), Error> {
+    pub(crate) async fn stored(self) -> Result<(), Error> {
         for outcome in self.outcomes {
             if let Err(error) = outcome.await.unwrap_or(Err(Error::OutcomeUnknown))
                 && !(self.skips_refusals && is_permanent(&error))
@@ -157,13 +157,13 @@ impl Forwarder {
     /// Applies `Nats-Msg-Id` and `Nats-Rollup` in the capturing stream, and skips a destination that
     /// [will never take](is_permanent) a message, such as a sealed stream.
     #[must_use]
-    pub fn republishing(mut self, streams: &Arc<Streams>) -> Self {
+    pub(crate) fn republishing(mut self, streams: &Arc<Streams>) -> Self {
         self.chains.republishing = Some(Arc::clone(streams));
         self
     }
 
     /// Names the source's [upstream](Streams::upstream), where a full outbox must not hold copies back.
-    pub fn set_cycle(&mut self, level: Level6, upstream: Vec<StreamId>) {
+    pub(crate) fn set_cycle(&mut self, level: Level6, upstream: Vec<StreamId>) {
         self.chains.cycle = Some((level, upstream));
     }
 
@@ -192,7 +192,7 @@ impl Forwarder {
     ///
     /// # Errors
     /// The destinations of a message are not known. Every batch fails from then until the next reset.
-    pub async fn submit(&mut self, messages: &[Forwarded]) -> Result<Submitted, Error> {
+    pub(crate) async fn submit(&mut self, messages: &[Forwarded]) -> Result<Submitted, Error> {
         let mut submitted = Submitted {
             outcomes: Vec::new(),
             skips_refusals: self.chains.republishing.is_some(),
@@ -224,7 +224,7 @@ impl Forwarder {
     }
 
     /// Publishes a batch to live subscribers. The caller checks permissions.
-    pub async fn publish_live(&self, messages: &[Forwarded]) {
+    pub(crate) async fn publish_live(&self, messages: &[Forwarded]) {
         if messages.is_empty() {
             return;
         }
@@ -240,7 +240,7 @@ impl Forwarder {
     }
 
     /// Counts and logs a message that `stream` drops to end a cycle.
-    pub fn record_cycle(&self, stream: &StreamRef) {
+    pub(crate) fn record_cycle(&self, stream: &StreamRef) {
         let failures = &self.routes.shared.failures;
         failures.record(stream.account(), Some(&**stream.name()), &Error::IN_CYCLE);
     }

@@ -1,7 +1,7 @@
 //! Durable routing: which streams store a subject, and when its publisher may be acknowledged.
 //!
-//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, the [`Forwarder`] and [`sources`]. It must not
-//! know a protocol's frames, nor what a queue, a session or a topic is: those register a [`Destination`].
+//! Owns each account's routing table ([`Routes`]), the [`publish`] call of all frontends, the [`Forwarder`], the [`Republisher`]
+//! and [`sources`]. It must not know a protocol's frames, nor what a queue, a session or a topic is: those register a [`Destination`].
 
 mod backlog;
 mod capture;
@@ -14,8 +14,10 @@ mod ingest;
 mod lease;
 mod message;
 mod outcomes;
+pub mod permissions;
 mod pressure;
 mod publish;
+mod republish;
 mod router;
 mod routes;
 pub mod sources;
@@ -32,6 +34,7 @@ pub use forward::{ForwardError, Forwarded, Forwarder};
 pub use ingest::{Held, Ingest, OnRefusal, Receipt};
 pub use message::Message;
 pub use publish::{Ack, Authorized, Publication, Sender, inject, publish, publish_live};
+pub use republish::Republisher;
 pub use router::Router;
 pub use routes::Routes;
 pub use undeliverable::{UNDELIVERABLE_STREAM, Undeliverable};

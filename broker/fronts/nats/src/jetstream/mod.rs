@@ -42,7 +42,6 @@ mod peek;
 mod publish;
 mod pull;
 mod puller;
-mod republish;
 mod sources;
 mod status;
 mod subject;
@@ -69,12 +68,10 @@ use tap::{AckTap, HandedOver};
 
 pub use config::{Enabled, JetStreamConfig, RequestLimits};
 pub(crate) use guard::ApiGuard;
-pub use guard::is_managed;
 pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub(crate) use monitor::NOT_LEADER;
 pub use monitor::{JetStreamVarz, register};
-pub use republish::Republisher;
 pub(crate) use subject::PREFIX as API_PREFIX;
 
 /// Consumers share so many gates: one that is closed holds up those that share it for 10 ms.

@@ -7,6 +7,7 @@ use mainstem_message::amqp;
 use mainstem_message::import::sanitize;
 use mainstem_queues::{permissions, stream_of, subject_by_priority};
 use mainstem_record::Origin;
+use mainstem_streams::StreamKind;
 use wire_amqp::Properties;
 
 use super::exported::{Exported, short};
@@ -130,7 +131,7 @@ impl Service {
     ) -> Result<Imported> {
         check_subject(who, subject.as_bytes(), subject)?;
         authorize(
-            !front_nats::jetstream::is_managed(stream),
+            StreamKind::of_reserved_name(stream).is_none(),
             "import into the internal stream",
             stream,
         )?;

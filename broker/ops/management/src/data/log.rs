@@ -8,7 +8,7 @@ use mainstem_core::subject::is_valid_filter;
 use mainstem_mqtt_store::admin::inspect::{RETAINED_STREAM, retained_filters};
 use mainstem_queues::Wish;
 use mainstem_routing::UNDELIVERABLE_STREAM;
-use mainstem_streams::{StoredMessage, StreamRef};
+use mainstem_streams::{StoredMessage, StreamKind, StreamRef};
 use mainstem_topics::Topic;
 use mainstem_topics::records::{BEGINNING, Cursor, END};
 use wire_kafka::ErrorCode;
@@ -75,7 +75,7 @@ impl Service {
             SourceKind::Stream => {
                 // Their rows hold other users' messages, sessions and logins.
                 authorize(
-                    !front_nats::jetstream::is_managed(name) || name == UNDELIVERABLE_STREAM,
+                    StreamKind::of_reserved_name(name).is_none() || name == UNDELIVERABLE_STREAM,
                     "read the internal stream",
                     name,
                 )?;

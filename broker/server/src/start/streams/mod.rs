@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use front_nats::Front;
-use front_nats::jetstream::{GuestFront, JetStream, Republisher};
+use front_nats::jetstream::{GuestFront, JetStream};
 use mainstem_exchanges::Topologies;
 use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Backend, Inboxes, Queues};
-use mainstem_routing::Router;
+use mainstem_routing::{Republisher, Router};
 use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
 use tokio::runtime::{Handle, Runtime};

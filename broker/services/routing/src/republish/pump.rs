@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mainstem_routing::{Forwarded, Forwarder};
 use mainstem_streams::command::{Cycle, SourceSeq, StreamId};
 use mainstem_streams::{Error, StreamRef, Streams};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Republisher, annotate, refusal};
+use crate::{Forwarded, Forwarder};
 
 const TRIM_INTERVAL: Duration = Duration::from_millis(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use mainstem_core::auth::{Access, Principal, Reach};
 use mainstem_core::subject::is_valid_literal;
-use mainstem_routing::{Forwarded, Router};
+use mainstem_record::headers;
 use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, is_republish_target};
 use mainstem_streams::{Outgoing, StoredMessage, StreamRef, Streams};
+use mainstem_text::time;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
 use self::pump::Pump;
-use super::json::time::Time;
-use super::{guard, headers};
+use crate::{Forwarded, Router, permissions};
 
 type Configs = HashMap<StreamId, (StreamRef, Arc<StreamConfig>)>;
 
@@ -115,7 +115,7 @@ impl Republisher {
         let is_denied = config.owner().is_some()
             && config.subject_transform.as_ref().is_some_and(|transform| {
                 self.owner(stream, config)
-                    .is_none_or(|owner| !guard::may_transform(&owner, config, transform))
+                    .is_none_or(|owner| !permissions::may_transform(&owner, config, transform))
             });
         if !stream.suspend_transform(is_denied) && is_denied {
             tracing::warn!(
@@ -173,7 +173,7 @@ fn annotate(stream: &str, outgoing: Outgoing) -> Forwarded {
         .line("Nats-Stream", stream)
         .line("Nats-Subject", subject)
         .number("Nats-Sequence", seq)
-        .line("Nats-Time-Stamp", Time(timestamp_ns).text())
+        .line("Nats-Time-Stamp", time::format_nanos(timestamp_ns))
         .number("Nats-Last-Sequence", last_seq);
     if outgoing.headers_only {
         block = block.number("Nats-Msg-Size", payload.len() as u64);
