@@ -5,21 +5,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::SystemTime;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use front_common::Open;
 pub use front_common::ports::Listening;
-use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
+use mainstem_core::{Node, Run, Source};
+pub use wire_nats::NATS_VERSION;
 
 use crate::config::NatsConfig;
 use crate::encoder;
 use crate::info::Info;
-use crate::jetstream::{API_LEVEL, JetStream};
+use crate::jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
+use crate::journey;
 use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 
-/// Version of nats-server whose behaviour this front has; clients switch features by it.
-pub const NATS_VERSION: &str = "2.14.5";
 /// Closed connections that monitoring remembers, as nats-server.
 const MAX_CLOSED: usize = 10_000;
 
@@ -35,8 +35,8 @@ pub struct Front {
     pub start: SystemTime,
     pub system_account: String,
     listening: OnceLock<Listening>,
-    jetstream: ArcSwapOption<JetStream>,
-    cluster: OnceLock<Clustered>,
+    pub jetstream_context: Arc<FrontContext>,
+    cluster: OnceLock<LookAtCluster>,
     connect_urls: ArcSwap<ConnectUrls>,
     lame_duck: AtomicBool,
     pub total_connections: AtomicU64,
@@ -50,11 +50,6 @@ pub struct Front {
 
 /// Looks at the other nodes.
 type LookAtCluster = Box<dyn Fn() -> ClusterSnapshot + Send + Sync>;
-
-struct Clustered {
-    name: Box<str>,
-    look: LookAtCluster,
-}
 
 /// `host:port` of all nodes of the cluster that clients may turn to, this one among them.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +65,14 @@ impl Front {
         access: Arc<Access>,
         system_account: Option<String>,
     ) -> Self {
+        let server_id = nkeys::KeyPair::new_server().public_key();
+        let server_name = if config.server_name.is_empty() {
+            &server_id
+        } else {
+            &config.server_name
+        };
+        let system_account = system_account.unwrap_or_else(|| SYSTEM_ACCOUNT.to_owned());
+        let jetstream_context = FrontContext::new(&node, &access, &server_id, server_name, &system_account);
         Self {
             node,
             open: Open::default(),
@@ -78,11 +81,11 @@ impl Front {
                 ArcSwap::from_pointee(config)
             },
             access,
-            server_id: nkeys::KeyPair::new_server().public_key(),
+            server_id,
             start: SystemTime::now(),
-            system_account: system_account.unwrap_or_else(|| SYSTEM_ACCOUNT.to_owned()),
+            system_account,
             listening: OnceLock::new(),
-            jetstream: ArcSwapOption::empty(),
+            jetstream_context,
             cluster: OnceLock::new(),
             connect_urls: ArcSwap::default(),
             lame_duck: AtomicBool::new(false),
@@ -102,22 +105,25 @@ impl Front {
     }
 
     /// Says which cluster the node is part of, once, and how monitoring looks at it.
-    pub fn set_cluster(&self, name: &str, look: impl Fn() -> ClusterSnapshot + Send + Sync + 'static) {
+    pub fn set_cluster(
+        self: &Arc<Self>,
+        name: &str,
+        look: impl Fn() -> ClusterSnapshot + Send + Sync + 'static,
+    ) {
         // A node is part of one cluster for as long as it runs.
-        let _ = self.cluster.set(Clustered {
-            name: name.into(),
-            look: Box::new(look),
-        });
+        let _ = self.cluster.set(Box::new(look));
+        self.jetstream_context
+            .set_cluster(name, Arc::<Self>::downgrade(self));
     }
 
     /// The cluster's name; `None`: the node is alone.
     pub fn cluster(&self) -> Option<&str> {
-        self.cluster.get().map(|cluster| &*cluster.name)
+        self.jetstream_context.cluster()
     }
 
     /// The other nodes; `None`: the node is alone.
     pub fn cluster_snapshot(&self) -> Option<ClusterSnapshot> {
-        self.cluster.get().map(|cluster| (cluster.look)())
+        self.cluster.get().map(|look| look())
     }
 
     /// Where clients of the cluster may turn to; INFO tells them from now on.
@@ -129,29 +135,14 @@ impl Front {
         self.listening.get().cloned().unwrap_or_default()
     }
 
-    /// Says that JetStream is served.
-    pub(crate) fn set_jetstream(&self, jetstream: Arc<JetStream>) {
-        self.jetstream.store(Some(jetstream));
-    }
-
-    /// Says that it is not served any more.
-    pub(crate) fn forget_jetstream(&self) {
-        self.jetstream.store(None);
-    }
-
     /// JetStream, if it is served.
     pub fn jetstream(&self) -> Option<Arc<JetStream>> {
-        self.jetstream.load_full()
+        self.jetstream_context.jetstream()
     }
 
     /// The name clients see: the configured one, else the id.
     pub fn server_name(&self) -> String {
-        let config = self.config.load();
-        if config.server_name.is_empty() {
-            self.server_id.clone()
-        } else {
-            config.server_name.clone()
-        }
+        self.jetstream_context.server_name()
     }
 
     pub fn is_lame_duck(&self) -> bool {
@@ -231,6 +222,22 @@ impl Front {
             .iter()
             .cloned()
             .collect()
+    }
+}
+
+impl Peers for Front {
+    fn last_activity(&self) -> Vec<(String, SystemTime)> {
+        let routes = self
+            .cluster_snapshot()
+            .into_iter()
+            .flat_map(|cluster| cluster.routes);
+        routes
+            .filter_map(|route| Some((route.remote_id, route.last_activity?)))
+            .collect()
+    }
+
+    fn trace(self: Arc<Self>, source: Source, run: &Run<'_>) {
+        journey::asked(&self, source, run);
     }
 }
 

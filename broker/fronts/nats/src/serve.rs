@@ -101,7 +101,10 @@ fn client_security(config: &NatsConfig) -> Result<Security, StartError> {
 impl Bound {
     /// Accepts connections. Call it on the runtime that runs handshakes, after the workers have started.
     pub fn serve(self, front: Arc<Front>) -> Serving {
-        front.node.guards.add(Arc::new(ApiGuard(Arc::downgrade(&front))));
+        front
+            .node
+            .guards
+            .add(Arc::new(ApiGuard(Arc::downgrade(&front.jetstream_context))));
         let websocket = self.websocket.as_ref().map(|(listener, _)| listener);
         front.set_listening(Listening::of(self.client.as_ref(), websocket));
         let mut accepting = Accepting::default();

@@ -18,3 +18,6 @@ pub mod parse;
 
 pub use error::ProtocolError;
 pub use parse::{Command, Limits, Parsed, Publish, parse};
+
+/// Version of nats-server whose behaviour this front has; clients switch features by it.
+pub const NATS_VERSION: &str = "2.14.5";

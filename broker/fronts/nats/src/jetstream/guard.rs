@@ -19,9 +19,9 @@ use super::ack::{self, AckSubject};
 use super::json::request::{ConsumerCreate, MessageGet};
 use super::subject::{Op, PREFIX};
 use super::{backup, is_of_domain, json, tap};
-use crate::front::Front;
+use crate::jetstream::FrontContext;
 
-pub(crate) struct ApiGuard(pub(crate) Weak<Front>);
+pub(crate) struct ApiGuard(pub(crate) Weak<FrontContext>);
 
 impl Guard for ApiGuard {
     fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {

@@ -13,7 +13,7 @@ use super::puller::Attributed;
 use super::subject::is_admin_route;
 use super::tap::{FLOW_CONTROL, GUEST_CHANNEL};
 use super::{ack, status};
-use crate::front::Front;
+use crate::jetstream::FrontContext;
 
 /// The API, also under the name of any domain, and the replies to its messages.
 const FILTERS: [&str; 5] = [
@@ -26,7 +26,7 @@ const FILTERS: [&str; 5] = [
 
 /// What this node hands over.
 pub struct GuestFront {
-    front: Arc<Front>,
+    front: Arc<FrontContext>,
     /// Knows which node to turn to.
     guest: OnceLock<Arc<Guest>>,
     taps: Mutex<Taps>,
@@ -40,7 +40,7 @@ struct Taps {
 }
 
 impl GuestFront {
-    pub fn new(front: &Arc<Front>) -> Arc<Self> {
+    pub fn new(front: &Arc<FrontContext>) -> Arc<Self> {
         Arc::new(Self {
             front: Arc::clone(front),
             guest: OnceLock::new(),

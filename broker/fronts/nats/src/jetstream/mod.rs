@@ -26,8 +26,8 @@ mod asker;
 mod backup;
 mod batch;
 mod config;
+mod context;
 mod direct;
-
 mod elsewhere;
 mod error;
 mod guard;
@@ -59,7 +59,6 @@ use mainstem_streams::{Service, Streams};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::front::Front;
 use api::{Api, Counts};
 use asker::Asker;
 use hold::Hold;
@@ -67,19 +66,21 @@ use json::info::ApiStats;
 use tap::{AckTap, HandedOver};
 
 pub use config::{Enabled, JetStreamConfig, RequestLimits};
+pub use context::{FrontContext, Peers};
 pub(crate) use guard::ApiGuard;
 pub use guest::GuestFront;
 pub use json::version::API_LEVEL;
 pub(crate) use monitor::NOT_LEADER;
 pub use monitor::{JetStreamVarz, register};
 pub(crate) use subject::PREFIX as API_PREFIX;
+pub(crate) use tap::TRACE_CHANNEL;
 
 /// Consumers share so many gates: one that is closed holds up those that share it for 10 ms.
 const GATES: usize = 1024;
 
 /// JetStream, as this front serves it.
 pub struct JetStream {
-    front: Arc<Front>,
+    front: Arc<FrontContext>,
     config: JetStreamConfig,
     /// What the configuration says now of memory and of the store, in bytes: monitoring shows it.
     bounds: [AtomicU64; 2],
@@ -119,7 +120,7 @@ impl Tapped {
 
 impl JetStream {
     /// The front's half. It is what streams want as their outlet; nothing is served before [`JetStream::open`].
-    pub fn new(front: &Arc<Front>, config: JetStreamConfig) -> Arc<Self> {
+    pub fn new(front: &Arc<FrontContext>, config: JetStreamConfig) -> Arc<Self> {
         let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
         let jetstream = Arc::new(Self {
             front: Arc::clone(front),

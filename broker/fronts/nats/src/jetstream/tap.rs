@@ -19,7 +19,6 @@ use super::json::{self, info::Success};
 use super::puller::{self, Attributed};
 use super::subject::{Op, PREFIX, SERVED, SYSTEM_SERVED, is_admin_route};
 use super::{API_LEVEL, JetStream, Tapped, guard, pull, status};
-use crate::journey;
 
 pub(super) const FLOW_CONTROL: &str = "$JS.FC.>";
 
@@ -28,6 +27,9 @@ pub(crate) const CHANNEL: u8 = 1;
 
 /// What comes in at a node without streams is handed over on this one: to whoever takes its subject here.
 pub(crate) const GUEST_CHANNEL: u8 = 2;
+
+/// The channel of `nats trace` requests, which the NATS frontend handles.
+pub(crate) const TRACE_CHANNEL: u8 = 3;
 
 /// Adds the taps of an account.
 pub(crate) fn add(jetstream: &Arc<JetStream>, account: &Arc<Account>) -> Tapped {
@@ -86,7 +88,11 @@ impl Forwarded for HandedOver {
         };
         match channel {
             GUEST_CHANNEL => jetstream.take_of_guest(source, run),
-            journey::CHANNEL => journey::asked(&jetstream.front, source, run),
+            TRACE_CHANNEL => {
+                if let Some(peers) = jetstream.front.peers() {
+                    peers.trace(source, run);
+                }
+            }
             _ => {
                 if let Some(tap) = jetstream.tap_of(source, run.subject) {
                     tap.take(source, run);

@@ -22,7 +22,7 @@ use crate::quote::quote;
 use event::{Kind, Report};
 use request::Request;
 
-pub(crate) use hop::{CHANNEL, asked};
+pub(crate) use hop::asked;
 pub(crate) use request::is_wanted;
 
 /// Publishes a message whose way somebody wants to know. False: it is one like all others.

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use mainstem_core::subject;
+use mainstem_record::headers;
 use memchr::memmem::Finder;
-
-use crate::jetstream::headers;
 
 const DEST: &str = "Nats-Trace-Dest";
 const ONLY: &str = "Nats-Trace-Only";

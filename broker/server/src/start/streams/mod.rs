@@ -143,7 +143,7 @@ pub(super) async fn start(
     if recovers {
         tracing::warn!("forced recovery: continuing as a single node; data held only by other nodes is lost");
     }
-    let jetstream = JetStream::new(front, front_config(options, &folder, &bounds));
+    let jetstream = JetStream::new(&front.jetstream_context, front_config(options, &folder, &bounds));
     let pools = options.limits.pools;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(pools.stream_threads(cluster.is_some()))
@@ -355,7 +355,7 @@ pub(super) fn hand_over(
     others: &Others,
 ) -> Option<Arc<GuestFront>> {
     let transport = &cluster?.transport;
-    let of_front = GuestFront::new(front);
+    let of_front = GuestFront::new(&front.jetstream_context);
     let told = Arc::clone(&of_front);
     let guest = Guest::new(
         transport,

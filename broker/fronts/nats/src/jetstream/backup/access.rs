@@ -11,7 +11,7 @@ use mainstem_streams::config::ConsumerConfig;
 use mainstem_streams::timed;
 
 use super::Transfer;
-use crate::front::Front;
+use crate::jetstream::FrontContext;
 use crate::jetstream::api::Request;
 use crate::jetstream::error::ApiError;
 use crate::jetstream::guard::ApiGuard;
@@ -19,7 +19,7 @@ use crate::jetstream::headers;
 use crate::jetstream::subject::PREFIX;
 
 pub(super) struct Requester {
-    front: Arc<Front>,
+    front: Arc<FrontContext>,
     principal: Principal,
     is_cluster: bool,
     /// The request's subject, also with the domain's prefix, and its body.
@@ -29,7 +29,7 @@ pub(super) struct Requester {
 
 impl Requester {
     pub(super) fn of(
-        front: &Arc<Front>,
+        front: &Arc<FrontContext>,
         request: &Request,
         transfer: Transfer<'_>,
     ) -> Result<Self, ApiError> {

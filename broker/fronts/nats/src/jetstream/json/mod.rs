@@ -12,7 +12,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::error::ApiError;
-pub(crate) use crate::monitor::is_default;
+
+/// For `skip_serializing_if`.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
 
 /// An answer of the API: what kind, then an error or what was asked for.
 #[derive(Debug, Serialize)]

@@ -4,8 +4,7 @@
 use mainstem_streams::config::{
     AckPolicy, ConsumerConfig, Metadata, PersistMode, PriorityPolicy, StreamConfig,
 };
-
-use crate::front::NATS_VERSION;
+use wire_nats::NATS_VERSION;
 
 /// Level of the API that is served.
 pub const API_LEVEL: u32 = 4;

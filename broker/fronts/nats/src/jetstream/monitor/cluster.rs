@@ -9,7 +9,6 @@ use serde::Serialize;
 
 use crate::jetstream::JetStream;
 use crate::jetstream::json::info::{Replica, Silences};
-use crate::monitor::snapshot::RouteSnapshot;
 
 /// Looks at a group that nobody leads, and the time between two: handing it over takes less than that.
 const LOOKS: u32 = 6;
@@ -78,14 +77,17 @@ impl JetStream {
 
     /// Since when nothing was heard of each other node.
     pub(crate) fn silences(&self) -> Silences {
-        let cluster = self.front.cluster_snapshot();
-        let routes = cluster.into_iter().flat_map(|cluster| cluster.routes);
+        let routes = self
+            .front
+            .peers()
+            .map(|peers| peers.last_activity())
+            .unwrap_or_default();
         let now = SystemTime::now();
-        let silence = |route: RouteSnapshot| {
-            let silence = now.duration_since(route.last_activity?).ok()?;
-            Some((route.remote_id, silence.as_nanos() as u64))
+        let silence = |(node, last_activity)| {
+            let silence = now.duration_since(last_activity).ok()?;
+            Some((node, silence.as_nanos() as u64))
         };
-        routes.filter_map(silence).collect()
+        routes.into_iter().filter_map(silence).collect()
     }
 }
 

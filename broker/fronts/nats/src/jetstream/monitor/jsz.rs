@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use mainstem_monitoring::Query;
+use mainstem_monitoring::{BadQuery, Query};
 use mainstem_streams::{AccountInfo, Streams};
 use serde::Serialize;
 
 use super::cluster::{self, MetaCluster};
 use super::{Config, Stats};
-use crate::front::Front;
+use crate::jetstream::FrontContext;
 use crate::jetstream::json::info::{ApiStats, ClusterInfo, ConsumerInfo, Shown, StreamInfo};
 use crate::jetstream::json::is_default;
 use crate::jetstream::json::time::Time;
 use crate::jetstream::now_ns;
 use crate::jetstream::{JetStream, RequestLimits};
-use crate::monitor::BadRequest;
 
 /// Accounts in an answer, where the query does not say.
 const ACCOUNTS_LIMIT: usize = 1024;
@@ -38,7 +37,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    pub(super) fn parse(query: &Query) -> Result<Self, BadRequest> {
+    pub(super) fn parse(query: &Query) -> Result<Self, BadQuery> {
         query.bool("stream-leader-only")?;
         let consumers = query.bool("consumers")?;
         let streams = query.bool("streams")? || consumers;
@@ -105,7 +104,7 @@ struct StreamDetail {
 
 impl Jsz {
     /// What a node says that has no streams.
-    pub(super) fn disabled(front: &Front) -> Self {
+    pub(super) fn disabled(front: &FrontContext) -> Self {
         Self {
             server_id: front.server_id.clone(),
             now: Time(now_ns()),

@@ -6,7 +6,7 @@ use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 use mainstem_streams::{ConsumerInfo, StreamInfo, Streams};
 
-use crate::front::Front;
+use crate::jetstream::FrontContext;
 use crate::jetstream::JetStream;
 
 /// Streams that have metrics of their own, and as many consumers: those that come first by account and name. A label for
@@ -16,7 +16,7 @@ const MAX_LABELS: usize = 1000;
 const PAGE: usize = 256;
 
 /// Collects them, while JetStream is served.
-pub(super) struct Metrics(pub(super) Arc<Front>);
+pub(super) struct Metrics(pub(super) Arc<FrontContext>);
 
 impl MetricSource for Metrics {
     fn collect(&self) -> BoxFuture<'_, Vec<Family>> {

@@ -8,21 +8,20 @@ mod raftz;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use mainstem_monitoring::{HealthCheck, Registry, Reply, Request, Unhealthy, handler};
+use mainstem_monitoring::{BadQuery, HealthCheck, Registry, Reply, Request, Unhealthy, handler};
 use mainstem_streams::{AccountInfo, InfoOptions};
 use serde::Serialize;
 
 use super::json::info::ApiStats;
 use super::json::is_default;
 use super::{JetStream, RequestLimits};
-use crate::front::Front;
-use crate::monitor::BadRequest;
+use crate::jetstream::FrontContext;
 
 /// What a node says that is asked only if it leads the group of names. Among several that are asked, it is to be silent.
 pub(crate) const NOT_LEADER: &str = "filtered response: not leader";
 
 /// Serves `/jsz`, the metrics and the health checks, of the JetStream that there is when somebody asks.
-pub fn register(registry: &mut Registry, front: &Arc<Front>) {
+pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
     let served = Arc::clone(front);
     let answer = move |request: Request| {
         let front = Arc::clone(&served);
@@ -33,13 +32,13 @@ pub fn register(registry: &mut Registry, front: &Arc<Front>) {
                 .as_ref()
                 .is_some_and(|jetstream| cluster::leads_names(jetstream));
             if options.leader_only && !leads {
-                return Err(BadRequest(NOT_LEADER.to_owned()));
+                return Ok(Reply::error(400, NOT_LEADER));
             }
             let answer = match &jetstream {
                 Some(jetstream) => jsz::jsz(jetstream, &options).await,
                 None => jsz::Jsz::disabled(&front),
             };
-            Ok::<_, BadRequest>(Reply::json(&answer))
+            Ok::<_, BadQuery>(Reply::json(&answer))
         }
     };
     registry.route("/jsz", handler(answer));
@@ -60,7 +59,7 @@ pub fn register(registry: &mut Registry, front: &Arc<Front>) {
 }
 
 /// All is well where there is no JetStream.
-fn if_served(front: &Arc<Front>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
+fn if_served(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
     let front = Arc::clone(front);
     Arc::new(move |request| match front.jetstream() {
         Some(jetstream) => check(&jetstream)(request),
