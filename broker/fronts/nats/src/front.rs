@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use arc_swap::ArcSwap;
 use front_common::Open;
 pub use front_common::ports::Listening;
+use front_jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_core::{Node, Run, Source};
@@ -16,7 +17,6 @@ pub use wire_nats::NATS_VERSION;
 use crate::config::NatsConfig;
 use crate::encoder;
 use crate::info::Info;
-use crate::jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
 use crate::journey;
 use crate::monitor::snapshot::{ClusterSnapshot, ConnSnapshot};
 

@@ -1,7 +1,8 @@
 //! The NATS front: the client protocol of nats-server 2.14 on the hot core.
 //!
 //! Owns sessions, authentication's NATS half (nonce, CONNECT), INFO, errors in nats-server's words, and monitoring in
-//! its JSON shapes, and JetStream's API. It must never know another front, a disk, or how messages find their recipients.
+//! its JSON shapes. JetStream's API is in `front-jetstream`.
+//! This crate must never know any other front, a disk, or how messages find their recipients.
 //!
 //! Deliberate deviations:
 //! - A subscription to `a.>` is refused where only `a.*` is allowed (nats-server lets it pass).
@@ -18,7 +19,6 @@ mod error;
 mod front;
 mod handshake;
 mod info;
-pub mod jetstream;
 mod journey;
 pub mod monitor;
 mod ops;
@@ -32,5 +32,4 @@ pub use collect::Collector;
 pub use connection::Local;
 pub use error::CloseReason;
 pub use front::{ConnectUrls, Front, Listening, NATS_VERSION};
-pub use jetstream::{API_LEVEL, JetStream, JetStreamConfig};
 pub use serve::{Bound, Serving, StartError, bind};

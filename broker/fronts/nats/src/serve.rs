@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use front_common::Accepting;
 use front_common::accept::{close_all, close_some, gone, open_pairs};
+use front_jetstream::ApiGuard;
 use mainstem_core::auth::{AuthError, Principal};
 use mainstem_net::config::{ListenAddr, TlsConfig};
 use mainstem_net::{Listener, Security, SharedSecurity};
@@ -16,7 +17,6 @@ use crate::encoder;
 use crate::error::CloseReason;
 use crate::front::{Front, Listening};
 use crate::handshake::{NatsGreeter, endpoint};
-use crate::jetstream::ApiGuard;
 use crate::ops;
 use crate::session::Session;
 

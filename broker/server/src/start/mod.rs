@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use front_nats::jetstream::GuestFront;
+use front_jetstream::GuestFront;
 use front_nats::{Front, Local, Serving};
 use mainstem_bridge::Bridges;
 use mainstem_core::Node;

@@ -46,7 +46,7 @@ pub(super) async fn start(
         revision: String::new(),
     }));
     front_nats::monitor::register(&mut registry, &source);
-    front_nats::jetstream::register(&mut registry, &front.jetstream_context);
+    front_jetstream::register(&mut registry, &front.jetstream_context);
     others.register(&mut registry, front);
     mainstem_bridge::register(&mut registry, bridges);
     registry.metrics(Arc::new(streams.clone()));

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use front_nats::jetstream::{Enabled, JetStream};
+use front_jetstream::{Enabled, JetStream};
 use mainstem_core::Node;
 use mainstem_core::auth::Reader;
 use mainstem_queues::{Inboxes, Queues, is_inbox};

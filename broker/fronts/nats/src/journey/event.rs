@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
+use front_jetstream::API_PREFIX;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Missed, Subscription, Tap, Witness};
 use mainstem_text::time::timestamp;
@@ -13,7 +14,6 @@ use serde::Serialize;
 use super::request::Request;
 use crate::connection::Local;
 use crate::front::Front;
-use crate::jetstream::API_PREFIX;
 use crate::monitor::is_default;
 use crate::system::ServerInfo;
 

@@ -11,7 +11,7 @@ use super::request::Request;
 use crate::front::Front;
 
 /// What is forwarded between nodes on this channel. Nodes that know it not do nothing with [`SUBJECT`].
-const CHANNEL: u8 = crate::jetstream::TRACE_CHANNEL;
+const CHANNEL: u8 = front_jetstream::TRACE_CHANNEL;
 const SUBJECT: &[u8] = b"_TRACE";
 const HOP: &str = "Nats-Trace-Hop";
 

@@ -48,7 +48,7 @@ pub struct ServerSnapshot {
     /// End of the validity of the client listener's certificate.
     pub tls_cert_not_after: Option<SystemTime>,
     /// JetStream, where it is served.
-    pub jetstream: Option<crate::jetstream::JetStreamVarz>,
+    pub jetstream: Option<front_jetstream::JetStreamVarz>,
     /// `None`: the node is alone.
     pub cluster: Option<ClusterSnapshot>,
 }

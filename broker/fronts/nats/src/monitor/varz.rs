@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use front_jetstream::JetStreamVarz;
 use mainstem_net::config::WebsocketConfig;
 use mainstem_text::time::timestamp;
 use serde::Serialize;
 
 use super::format::{Number, is_default, nanos, uptime};
 use super::snapshot::{ClusterSnapshot, ServerSnapshot};
-use crate::jetstream::JetStreamVarz;
 
 /// Time for a TLS handshake when there is no TLS to configure it.
 const DEFAULT_TLS_TIMEOUT_MS: u64 = 2_000;

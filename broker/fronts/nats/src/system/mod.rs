@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use front_jetstream::NOT_LEADER;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Run, Source, Tap};
 use mainstem_monitoring::{Handler, Registry, Reply, Request};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::front::Front;
-use crate::jetstream::NOT_LEADER;
 use crate::monitor::MonitorSource;
 pub(crate) use envelope::ServerInfo;
 use options::Filter;

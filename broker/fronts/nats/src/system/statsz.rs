@@ -1,9 +1,9 @@
 //! What a server counts, as the system account is told it.
 
+use front_jetstream::JetStreamVarz;
 use mainstem_text::time::timestamp;
 use serde::Serialize;
 
-use crate::jetstream::JetStreamVarz;
 use crate::monitor::snapshot::{AccountSnapshot, ClusterSnapshot, RouteSnapshot, ServerSnapshot};
 use crate::monitor::{Number, is_default};
 

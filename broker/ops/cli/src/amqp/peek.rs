@@ -1,4 +1,4 @@
-//! `mainstem queue get` without `--ack`. The broker's side of the protocol is `front_nats::jetstream::peek`.
+//! `mainstem queue get` without `--ack`. The broker's side of the protocol is `front_jetstream::peek`.
 
 use std::time::Duration;
 

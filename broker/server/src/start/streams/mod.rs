@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use front_jetstream::{GuestFront, JetStream};
 use front_nats::Front;
-use front_nats::jetstream::{GuestFront, JetStream};
 use mainstem_exchanges::Topologies;
 use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Backend, Inboxes, Queues};

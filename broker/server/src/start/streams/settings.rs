@@ -4,8 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use front_nats::API_LEVEL;
-use front_nats::jetstream::{Enabled, JetStreamConfig, RequestLimits};
+use front_jetstream::{API_LEVEL, Enabled, JetStreamConfig, RequestLimits};
 use mainstem_streams::AccountLimits;
 
 use crate::options::{AccountStreams, Options, StreamsOptions};

@@ -1,0 +1,144 @@
+//! Who may run a transfer, and what its archive may contain. A reload applies to running transfers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_core::auth::{Guard as _, Principal, Reader};
+use mainstem_core::config::GLOBAL_ACCOUNT;
+use mainstem_core::subject::{is_inbox, is_reserved};
+use mainstem_streams::backup::Permissions;
+use mainstem_streams::config::ConsumerConfig;
+use mainstem_streams::timed;
+
+use super::Transfer;
+use crate::FrontContext;
+use crate::api::Request;
+use crate::error::ApiError;
+use crate::guard::ApiGuard;
+use crate::headers;
+use crate::subject::PREFIX;
+
+pub(super) struct Requester {
+    front: Arc<FrontContext>,
+    principal: Principal,
+    is_cluster: bool,
+    /// The request's subject, also with the domain's prefix, and its body.
+    subjects: Vec<String>,
+    body: Bytes,
+}
+
+impl Requester {
+    pub(super) fn of(
+        front: &Arc<FrontContext>,
+        request: &Request,
+        transfer: Transfer<'_>,
+    ) -> Result<Self, ApiError> {
+        // Without a connection, the user's name would come from a header.
+        let principal = front
+            .access
+            .owner(
+                request.owner.as_deref().unwrap_or_default(),
+                &request.account,
+                None,
+            )
+            .filter(|_| request.source.conn != 0);
+        let domain = front
+            .jetstream()
+            .and_then(|jetstream| Some(format!("$JS.{}.API.", jetstream.config.domain.as_ref()?)));
+        let mut requester = Self {
+            front: Arc::clone(front),
+            principal: principal.ok_or_else(ApiError::denied)?,
+            is_cluster: transfer.stream.is_none(),
+            subjects: [PREFIX.to_owned()]
+                .into_iter()
+                .chain(domain)
+                .map(|prefix| prefix + &request.subject)
+                .collect(),
+            body: request.body.clone(),
+        };
+        requester.check().map(|()| requester)
+    }
+
+    pub(super) fn user(&self) -> Option<&str> {
+        self.principal.user()
+    }
+
+    /// Whether the request would be permitted now.
+    pub(super) fn check(&mut self) -> Result<(), ApiError> {
+        self.principal = self
+            .front
+            .access
+            .owner(self.user().unwrap_or_default(), self.principal.account(), None)
+            .ok_or_else(ApiError::denied)?;
+        let (principal, guard) = (&self.principal, ApiGuard(Arc::downgrade(&self.front)));
+        let permits = |subject: &String| {
+            principal.may_publish(subject.as_bytes())
+                && guard.permits(principal, subject.as_bytes(), &self.body)
+        };
+        if principal.is_restricted() && !self.subjects.iter().any(permits) {
+            return Err(ApiError::denied());
+        }
+        if self.is_cluster && !self.is_operator() && !self.is_sole_tenant() {
+            return Err(ApiError::new(
+                403,
+                10003,
+                "this command requires a system account user",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the messages of a backup. A cluster's is an operator's, and covers accounts to which its rules do not apply.
+    pub(super) fn reader(&self) -> Reader {
+        if self.is_cluster {
+            Reader::default()
+        } else {
+            Reader::new(&self.principal)
+        }
+    }
+
+    pub(super) fn may_deliver_to(&self, subject: &str) -> bool {
+        self.principal.may_reply_to(subject.as_bytes())
+    }
+
+    fn is_operator(&self) -> bool {
+        let account = self.principal.account();
+        account.name == self.front.system_account
+            || self.front.access.anonymous(Arc::clone(account)).is_some()
+    }
+
+    /// An unrestricted user of a broker without further accounts can read and change all its data anyway.
+    fn is_sole_tenant(&self) -> bool {
+        !self.principal.is_restricted()
+            && self
+                .front
+                .node
+                .accounts
+                .all()
+                .iter()
+                .all(|account| account.name == GLOBAL_ACCOUNT || account.name == self.front.system_account)
+    }
+}
+
+impl Permissions for Requester {
+    fn allows_account(&self, account: &str) -> bool {
+        account == GLOBAL_ACCOUNT || self.is_operator()
+    }
+
+    fn allows_message(&self, subject: &[u8], block: &[u8]) -> bool {
+        let allows = |subject: &[u8]| match is_reserved(subject) {
+            true => self.principal.may_read_stored(subject) && self.principal.has_full_access(),
+            false => !self.principal.denies_publish(subject),
+        };
+        !self.principal.is_restricted()
+            || (allows(subject)
+                && (headers::value(block, timed::SCHEDULE).is_none()
+                    || timed::permits(&self.principal, block)))
+    }
+
+    fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig> {
+        let needs_owner = config.is_push() && !is_inbox(config.deliver_subject.as_bytes());
+        (!config.is_push() || self.may_deliver_to(&config.deliver_subject))
+            .then(|| config.with_owner(self.user().filter(|_| needs_owner)))
+    }
+}

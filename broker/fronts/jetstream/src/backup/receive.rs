@@ -1,0 +1,142 @@
+//! Receives an archive as requests, one chunk each. An empty one ends it, and gets the result.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_streams::backup::{BackupError, Restore};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::{IDLE_TIMEOUT, Listener, Session, api_error};
+use crate::api::Request;
+use crate::error::ApiError;
+use crate::json::info::{Shown, StreamInfo};
+use crate::json::stream::StreamConfig;
+use crate::ops::stream_create;
+use crate::{json as api_json, now_ns};
+
+const QUEUED_CHUNKS: usize = 4;
+/// Keeps the last response within a client's limits.
+const MAX_WARNINGS: usize = 100;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Options {
+    /// A map, because a struct would also accept an array, which the guard does not read.
+    config: serde_json::Map<String, Value>,
+    /// The archive has the state too.
+    #[serde(rename = "state")]
+    _state: Value,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Accepted {
+    deliver_subject: String,
+}
+
+#[derive(Default, Serialize)]
+struct Completed {
+    #[serde(flatten)]
+    stream: Option<StreamInfo>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+fn failed(error: BackupError) -> ApiError {
+    api_error(error, 10062, "restore")
+}
+
+pub(super) async fn start(mut session: Session, request: &Request) -> Result<(), ApiError> {
+    let restore = match session.stream.as_deref() {
+        Some(stream) => {
+            let strict = session.jetstream.config.strict;
+            let Options { config, .. } = api_json::read(&request.body, strict)?;
+            let mut config: StreamConfig =
+                api_json::read(Value::Object(config).to_string().as_bytes(), strict)?;
+            if config.name.is_empty() {
+                config.name = stream.into();
+            }
+            stream_create::check_name(stream, &config)?;
+            if stream.contains(['/', '\\']) {
+                return Err(ApiError::stream_name_with_separator());
+            }
+            let config = stream_create::checked(config)?.with_owner(session.requester.user());
+            Arc::clone(&session.streams)
+                .restore_stream(&session.account.name, config)
+                .await
+        }
+        None => Arc::clone(&session.streams).restore_cluster().await,
+    };
+    let restore = restore.map_err(failed)?;
+    let ((chunk, chunks), deliver_subject) = (mpsc::channel(QUEUED_CHUNKS), session.new_subject("RESTORE"));
+    session.listen(&deliver_subject, Listener::Chunks(request.source, chunk));
+    session.advise("restore_create", json!({}));
+    session.reply(
+        &request.reply,
+        &api_json::answer("stream_restore", &Ok(Accepted { deliver_subject })),
+    );
+    tokio::spawn(
+        Receiver {
+            session,
+            chunks,
+            reply: Bytes::new(),
+            bytes: 0,
+        }
+        .run(restore),
+    );
+    Ok(())
+}
+
+struct Receiver {
+    session: Session,
+    chunks: mpsc::Receiver<(Bytes, Bytes)>,
+    /// Of the chunk that has no response yet.
+    reply: Bytes,
+    bytes: u64,
+}
+
+impl Receiver {
+    async fn run(mut self, restore: Restore) {
+        let result = self.receive_all(restore).await;
+        self.session
+            .advise("restore_complete", json!({"bytes": self.bytes}));
+        self.session.log("restore", self.bytes, result.as_ref().err());
+        self.session
+            .reply(&self.reply, &api_json::answer("stream_create", &result));
+    }
+
+    async fn receive_all(&mut self, mut restore: Restore) -> Result<Completed, ApiError> {
+        loop {
+            let Ok(Some((reply, chunk))) = timeout(IDLE_TIMEOUT, self.chunks.recv()).await else {
+                return Err(failed(BackupError::failed("the client stopped sending")));
+            };
+            if reply.is_empty() {
+                return Err(failed(BackupError::failed("each chunk needs a reply subject")));
+            }
+            (self.reply, self.bytes) = (reply, self.bytes + chunk.len() as u64);
+            self.session.requester.check()?;
+            if chunk.is_empty() {
+                break;
+            }
+            restore
+                .write(&chunk, &self.session.requester)
+                .await
+                .map_err(failed)?;
+            self.session.reply(&std::mem::take(&mut self.reply), b"");
+        }
+        let restored = restore.finish().await.map_err(failed)?;
+        let mut warnings = restored.warnings;
+        if warnings.len() > MAX_WARNINGS {
+            let more = warnings.split_off(MAX_WARNINGS).len();
+            warnings.push(format!("{more} more warnings"));
+        }
+        Ok(Completed {
+            stream: restored
+                .stream
+                .map(|info| StreamInfo::new(info, Shown::Versions, now_ns())),
+            warnings,
+        })
+    }
+}

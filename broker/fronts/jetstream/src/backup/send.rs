@@ -1,0 +1,192 @@
+//! Sends an archive in chunks, each of which the client acknowledges. An empty message with a status ends it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use mainstem_core::Injection;
+use mainstem_core::subject::is_valid_literal;
+use mainstem_streams::backup::{Backup, BackupError};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{IDLE_TIMEOUT, Listener, Session, api_error};
+use crate::api::Request;
+use crate::error::ApiError;
+use crate::headers::Builder;
+use crate::json as api_json;
+use crate::json::info::StreamState;
+use crate::json::stream::StreamConfig;
+
+/// The `nats` CLI subscribes only after the response, and until then its wildcard for responses would swallow the chunks.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+const SUBSCRIBE_INTERVAL: Duration = Duration::from_millis(5);
+const INTEREST_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Options {
+    deliver_subject: String,
+    no_consumers: bool,
+    chunk_size: i64,
+    window_size: i64,
+    /// Checksums are always verified.
+    #[serde(rename = "jsck")]
+    _check_messages: bool,
+    /// For a cluster.
+    skip_unavailable: bool,
+}
+
+fn failed(error: BackupError) -> ApiError {
+    api_error(error, 10064, "snapshot")
+}
+
+pub(super) async fn start(mut session: Session, request: &Request) -> Result<(), ApiError> {
+    let (streams, account) = (Arc::clone(&session.streams), &session.account.name);
+    if let Some(stream) = &session.stream {
+        streams.look_up(account, stream).await?;
+        streams.settle(account, stream).await;
+    }
+    let options: Options = api_json::read(&request.body, session.jetstream.config.strict)?;
+    if !is_valid_literal(options.deliver_subject.as_bytes())
+        || !session.requester.may_deliver_to(&options.deliver_subject)
+    {
+        return Err(ApiError::new(400, 10015, "deliver subject not valid"));
+    }
+    let (backup, response) = match &session.stream {
+        Some(stream) => {
+            let (backup, config, state) = streams
+                .backup_stream(account, stream, !options.no_consumers)
+                .await
+                .map_err(failed)?;
+            (
+                backup,
+                json!({"config": StreamConfig::from((*config).clone()), "state": StreamState::from(state)}),
+            )
+        }
+        None => {
+            let (backup, warnings) = streams
+                .backup_cluster(options.skip_unavailable)
+                .await
+                .map_err(failed)?;
+            (backup, json!({"warnings": warnings}))
+        }
+    };
+    let size = |bytes: i64, default: usize, max: i64| {
+        if bytes == 0 {
+            default
+        } else {
+            bytes.clamp(1 << 10, max) as usize
+        }
+    };
+    let chunk_bytes = size(options.chunk_size, 128 << 10, 1 << 20);
+    let credit = (size(options.window_size, 8 << 20, 32 << 20) / chunk_bytes).max(1);
+    let ((ack, acks), ack_prefix) = (mpsc::channel(credit), session.new_subject("ACK"));
+    session.listen(&format!("{ack_prefix}.>"), Listener::Acks(ack));
+    let created = json!({"state": response["state"]});
+    session.reply(
+        &request.reply,
+        &api_json::answer("stream_snapshot", &Ok(response)),
+    );
+    session.advise("snapshot_create", created);
+    tokio::spawn(
+        Sender {
+            session,
+            to: options.deliver_subject,
+            ack_prefix,
+            acks,
+            credit,
+            chunk_bytes,
+            sent_bytes: 0,
+        }
+        .run(backup),
+    );
+    Ok(())
+}
+
+struct Sender {
+    session: Session,
+    to: String,
+    ack_prefix: String,
+    acks: mpsc::Receiver<()>,
+    /// Chunks that need not wait for an acknowledgement.
+    credit: usize,
+    chunk_bytes: usize,
+    sent_bytes: u64,
+}
+
+impl Sender {
+    async fn run(mut self, backup: Backup) {
+        let error = self.send_all(backup).await.err();
+        let status = match &error {
+            None => b"NATS/1.0 204\r\n\r\n".to_vec(),
+            Some(error) => {
+                Builder::status(error.code, &error.description.replace(char::is_control, " ")).finish()
+            }
+        };
+        let session = &self.session;
+        session
+            .jetstream
+            .send(&session.account, self.to.as_bytes(), &status, b"");
+        session.advise("snapshot_complete", json!({}));
+        session.log("backup", self.sent_bytes, error.as_ref());
+    }
+
+    async fn send_all(&mut self, mut backup: Backup) -> Result<(), ApiError> {
+        let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
+        while !self.session.account.has_exact_interest(self.to.as_bytes()) && Instant::now() < deadline {
+            sleep(SUBSCRIBE_INTERVAL).await;
+        }
+        let mut buffer = BytesMut::new();
+        while let Some(bytes) = backup
+            .read(&self.session.requester.reader())
+            .await
+            .map_err(failed)?
+        {
+            buffer.extend_from_slice(&bytes);
+            // The last chunk must not be empty.
+            while buffer.len() > self.chunk_bytes {
+                self.send(&buffer.split_to(self.chunk_bytes)).await?;
+            }
+        }
+        self.send(&buffer).await
+    }
+
+    async fn send(&mut self, chunk: &[u8]) -> Result<(), ApiError> {
+        let deadline = Instant::now() + IDLE_TIMEOUT;
+        loop {
+            if !self.session.account.has_interest(self.to.as_bytes()) {
+                return Err(ApiError::new(408, 10064, "No Interest"));
+            }
+            if self.credit > 0 || timeout(INTEREST_INTERVAL, self.acks.recv()).await.is_ok() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(ApiError::new(408, 10064, "No Flow Response"));
+            }
+        }
+        self.session.requester.check()?;
+        let reply = format!(
+            "{}.{}.{}",
+            self.ack_prefix,
+            chunk.len(),
+            self.sent_bytes / self.chunk_bytes as u64 + 1
+        );
+        let mut injection = Injection::new(&self.session.account);
+        injection.push(
+            self.to.as_bytes(),
+            self.to.as_bytes(),
+            reply.as_bytes(),
+            b"",
+            chunk,
+        );
+        self.session.jetstream.front.node.inject(injection);
+        (self.credit, self.sent_bytes) = (
+            self.credit.saturating_sub(1),
+            self.sent_bytes + chunk.len() as u64,
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,291 @@
+//! Atomic batches: staged until their commit, and then stored in one log entry.
+
+use std::sync::Arc;
+
+use mainstem_core::Injection;
+use mainstem_routing::{Ingest, Message, OnRefusal, Receipt};
+use mainstem_streams::Error;
+use mainstem_streams::command::{Conditions, StreamId};
+use tokio::time::Instant;
+
+use super::open::Open;
+use super::{Batches, MAX_ID_BYTES, limit, lock, number, without_level};
+use crate::error::ApiError;
+use crate::tap::wants_newer;
+use crate::{advisory, headers, publish};
+
+const DEFAULT_MAX_MESSAGES: u64 = 1000;
+/// Open batches of a stream, and of the node.
+const DEFAULT_MAX_OPEN: (u64, u64) = (50, 1000);
+const MAX_BATCH_BYTES: usize = 32 << 20;
+const MAX_STAGED_BYTES: usize = 256 << 20;
+
+/// Commits the preceding messages, without the one that says so.
+const END_OF_BATCH: &[u8] = b"eob";
+
+/// The batch headers of a message.
+#[derive(Default)]
+pub(super) struct Headers<'a> {
+    id: &'a [u8],
+    seq: Option<&'a [u8]>,
+    commit: Option<&'a [u8]>,
+    has_level: bool,
+    /// There are other `Nats-*` headers.
+    has_conditions: bool,
+}
+
+impl<'a> Headers<'a> {
+    /// `None` without a batch ID.
+    pub(super) fn parse(block: &'a [u8]) -> Option<Self> {
+        let (mut found, mut id) = (Self::default(), None);
+        for (name, value) in headers::lines(block) {
+            match name.strip_prefix(b"Nats-") {
+                Some(b"Batch-Id") => id = id.or(Some(value)),
+                Some(b"Batch-Sequence") => found.seq = found.seq.or(Some(value)),
+                Some(b"Batch-Commit") => found.commit = found.commit.or(Some(value)),
+                Some(b"Required-Api-Level") => found.has_level = true,
+                Some(_) => found.has_conditions = true,
+                None => {}
+            }
+        }
+        id.filter(|id| !id.is_empty()).map(|id| Self { id, ..found })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Staging {
+    open: Open<Batch>,
+    bytes: usize,
+    has_timer: bool,
+}
+
+impl Staging {
+    fn remove(&mut self, stream: StreamId, id: &[u8]) -> Option<Batch> {
+        self.open
+            .remove(stream, id)
+            .inspect(|batch| self.bytes -= batch.data.len())
+    }
+}
+
+struct Batch {
+    to: Ingest,
+    data: Vec<u8>,
+    /// The lengths of each message's subject, headers and payload in `data`.
+    lengths: Vec<[usize; 3]>,
+    has_conditions: bool,
+    active_at: Instant,
+}
+
+impl Batch {
+    fn messages(&self) -> impl Iterator<Item = Message<'_>> {
+        let mut rest = &self.data[..];
+        self.lengths.iter().map(move |lengths| {
+            let [subject, headers, payload] = lengths.map(|len| rest.split_off(..len).unwrap_or_default());
+            Message {
+                subject,
+                headers,
+                payload,
+                ..Message::default()
+            }
+        })
+    }
+}
+
+/// Ends a batch: the error, and the reason for an advisory.
+type Rejection = (ApiError, Option<&'static str>);
+
+fn incomplete() -> ApiError {
+    ApiError::new(400, 10176, "atomic publish batch is incomplete")
+}
+
+fn too_large(limit: impl std::fmt::Display) -> ApiError {
+    ApiError::new(400, 10199, format!("atomic publish batch is too large: {limit}"))
+}
+
+fn too_many() -> ApiError {
+    ApiError::new(429, 10210, "atomic publish too many inflight")
+}
+
+impl Batches {
+    pub(super) fn take_atomic(
+        self: &Arc<Self>,
+        to: &Ingest,
+        message: &Message<'_>,
+        headers: &Headers<'_>,
+        reply: &[u8],
+    ) -> Result<(), ApiError> {
+        if headers.id.len() > MAX_ID_BYTES {
+            return Err(ApiError::new(400, 10179, "atomic publish batch ID is invalid"));
+        }
+        let seq = headers
+            .seq
+            .and_then(number)
+            .ok_or_else(|| ApiError::new(400, 10175, "atomic publish sequence is missing"))?;
+        let mut staging = lock(&self.atomic);
+        if seq == 1 {
+            self.begin(&mut staging, to, headers.id)?;
+        }
+        let staged = self.stage(&mut staging, to.stream().id(), message, headers, seq);
+        let ended = (staged.is_err() || headers.commit.is_some())
+            .then(|| staging.remove(to.stream().id(), headers.id));
+        drop(staging);
+        match (staged, ended.flatten()) {
+            (Ok(()), Some(batch)) => self.commit(&batch, headers, reply),
+            (Ok(()), None) => {
+                self.send(to, reply, b"");
+                Ok(())
+            }
+            (Err((error, reason)), _) => {
+                if let Some(reason) = reason {
+                    self.advise(to, headers.id, reason);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    fn begin(self: &Arc<Self>, staging: &mut Staging, to: &Ingest, id: &[u8]) -> Result<(), ApiError> {
+        let stream = to.stream().id();
+        if staging.open.get(stream, id).is_some() {
+            return Ok(());
+        }
+        if staging.open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
+            return Err(too_many());
+        }
+        let batch = Batch {
+            to: to.clone(),
+            data: Vec::with_capacity(4096),
+            lengths: Vec::new(),
+            has_conditions: false,
+            active_at: Instant::now(),
+        };
+        staging.open.insert(stream, id, batch);
+        if !std::mem::replace(&mut staging.has_timer, true) {
+            to.runtime().spawn(Arc::clone(self).expire());
+        }
+        Ok(())
+    }
+
+    fn stage(
+        &self,
+        staging: &mut Staging,
+        stream: StreamId,
+        message: &Message<'_>,
+        headers: &Headers<'_>,
+        seq: u64,
+    ) -> Result<(), Rejection> {
+        let is_end = headers.commit == Some(END_OF_BATCH);
+        let (count, max) = (
+            seq.saturating_sub(is_end.into()),
+            limit(self.limits.max_batch_size, DEFAULT_MAX_MESSAGES),
+        );
+        let Some(batch) = staging.open.get(stream, headers.id) else {
+            return Err((if count > max { too_large(max) } else { incomplete() }, None));
+        };
+        if !matches!(headers.commit, None | Some(b"1" | END_OF_BATCH)) {
+            return Err((
+                ApiError::new(400, 10200, "atomic publish batch commit is invalid"),
+                None,
+            ));
+        }
+        if headers.has_level && wants_newer(message.headers) {
+            return Err((ApiError::required_api_level(), Some("unsupported")));
+        }
+        if seq != batch.lengths.len() as u64 + 1 || count == 0 {
+            return Err((incomplete(), Some("incomplete")));
+        }
+        if count > max {
+            return Err((too_large(max), Some("large")));
+        }
+        if is_end {
+            return Ok(());
+        }
+        let block = headers.has_level.then(|| without_level(message.headers));
+        let parts = [
+            message.subject,
+            block.as_deref().unwrap_or(message.headers),
+            message.payload,
+        ];
+        let lengths = parts.map(<[u8]>::len);
+        let bytes: usize = lengths.iter().sum();
+        if batch.data.len() + bytes > MAX_BATCH_BYTES {
+            return Err((too_large(format_args!("{MAX_BATCH_BYTES} bytes")), Some("large")));
+        }
+        if staging.bytes + bytes > MAX_STAGED_BYTES {
+            return Err((too_many(), Some("large")));
+        }
+        staging.bytes += bytes;
+        for part in parts {
+            batch.data.extend_from_slice(part);
+        }
+        batch.lengths.push(lengths);
+        batch.has_conditions |= headers.has_conditions;
+        batch.active_at = Instant::now();
+        Ok(())
+    }
+
+    fn commit(self: &Arc<Self>, batch: &Batch, headers: &Headers<'_>, reply: &[u8]) -> Result<(), ApiError> {
+        let committing;
+        let mut messages: Vec<_> = batch
+            .messages()
+            .map(|message| (message, Conditions::default()))
+            .collect();
+        if let (Some(END_OF_BATCH), Some((last, _))) = (headers.commit, messages.last_mut()) {
+            committing = headers::Builder::from(last.headers)
+                .line("Nats-Batch-Commit", "1")
+                .finish();
+            last.headers = &committing;
+        }
+        for (message, conditions) in messages.iter_mut().filter(|_| batch.has_conditions) {
+            *conditions =
+                publish::conditions(message.headers, publish::Allowed::in_batch(batch.to.stream()))?;
+            if conditions.expected_last_msg_id.is_some() {
+                return Err(ApiError::new(
+                    400,
+                    10177,
+                    "atomic publish unsupported header used: Nats-Expected-Last-Msg-Id",
+                ));
+            }
+        }
+        let (batches, to, count) = (Arc::clone(self), batch.to.clone(), messages.len() as u64);
+        let (id, reply) = (headers.id.to_vec(), reply.to_vec());
+        let done = move |receipts: Vec<Receipt>| match receipts
+            .into_iter()
+            .reduce(Result::and)
+            .unwrap_or(Err(Error::OutcomeUnknown))
+        {
+            Ok(stored) => batches.acknowledge(&to, &reply, (&id, count), stored),
+            Err(error) => batches.refuse(&to, &reply, &error.into()),
+        };
+        Ok(batch.to.store(&messages, OnRefusal::Abort, done)?)
+    }
+
+    /// Abandons idle batches. Ends when none is open.
+    async fn expire(self: Arc<Self>) {
+        let mut wait = self.timeout();
+        loop {
+            tokio::time::sleep(wait).await;
+            let mut staging = lock(&self.atomic);
+            let Some((id, oldest)) = staging.open.iter().min_by_key(|(_, batch)| batch.active_at) else {
+                staging.has_timer = false;
+                return;
+            };
+            wait = self.timeout().saturating_sub(oldest.active_at.elapsed());
+            if wait.is_zero() {
+                let (to, id) = (oldest.to.clone(), id.to_vec());
+                staging.remove(to.stream().id(), &id);
+                drop(staging);
+                self.advise(&to, &id, "timeout");
+            }
+        }
+    }
+
+    fn advise(&self, to: &Ingest, id: &[u8], reason: &str) {
+        let id = String::from_utf8_lossy(id);
+        let (subject, body) =
+            advisory::batch_abandoned(to.stream().name(), &id, reason, self.domain.as_deref());
+        let mut injection = Injection::new(to.account()).captured();
+        injection.push(subject.as_bytes(), subject.as_bytes(), b"", b"", &body);
+        self.node.inject(injection);
+    }
+}

@@ -1,0 +1,339 @@
+//! Fast ingest: messages are stored as they arrive, and acknowledged at intervals that pace the publisher.
+//!
+//! One task per batch stores what has arrived and awaits the outcome, so nothing is in flight behind a refused message.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::Arc;
+
+use mainstem_routing::{Held, Ingest, Message, OnRefusal};
+use mainstem_streams::{Error, Stored};
+use serde::Serialize;
+use tokio::sync::{mpsc, oneshot};
+
+use super::fast_reply::{Operation, Reply};
+use super::{Batches, MAX_ID_BYTES, lock, without_level};
+use crate::error::ApiError;
+use crate::tap::{REQUIRED_API_LEVEL, wants_newer};
+use crate::{headers, publish};
+
+/// Open batches of a stream, and of the node.
+const DEFAULT_MAX_OPEN: (u64, u64) = (1000, 50_000);
+/// Messages per acknowledgement, shared by the batches of a stream.
+const WINDOW: u64 = 500;
+/// The account's buffer pauses publishers before this many messages wait.
+const MAX_WAITING: usize = 1 << 17;
+/// Limits of what is stored at once.
+const STEP_MESSAGES: usize = 2048;
+const STEP_BYTES: usize = 1 << 20;
+
+pub(super) type Inbox = mpsc::Sender<Box<Item>>;
+
+pub(super) struct Item {
+    held: Held,
+    reply: Box<[u8]>,
+    seq: u64,
+    operation: Operation,
+    is_too_new: bool,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Flow<'a> {
+    Ack {
+        seq: u64,
+        msgs: u64,
+    },
+    /// Messages from `last_seq` to before `seq` are missing.
+    Gap {
+        last_seq: u64,
+        seq: u64,
+    },
+    Err {
+        seq: u64,
+        error: &'a ApiError,
+    },
+}
+
+type Outcome = Result<Stored, ApiError>;
+
+fn unknown() -> ApiError {
+    ApiError::new(400, 10208, "batch publish ID unknown")
+}
+
+impl Batches {
+    pub(super) fn take_fast(
+        self: &Arc<Self>,
+        to: &Ingest,
+        message: &Message<'_>,
+        reply: &[u8],
+    ) -> Result<(), ApiError> {
+        let parsed = Reply::parse(reply)
+            .ok_or_else(|| ApiError::new(400, 10206, "batch publish pattern is invalid"))?;
+        if parsed.id.len() > MAX_ID_BYTES {
+            return Err(ApiError::new(400, 10207, "batch publish ID is invalid"));
+        }
+        let block =
+            headers::value(message.headers, REQUIRED_API_LEVEL).map(|_| without_level(message.headers));
+        let item = Box::new(Item {
+            held: to.hold(&Message {
+                headers: block.as_deref().unwrap_or(message.headers),
+                ..*message
+            })?,
+            reply: reply.into(),
+            seq: parsed.seq,
+            operation: parsed.operation,
+            is_too_new: block.is_some() && wants_newer(message.headers),
+        });
+        let (stream, mut open) = (to.stream().id(), lock(&self.fast));
+        if parsed.seq == 1 && open.get(stream, parsed.id).is_none() {
+            if open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
+                return Err(ApiError::new(429, 10211, "batch publish too many inflight"));
+            }
+            let batch = Batch {
+                batches: Arc::clone(self),
+                to: to.clone(),
+                id: parsed.id.into(),
+                allows_gaps: parsed.allows_gaps,
+                max_interval: parsed.flow,
+                interval: if open.count_of(stream) == 0 {
+                    parsed.flow.min(WINDOW)
+                } else {
+                    1
+                },
+                seq: 0,
+                acknowledged: 0,
+                stream_seq: 0,
+            };
+            let (inbox, items) = mpsc::channel(MAX_WAITING);
+            open.insert(stream, parsed.id, inbox);
+            to.runtime().spawn(batch.run(items));
+        }
+        let inbox = open.get(stream, parsed.id).ok_or_else(unknown)?;
+        inbox.try_send(item).map_err(|_| Error::TooManyRequests.into())
+    }
+}
+
+struct Batch {
+    batches: Arc<Batches>,
+    to: Ingest,
+    id: Box<[u8]>,
+    allows_gaps: bool,
+    max_interval: u64,
+    /// Messages per acknowledgement.
+    interval: u64,
+    /// All messages up to this batch sequence are stored, or were reported as missing or refused.
+    seq: u64,
+    acknowledged: u64,
+    /// Of the last stored message.
+    stream_seq: u64,
+}
+
+impl Batch {
+    async fn run(mut self, mut inbox: mpsc::Receiver<Box<Item>>) {
+        let mut items = Vec::new();
+        loop {
+            if items.is_empty() {
+                let received =
+                    tokio::time::timeout(self.batches.timeout(), inbox.recv_many(&mut items, STEP_MESSAGES));
+                if !matches!(received.await, Ok(1..)) {
+                    self.close();
+                    break;
+                }
+            }
+            let (handled, next) = self.step(&items).await;
+            items.drain(..handled);
+            if next.is_break() {
+                break;
+            }
+        }
+        for item in items
+            .into_iter()
+            .chain(std::iter::from_fn(|| inbox.try_recv().ok()))
+        {
+            self.batches.refuse(&self.to, &item.reply, &unknown());
+        }
+    }
+
+    /// Handles at least one item. Returns how many, and whether the batch has ended.
+    async fn step(&mut self, items: &[Box<Item>]) -> (usize, ControlFlow<()>) {
+        if let Some(next) = self.control(&items[0]) {
+            return (1, next);
+        }
+        let outcomes = self.store(items).await;
+        let count = outcomes.len();
+        for (at, outcome) in outcomes.into_iter().enumerate() {
+            if self.settle(&items[at], outcome).is_break() {
+                return (at + 1, Break(()));
+            }
+        }
+        (count, Continue(()))
+    }
+
+    /// Detects gaps and answers pings. `None` if the item is to be stored.
+    fn control(&mut self, item: &Item) -> Option<ControlFlow<()>> {
+        if item.is_too_new {
+            return Some(self.end(item, Err(ApiError::required_api_level())));
+        }
+        let is_ping = item.operation == Operation::Ping;
+        let previous = item.seq - u64::from(!is_ping);
+        if previous > self.seq {
+            self.send(
+                item,
+                &Flow::Gap {
+                    last_seq: self.seq + 1,
+                    seq: previous + 1,
+                },
+            );
+            if !self.allows_gaps {
+                return Some(self.commit(item));
+            }
+            self.seq = previous;
+        }
+        if is_ping {
+            self.advance();
+            self.acknowledge(item);
+            return Some(Continue(()));
+        }
+        if previous < self.seq || item.operation == Operation::End {
+            return Some(self.commit(item));
+        }
+        if item.seq == 1 && item.operation == Operation::Append {
+            self.acknowledge(item);
+        }
+        None
+    }
+
+    /// Stores the first item and those that follow it without a gap.
+    async fn store(&self, items: &[Box<Item>]) -> Vec<Outcome> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        for item in items {
+            let is_next = item.seq - 1 == self.seq + messages.len() as u64;
+            if !is_next || item.is_too_new || matches!(item.operation, Operation::End | Operation::Ping) {
+                break;
+            }
+            let message = item.held.message();
+            match publish::conditions(message.headers, publish::Allowed::in_batch(self.to.stream()))
+                .and_then(|conditions| Ok(self.to.prepare(&message).map(|_| conditions)?))
+            {
+                Ok(conditions) => messages.push((message, conditions)),
+                Err(error) if messages.is_empty() => return vec![Err(error)],
+                Err(_) => break,
+            }
+            bytes += message.subject.len() + message.headers.len() + message.payload.len();
+            if item.operation == Operation::Commit || bytes >= STEP_BYTES {
+                break;
+            }
+        }
+        let on_refusal = if self.allows_gaps {
+            OnRefusal::Continue
+        } else {
+            OnRefusal::Stop
+        };
+        let (done, receipts) = oneshot::channel();
+        let receipts = match self
+            .to
+            .store(&messages, on_refusal, |receipts| drop(done.send(receipts)))
+        {
+            Ok(()) => receipts.await.map_err(|_| Error::OutcomeUnknown),
+            Err(error) => Err(error),
+        };
+        let receipts = receipts.unwrap_or_else(|error| vec![Err(error); messages.len()]);
+        receipts
+            .into_iter()
+            .map(|receipt| receipt.map_err(ApiError::from))
+            .collect()
+    }
+
+    fn settle(&mut self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
+        let is_commit = item.operation == Operation::Commit;
+        let is_strict_start = item.seq == 1 && !self.allows_gaps;
+        match &outcome {
+            Ok(stored) if is_commit && (!stored.duplicate || is_strict_start) => {
+                self.seq = item.seq;
+                return self.end(item, outcome);
+            }
+            Ok(stored) if stored.duplicate => {}
+            Ok(stored) => self.stream_seq = stored.seq,
+            // The message may or may not be stored, so no count would be reliable.
+            Err(error) if !error.is_answered() && !self.allows_gaps => return self.end(item, Err(unknown())),
+            Err(error) if !error.is_answered() => self.send(
+                item,
+                &Flow::Gap {
+                    last_seq: item.seq,
+                    seq: item.seq + 1,
+                },
+            ),
+            Err(_) if is_strict_start => return self.end(item, outcome),
+            Err(error) => {
+                self.send(item, &Flow::Err { seq: item.seq, error });
+                if is_commit || !self.allows_gaps {
+                    return self.commit(item);
+                }
+            }
+        }
+        self.seq = item.seq;
+        if self.advance() {
+            self.acknowledge(item);
+        }
+        if is_commit {
+            self.commit(item)
+        } else {
+            Continue(())
+        }
+    }
+
+    /// Returns whether an acknowledgement is due, and then moves the interval towards this batch's share of the window.
+    fn advance(&mut self) -> bool {
+        let intervals = (self.seq - self.acknowledged) / self.interval;
+        if intervals > 0 {
+            self.acknowledged += intervals * self.interval;
+            let batches = lock(&self.batches.fast).count_of(self.to.stream().id());
+            let share = (WINDOW / batches.max(1)).clamp(1, self.max_interval);
+            self.interval = share.clamp(self.interval / 2, self.interval * 2);
+        }
+        intervals > 0
+    }
+
+    fn acknowledge(&self, item: &Item) {
+        self.send(
+            item,
+            &Flow::Ack {
+                seq: self.acknowledged,
+                msgs: self.interval,
+            },
+        );
+    }
+
+    fn send(&self, item: &Item, flow: &Flow<'_>) {
+        self.batches.send(
+            &self.to,
+            &item.reply,
+            &serde_json::to_vec(flow).unwrap_or_default(),
+        );
+    }
+
+    fn commit(&self, item: &Item) -> ControlFlow<()> {
+        self.end(
+            item,
+            Ok(Stored {
+                seq: self.stream_seq,
+                duplicate: false,
+            }),
+        )
+    }
+
+    fn end(&self, item: &Item, outcome: Outcome) -> ControlFlow<()> {
+        self.close();
+        match outcome {
+            Ok(stored) => self
+                .batches
+                .acknowledge(&self.to, &item.reply, (&self.id, self.seq), stored),
+            Err(error) => self.batches.refuse(&self.to, &item.reply, &error),
+        }
+        Break(())
+    }
+
+    fn close(&self) {
+        lock(&self.batches.fast).remove(self.to.stream().id(), &self.id);
+    }
+}

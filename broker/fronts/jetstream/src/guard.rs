@@ -1,0 +1,451 @@
+//! What a restricted user may do through the JetStream API, beyond publishing to the request's subject.
+//!
+//! On a user's stream, permission for the API subject is enough, as in nats-server, unless a subscribe deny rule covers the
+//! messages. A queue needs the permissions that AMQP and STOMP need, and internal state needs full access.
+//!
+//! The guard knows only a stream's configuration, and refuses a request early. A stream can hold other subjects as well, so each
+//! message is checked again by a [`Reader`](mainstem_core::auth::Reader) where it is read.
+
+use std::sync::{Arc, Weak};
+
+use mainstem_core::auth::{Guard, Principal, Reach};
+use mainstem_core::subject::{is_reserved, tokens};
+use mainstem_routing::permissions::{may_read, may_transform, subjects};
+use mainstem_routing::sources;
+use mainstem_streams::Streams;
+use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig, StreamSource};
+
+use super::ack::{self, AckSubject};
+use super::json::request::{ConsumerCreate, MessageGet};
+use super::subject::{Op, PREFIX};
+use super::{backup, is_of_domain, json, tap};
+use crate::FrontContext;
+
+/// Authorizes restricted users' requests to the JetStream API.
+pub struct ApiGuard(pub Weak<FrontContext>);
+
+impl Guard for ApiGuard {
+    fn permits(&self, principal: &Principal, subject: &[u8], payload: &[u8]) -> bool {
+        permits(principal, subject, payload, self)
+    }
+
+    fn permits_headers(&self, principal: &Principal, headers: &[u8]) -> bool {
+        mainstem_streams::timed::permits(principal, headers)
+    }
+}
+
+/// What this node knows about streams and consumers.
+pub(super) trait Catalog {
+    fn has_streams(&self) -> bool;
+    fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>>;
+    fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>>;
+}
+
+impl ApiGuard {
+    fn streams(&self) -> Option<Arc<Streams>> {
+        self.0.upgrade()?.jetstream()?.streams()
+    }
+}
+
+impl Catalog for ApiGuard {
+    fn has_streams(&self) -> bool {
+        self.streams().is_some()
+    }
+
+    fn stream(&self, account: &str, name: &str) -> Option<Arc<StreamConfig>> {
+        self.streams()?.config(account, name)
+    }
+
+    fn consumer(&self, account: &str, stream: &str, name: &str) -> Option<Arc<ConsumerConfig>> {
+        self.streams()?.consumer_config(account, stream, name)
+    }
+}
+
+/// Whether a frontend keeps its state or a queue in this stream.
+pub(crate) fn is_managed(stream: &str) -> bool {
+    mainstem_streams::StreamKind::of_reserved_name(stream).is_some()
+}
+
+/// An API subject without its prefix.
+fn request_of(subject: &[u8]) -> Option<&[u8]> {
+    match is_of_domain(subject) {
+        true => subject.splitn(4, |&byte| byte == b'.').nth(3),
+        false => subject.strip_prefix(PREFIX.as_bytes()),
+    }
+}
+
+pub(super) fn op_of(subject: &[u8]) -> Option<Op<'_>> {
+    Op::parse(std::str::from_utf8(request_of(subject)?).ok()?)
+}
+
+/// Whether the response can hold stored messages or their subjects, so that the request needs its reader.
+pub(super) fn needs_reader(op: Op<'_>) -> bool {
+    matches!(
+        op,
+        Op::MessageGet { .. } | Op::DirectGet { .. } | Op::DirectGetLast { .. } | Op::StreamInfo { .. }
+    )
+}
+
+/// The stream and consumer of a pull request, or of an acknowledgement that includes one.
+pub(super) fn pull_target<'a>(subject: &'a [u8], payload: &[u8]) -> Option<(&'a str, &'a str)> {
+    if subject.starts_with(ack::PREFIX.as_bytes()) {
+        let ack = payload
+            .starts_with(b"+NXT")
+            .then(|| AckSubject::parse(subject))??;
+        return Some((ack.stream, ack.consumer));
+    }
+    match op_of(subject)? {
+        Op::Next { stream, consumer } => Some((stream, consumer)),
+        _ => None,
+    }
+}
+
+/// An unknown consumer is left to the stream's leader.
+pub(super) fn may_pull(
+    principal: &Principal,
+    (stream, consumer): (&str, &str),
+    catalog: &impl Catalog,
+) -> bool {
+    !principal.denies_any(b">", Reach::All)
+        || catalog
+            .consumer(&principal.account().name, stream, consumer)
+            .is_none_or(|config| may_share(principal, stream, &config, catalog))
+}
+
+/// Whether the consumer never redelivers a message that was withheld from one of its readers, or not indefinitely.
+pub(super) fn loses_withheld(stream: &str, config: &ConsumerConfig) -> bool {
+    !is_managed(stream) && (config.ack_policy != AckPolicy::Explicit || config.max_deliver > 0)
+}
+
+/// A denied message is withheld from this user, so the consumer must redeliver it for the others.
+pub(super) fn may_share(
+    principal: &Principal,
+    stream: &str,
+    config: &ConsumerConfig,
+    catalog: &impl Catalog,
+) -> bool {
+    let lookup = || catalog.stream(&principal.account().name, stream);
+    !loses_withheld(stream, config) || may_read(principal, &config.filters().collect::<Vec<_>>(), lookup)
+}
+
+/// Whether a pull that is waiting may still be served.
+pub(super) fn may_keep_pulling(
+    principal: &Principal,
+    stream: &str,
+    config: &ConsumerConfig,
+    catalog: &impl Catalog,
+) -> bool {
+    match is_managed(stream) {
+        true => may_use_managed(principal, stream, true),
+        false => may_share(principal, stream, config, catalog),
+    }
+}
+
+/// Whether this API subject creates or updates a consumer or a stream.
+pub(super) fn records_owner(subject: &[u8]) -> bool {
+    matches!(
+        op_of(subject),
+        Some(Op::ConsumerCreate(_) | Op::Transfer(_) | Op::StreamCreate { .. } | Op::StreamUpdate { .. })
+    )
+}
+
+fn permits(principal: &Principal, subject: &[u8], payload: &[u8], catalog: &impl Catalog) -> bool {
+    let Some(request) = request_of(subject) else {
+        let stream = tap::stream_of(subject).filter(|stream| is_managed(stream));
+        return stream.is_none_or(|stream| may_use_managed(principal, stream, true))
+            && pull_target(subject, payload).is_none_or(|target| may_pull(principal, target, catalog));
+    };
+    // A domain's prefix is an alias for the plain one.
+    if is_of_domain(subject) && principal.denies_publish(&[PREFIX.as_bytes(), request].concat()) {
+        return false;
+    }
+    let op = std::str::from_utf8(request).ok().and_then(Op::parse);
+    let Some((op, stream)) = op.and_then(|op| Some((op, op.stream()?))) else {
+        return true;
+    };
+    let only_reads = match op {
+        // The subjects of internal streams are other users' topics and client IDs.
+        Op::StreamInfo { .. } if is_managed(stream) && lists_subjects(payload) => true,
+        Op::StreamInfo { .. }
+        | Op::ConsumerNames { .. }
+        | Op::ConsumerList { .. }
+        | Op::ConsumerInfo { .. }
+        | Op::StreamStepDown { .. }
+        | Op::ConsumerStepDown { .. } => return true,
+        Op::MessageGet { .. }
+        | Op::DirectGet { .. }
+        | Op::DirectGetLast { .. }
+        | Op::Next { .. }
+        | Op::StreamPurge { .. } => true,
+        Op::Transfer(transfer) => !transfer.is_restore,
+        _ => false,
+    };
+    if is_managed(stream) && !may_use_managed(principal, stream, only_reads) {
+        return false;
+    }
+    may_access_messages(principal, (op, stream), payload, catalog)
+}
+
+fn may_access_messages(
+    principal: &Principal,
+    (op, stream): (Op<'_>, &str),
+    payload: &[u8],
+    catalog: &impl Catalog,
+) -> bool {
+    let account = &principal.account().name;
+    let lookup = || catalog.stream(account, stream);
+    let may_read = |filters: &[&str]| is_managed(stream) || may_read(principal, filters, lookup);
+    let may_consume = |config: &ConsumerConfig| may_read(&config.filters().collect::<Vec<_>>());
+    // A request that does not parse gets its error from the API.
+    match op {
+        // This node cannot tell whether the update removes a denied subject.
+        Op::StreamUpdate { .. } if !catalog.has_streams() && !may_read(&[]) => false,
+        Op::StreamCreate { .. } | Op::StreamUpdate { .. } => {
+            let config = json::read::<json::stream::StreamConfig>(payload, false).ok();
+            config.map(StreamConfig::from).is_none_or(|new| {
+                let old = lookup();
+                may_configure(principal, &new, old.as_deref())
+                    && may_source(principal, &new, old.as_deref(), catalog)
+            })
+        }
+        Op::ConsumerCreate(_) => json::read::<ConsumerCreate>(payload, false)
+            .ok()
+            .is_none_or(|request| {
+                let config = ConsumerConfig::from(request.config);
+                // An unknown stream is left to the API, since the core filters deliveries anyway.
+                principal.may_reply_to(config.deliver_subject.as_bytes())
+                    && (may_consume(&config) || lookup().is_none())
+            }),
+        // It stores any subject, and its consumers may deliver to any.
+        Op::StreamImport { .. } => principal.has_full_access() && principal.may_manage(b">"),
+        Op::Next { consumer, .. } => may_pull(principal, (stream, consumer), catalog),
+        Op::Transfer(transfer) if transfer.is_restore => {
+            backup::config_of(stream, payload).is_none_or(|config| {
+                may_access_messages(
+                    principal,
+                    (Op::StreamCreate { stream }, stream),
+                    config.as_bytes(),
+                    catalog,
+                )
+            })
+        }
+        Op::Transfer(_) => may_read(&[]),
+        Op::DirectGetLast { subject, .. } => may_read(&[subject]),
+        Op::MessageGet { .. } | Op::DirectGet { .. } => {
+            let get: MessageGet = json::read(payload, false).unwrap_or_default();
+            // These select by position, whatever else the request says.
+            let is_unfiltered =
+                get.next_by_subj.is_empty() && (get.seq > 0 || get.start_time.is_some() || get.batch > 0);
+            let filters = get
+                .multi_last
+                .iter()
+                .chain([&get.last_by_subj, &get.next_by_subj]);
+            may_read(
+                &filters
+                    .filter(|_| !is_unfiltered)
+                    .map(String::as_str)
+                    .collect::<Vec<_>>(),
+            )
+        }
+        _ => true,
+    }
+}
+
+pub(super) fn lists_subjects(payload: &[u8]) -> bool {
+    let request = json::read::<json::request::StreamInfo>(payload, false);
+    request.is_ok_and(|request| {
+        mainstem_streams::InfoOptions::from(request)
+            .subjects_filter
+            .is_some()
+    })
+}
+
+fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> bool {
+    match stream
+        .strip_prefix("$QUEUE_")
+        .map(|queue| format!("$QUEUE.{queue}"))
+    {
+        // Delayed messages of all exchanges wait in such queues.
+        Some(queue) if is_reserved(queue.as_bytes()) => principal.has_full_access(),
+        Some(queue) if only_reads => principal.may_receive(queue.as_bytes()),
+        Some(queue) => principal.may_manage(queue.as_bytes()),
+        // These hold clients' messages, and full access does not cover their `$` subjects.
+        None if matches!(
+            stream,
+            mainstem_routing::UNDELIVERABLE_STREAM | "$MQTT_msgs" | "$MQTT_rmsgs"
+        ) =>
+        {
+            principal.has_full_access() && principal.may_receive_all(b">", Reach::All)
+        }
+        None => principal.has_full_access(),
+    }
+}
+
+/// Whether the user may read what the stream is to copy. Each message is checked again when it is copied.
+pub(super) fn may_source(
+    principal: &Principal,
+    new: &StreamConfig,
+    old: Option<&StreamConfig>,
+    catalog: &impl Catalog,
+) -> bool {
+    let may_copy = |source: &StreamSource| {
+        let origin = catalog.stream(&principal.account().name, &source.name);
+        let consumes = origin
+            .as_ref()
+            .is_some_and(|origin| origin.retention != Retention::Limits);
+        sources::may_request(principal, source, consumes)
+            && may_read(principal, &sources::filters(source), || origin)
+    };
+    // The messages of a removed source stay, and the stream would no longer look as if it had them.
+    let may_replace = |old: &StreamConfig| {
+        old.origins()
+            .all(|source| new.origins().any(|kept| kept == source))
+            || may_read(principal, &[], || Some(Arc::new(old.clone())))
+    };
+    new.origins().all(may_copy) && old.is_none_or(may_replace)
+}
+
+fn may_configure(principal: &Principal, new: &StreamConfig, old: Option<&StreamConfig>) -> bool {
+    // Queue arguments, topic routes and their owners are metadata, which the frontends authorize.
+    let routing = |config: &StreamConfig| {
+        let is_routing = |key: &str| key.starts_with("mainstem.") && key != "mainstem.group";
+        let metadata = config
+            .metadata
+            .iter()
+            .filter(|(key, _)| is_managed(&config.name) || is_routing(key));
+        metadata
+            .filter(|(key, _)| !key.starts_with("_nats."))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect::<Vec<_>>()
+    };
+    let (after, before) = (subjects(new), old.map(subjects).unwrap_or_default());
+    let reroutes =
+        routing(new) != old.map(routing).unwrap_or_default() || (is_managed(&new.name) && after != before);
+    // Removing a subject counts too: its messages stay, and the stream would no longer look as if it had them.
+    let may_capture = |subject: &Vec<u8>| {
+        !principal.denies_any(subject, Reach::All)
+            && (tokens(subject).next() != Some(b"$QUEUE") || principal.may_manage(b"$QUEUE.*"))
+    };
+    let mut transforms = new
+        .subject_transform
+        .iter()
+        .chain(new.republish.as_ref().map(|republish| &republish.transform));
+    (!reroutes || principal.has_full_access())
+        && transforms.all(|transform| may_transform(principal, new, transform))
+        && (after == before || after.iter().chain(&before).all(may_capture))
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstem_core::account::Accounts;
+    use mainstem_core::config::Permissions;
+
+    use super::*;
+
+    struct Fixture {
+        has_streams: bool,
+    }
+
+    impl Catalog for Fixture {
+        fn has_streams(&self) -> bool {
+            self.has_streams
+        }
+
+        fn stream(&self, _: &str, name: &str) -> Option<Arc<StreamConfig>> {
+            let config = StreamConfig {
+                name: name.into(),
+                subjects: vec![format!("{name}.>").into()],
+                ..StreamConfig::default()
+            };
+            (self.has_streams && matches!(name, "hr" | "news")).then(|| Arc::new(config))
+        }
+
+        fn consumer(&self, _: &str, _: &str, _: &str) -> Option<Arc<ConsumerConfig>> {
+            None
+        }
+    }
+
+    fn restricted() -> Principal {
+        let mut rules = Permissions::default();
+        rules.subscribe.deny = vec!["hr.pay".into(), "$QUEUE.pay".into()];
+        rules.publish.deny = vec!["door.open".into(), "$JS.API.STREAM.DELETE.news".into()];
+        Principal::service("test", Accounts::default().global(), Some(&rules))
+    }
+
+    #[test]
+    fn a_node_without_streams_refuses_only_what_could_leak() {
+        let permits = |subject: &str, body: &str| {
+            permits(
+                &restricted(),
+                subject.as_bytes(),
+                body.as_bytes(),
+                &Fixture { has_streams: false },
+            )
+        };
+        assert!(permits("$JS.API.CONSUMER.CREATE.news", "{}"));
+        assert!(permits("$JS.API.CONSUMER.MSG.NEXT.news.c", ""));
+        assert!(!permits("$JS.API.STREAM.MSG.GET.hr", r#"{"seq":1}"#));
+        assert!(!permits("$JS.API.STREAM.UPDATE.hr", r#"{"name":"hr"}"#));
+    }
+
+    #[test]
+    fn requests_cannot_reach_what_is_denied() {
+        let (principal, catalog) = (restricted(), Fixture { has_streams: true });
+        for (is_permitted, subject, body) in [
+            (true, "API.STREAM.LIST", ""),
+            (false, "hub.API.STREAM.DELETE.news", ""),
+            (true, "hub.API.STREAM.PURGE.news", ""),
+            (true, "API.STREAM.UPDATE.missing", r#"{"name":"missing"}"#),
+            (true, "API.STREAM.INFO.$MQTT_sess", ""),
+            (false, "API.STREAM.INFO.$MQTT_sess", r#"{"subjects_filter":">"}"#),
+            (false, "API.STREAM.PURGE.$MQTT_sess", ""),
+            (false, "hub.API.STREAM.DELETE.$EXCHANGES", ""),
+            (true, "API.CONSUMER.MSG.NEXT.$QUEUE_jobs.queue", ""),
+            (false, "API.CONSUMER.MSG.NEXT.$QUEUE_pay.queue", ""),
+            (false, "ACK.$QUEUE_pay.queue.1.2.3.4.5", ""),
+            (true, "API.STREAM.MSG.GET.news", r#"{"seq":1}"#),
+            (false, "API.STREAM.MSG.GET.hr", r#"{"seq":1}"#),
+            (
+                false,
+                "API.STREAM.MSG.GET.hr",
+                r#"{"seq":1,"multi_last":["hr.jobs"]}"#,
+            ),
+            (true, "API.DIRECT.GET.hr.hr.jobs", ""),
+            (false, "API.DIRECT.GET.hr.hr.*", ""),
+            (
+                true,
+                "API.CONSUMER.CREATE.hr",
+                r#"{"config":{"filter_subject":"hr.jobs"}}"#,
+            ),
+            (false, "API.CONSUMER.CREATE.hr", r#"{"config":{}}"#),
+            (
+                false,
+                "API.CONSUMER.CREATE.news",
+                r#"{"config":{"deliver_subject":"door.open"}}"#,
+            ),
+            (true, "API.STREAM.CREATE.S", r#"{"name":"S"}"#),
+            (
+                false,
+                "API.STREAM.CREATE.S",
+                r#"{"name":"S","subjects":["*.pay"]}"#,
+            ),
+            (
+                false,
+                "API.STREAM.CREATE.S",
+                r#"{"name":"S","metadata":{"mainstem.from":"hr.>"}}"#,
+            ),
+            (
+                false,
+                "API.STREAM.UPDATE.hr",
+                r#"{"name":"hr","subjects":["other"]}"#,
+            ),
+        ] {
+            let subject = format!("$JS.{subject}");
+            assert_eq!(
+                permits(&principal, subject.as_bytes(), body.as_bytes(), &catalog),
+                is_permitted,
+                "{subject} {body}"
+            );
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! JetStream for NATS clients: the API, publishing to streams, deliveries and acknowledgements, in nats-server's JSON and
+//! with its codes.
+//!
+//! Messages come in by taps on subjects of the core (`tap`), on the publisher's worker: publishes, acknowledgements and
+//! pull requests go to the streams at once, other requests wait in bounded queues for tasks of the services runtime
+//! (`api`). What streams have to say goes out as injections (`outlet`). What a stream is, and when it takes a message, is
+//! not known here.
+//!
+//! This crate must not depend on the NATS frontend, which owns the connections and passes in a [`FrontContext`].
+//!
+//! Deliberate deviations:
+//! - What is not built is refused by name (10052 for a stream, 10012 for a consumer), and API subjects that are not served
+//!   have no responders; nats-server answers some of them, and some not at all.
+//! - A stream's compression is remembered and has no effect: what is stored is not compressed.
+//! - `*` and `>` inside a token of a filter are letters. nats-server sometimes takes them for wildcards: when the subjects
+//!   that it holds branch exactly there (`a*` finds `apple` while `avocado` is there as well).
+//! - The text behind `invalid JSON: ` is that of another parser.
+//! - A push consumer delivers to a subject that only a wildcard subscription covers as well, and one with a group as soon as
+//!   anybody listens.
+//! - Requests to the API are not published as audit advisories (`$JS.EVENT.ADVISORY.API`).
+//! - A batch of direct gets ends after 64 MiB or 2^20 messages, whatever it asks for.
+//! - Requests beyond the queue are refused with 429, one by one; nats-server drops the whole queue.
+
+mod ack;
+mod advisory;
+mod api;
+mod asker;
+mod backup;
+mod batch;
+mod config;
+mod context;
+mod direct;
+mod elsewhere;
+mod error;
+mod guard;
+mod guest;
+mod hold;
+mod json;
+mod monitor;
+mod ops;
+mod outlet;
+mod owner;
+mod peek;
+mod publish;
+mod pull;
+mod puller;
+mod sources;
+mod status;
+mod subject;
+mod tap;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwapOption;
+use mainstem_core::account::{Account, AccountId};
+use mainstem_core::{Gate, Injection, Source, Tap, TapId};
+pub(crate) use mainstem_record::headers;
+use mainstem_routing::sources::Sources;
+use mainstem_streams::{Service, Streams};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+use api::{Api, Counts};
+use asker::Asker;
+use hold::Hold;
+use json::info::ApiStats;
+use tap::{AckTap, HandedOver};
+
+pub use config::{Enabled, JetStreamConfig, RequestLimits};
+pub use context::{FrontContext, Peers};
+pub use guard::ApiGuard;
+pub use guest::GuestFront;
+pub use json::version::API_LEVEL;
+pub use monitor::{JetStreamVarz, NOT_LEADER, register};
+pub use subject::PREFIX as API_PREFIX;
+pub use tap::TRACE_CHANNEL;
+
+/// Consumers share so many gates: one that is closed holds up those that share it for 10 ms.
+const GATES: usize = 1024;
+
+/// JetStream, as this front serves it.
+pub struct JetStream {
+    front: Arc<FrontContext>,
+    config: JetStreamConfig,
+    /// What the configuration says now of memory and of the store, in bytes: monitoring shows it.
+    bounds: [AtomicU64; 2],
+    /// `None` before [`JetStream::open`] and after [`JetStream::close`].
+    streams: ArcSwapOption<Streams>,
+    api: Api,
+    hold: Hold,
+    peeks: Arc<Semaphore>,
+    transfers: backup::Slots,
+    pub sources: Arc<Sources>,
+    batches: Arc<batch::Batches>,
+    /// Accounts that have their taps.
+    tapped: Mutex<Vec<Tapped>>,
+    system_tap: ArcSwapOption<TapId>,
+    /// Closed while recipients of deliveries are behind.
+    gates: Box<[Arc<Gate>]>,
+}
+
+/// An account with its taps.
+struct Tapped {
+    account: String,
+    /// It has JetStream; else its requests are refused.
+    enabled: Arc<AtomicBool>,
+    counts: Arc<Counts>,
+    /// Those of the API: with the plain prefix, and with the domain's.
+    taps: Vec<Arc<dyn Tap>>,
+    acks: Arc<AckTap>,
+    /// All of them, to take them away.
+    ids: Vec<TapId>,
+}
+
+impl Tapped {
+    fn is_enabled(&self) -> bool {
+        self.enabled.load(Ordering::Relaxed)
+    }
+}
+
+impl JetStream {
+    /// The front's half. It is what streams want as their outlet; nothing is served before [`JetStream::open`].
+    pub fn new(front: &Arc<FrontContext>, config: JetStreamConfig) -> Arc<Self> {
+        let bounds = [config.max_memory_bytes, config.max_store_bytes].map(AtomicU64::new);
+        let jetstream = Arc::new(Self {
+            front: Arc::clone(front),
+            batches: batch::Batches::new(&front.node, &config),
+            bounds,
+            config,
+            streams: ArcSwapOption::empty(),
+            api: Api::default(),
+            hold: Hold::default(),
+            peeks: Arc::new(Semaphore::new(peek::MAX_PEEKS)),
+            transfers: backup::Slots::default(),
+            sources: Sources::new(&front.node, &front.access),
+            tapped: Mutex::default(),
+            system_tap: ArcSwapOption::empty(),
+            gates: (0..GATES).map(|_| Gate::new()).collect(),
+        });
+        if front.cluster().is_some() {
+            let handed_over = HandedOver(Arc::downgrade(&jetstream));
+            front.node.set_forwarded(Arc::new(handed_over));
+        }
+        front.set_jetstream(Arc::clone(&jetstream));
+        jetstream
+    }
+
+    /// Begins to serve `streams`. Requests are worked on by tasks of `runtime`.
+    pub fn open(self: &Arc<Self>, streams: Arc<Streams>, runtime: &Handle) {
+        self.hold.runtime.get_or_init(|| runtime.clone());
+        streams.serve(Service::JetStream, self, elsewhere::asked);
+        self.sources.open(&streams, runtime);
+        self.streams.store(Some(streams));
+        api::start(self, runtime);
+        self.tap_accounts(&self.config.accounts);
+        let system_tap = tap::add_system(self, &self.account(&self.front.system_account));
+        self.system_tap.store(system_tap.map(Arc::new));
+    }
+
+    /// Accounts that came to be since get their taps, and those of `enabled` have JetStream from now on. Returns those
+    /// that have it although they are not among them: their streams stay until the process ends.
+    pub fn tap_accounts(self: &Arc<Self>, enabled: &Enabled) -> Vec<String> {
+        let mut tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = Vec::new();
+        for account in self.front.node.accounts.all().iter() {
+            if account.name == self.front.system_account {
+                continue;
+            }
+            let known = tapped.iter().position(|tapped| tapped.account == account.name);
+            let place = known.unwrap_or_else(|| {
+                tapped.push(tap::add(self, account));
+                tapped.len() - 1
+            });
+            match (tapped[place].is_enabled(), enabled.contains(&account.name)) {
+                (false, true) => tap::enable(account, &mut tapped[place]),
+                (true, false) => kept.push(account.name.clone()),
+                _ => {}
+            }
+        }
+        kept
+    }
+
+    /// Who takes what another node hands over.
+    fn tap_of(&self, source: Source, subject: &[u8]) -> Option<Arc<dyn Tap>> {
+        let account = self.front.node.accounts.get(source.account)?;
+        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let tapped = tapped.iter().find(|tapped| tapped.account == account.name)?;
+        let is_api = subject.starts_with(subject::PREFIX.as_bytes());
+        match (is_api, is_of_domain(subject)) {
+            (true, _) => tapped.taps.first().cloned(),
+            (false, true) => tapped.taps.get(1).cloned(),
+            (false, false) => Some(Arc::clone(&tapped.acks) as Arc<dyn Tap>),
+        }
+    }
+
+    /// Names of accounts that have JetStream.
+    pub fn enabled_accounts(&self) -> Vec<String> {
+        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let enabled = tapped.iter().filter(|tapped| tapped.is_enabled());
+        enabled.map(|tapped| tapped.account.clone()).collect()
+    }
+
+    /// How often an account used the API.
+    fn api_stats(&self, account: &str) -> ApiStats {
+        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = tapped.iter().find(|tapped| tapped.account == account);
+        found.map(|tapped| tapped.counts.stats(0)).unwrap_or_default()
+    }
+
+    /// Nothing is served any more.
+    pub fn close(&self) {
+        self.streams.store(None);
+        self.api.close();
+        self.sources.close();
+    }
+
+    /// The front has no JetStream any more: requests find nobody.
+    pub async fn retire(&self) {
+        self.close();
+        self.front.forget_jetstream();
+        let tapped = std::mem::take(&mut *self.tapped.lock().unwrap_or_else(PoisonError::into_inner));
+        for Tapped { account, ids, .. } in tapped {
+            let account = self.account(&account);
+            ids.iter().for_each(|id| account.remove_tap(id));
+        }
+        if let Some(id) = self.system_tap.swap(None) {
+            self.account(&self.front.system_account).remove_tap(&id);
+        }
+        // Remembered routes still lead to streams.
+        self.front.node.ask_all(|worker| worker.invalidate_routes()).await;
+    }
+
+    /// All streams may hold so much from now on.
+    pub fn set_bounds(&self, max_memory_bytes: u64, max_store_bytes: u64) {
+        self.bounds[0].store(max_memory_bytes, Ordering::Relaxed);
+        self.bounds[1].store(max_store_bytes, Ordering::Relaxed);
+    }
+
+    /// The settings.
+    pub fn config(&self) -> &JetStreamConfig {
+        &self.config
+    }
+
+    pub(crate) fn streams(&self) -> Option<Arc<Streams>> {
+        self.streams.load_full()
+    }
+
+    /// Clients who pull and acknowledge are to be held back.
+    fn is_full(&self) -> bool {
+        self.streams
+            .load()
+            .as_ref()
+            .is_some_and(|streams| streams.is_full())
+    }
+
+    /// A client subscribed: push consumers may wait for that.
+    #[inline]
+    pub fn subscribed(&self, account: AccountId, filter: &[u8]) {
+        let streams = self.streams.load();
+        let Some(streams) = streams.as_ref().filter(|streams| streams.awaits_subscribers()) else {
+            return;
+        };
+        if let Some(account) = self.front.node.accounts.get(account) {
+            streams.subscribed(&account.name, filter);
+        }
+    }
+
+    fn account(&self, name: &str) -> Arc<Account> {
+        self.front.node.accounts.get_or_create(name)
+    }
+
+    /// Tells who asked that nobody answers, as where nobody listens: a client that did not ask for that hears nothing.
+    fn tell_nobody(&self, account: &Arc<Account>, asker: Asker<'_>, reply: &[u8]) {
+        if reply.is_empty() {
+            return;
+        }
+        if asker.source.conn != 0 {
+            return self
+                .front
+                .node
+                .tell_nobody_there(asker.source, asker.subject, reply);
+        }
+        // It was said to a node that did not lead any more, and passed on: only the inbox is known.
+        self.send(account, reply, &status::no_responders(asker.subject), b"");
+    }
+
+    /// Sends one message to whoever subscribes to `to`.
+    fn send(&self, account: &Arc<Account>, to: &[u8], headers: &[u8], payload: &[u8]) {
+        let mut injection = Injection::new(account);
+        injection.push(to, to, b"", headers, payload);
+        self.front.node.inject(injection);
+    }
+}
+
+/// `$JS.<domain>.API.`, as against `$JS.ACK.` and `$JS.FC.`.
+fn is_of_domain(subject: &[u8]) -> bool {
+    let mut tokens = mainstem_core::subject::tokens(subject).skip(1);
+    // A stream may be called `API`.
+    let is_ack = matches!(tokens.next(), Some(b"ACK" | b"FC"));
+    !is_ack && tokens.next() == Some(b"API")
+}
+
+/// Nanoseconds since the Unix epoch.
+fn now_ns() -> u64 {
+    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    since.map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_of_domain;
+
+    #[test]
+    fn an_acknowledgement_is_no_request_whatever_its_stream_is_called() {
+        assert!(is_of_domain(b"$JS.hub.API.INFO"));
+        assert!(!is_of_domain(b"$JS.ACK.API.c.1.2.3.4.5"));
+        assert!(!is_of_domain(b"$JS.FC.API.c.1"));
+    }
+}

@@ -1,0 +1,150 @@
+//! The cluster's part of what monitoring shows, and its health.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use mainstem_monitoring::{HealthCheck, Request, Unhealthy};
+use mainstem_streams::{GroupInfo, Streams};
+use serde::Serialize;
+
+use crate::JetStream;
+use crate::json::info::{Replica, Silences};
+
+/// Looks at a group that nobody leads, and the time between two: handing it over takes less than that.
+const LOOKS: u32 = 6;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The group of names: who leads it, and, as that node sees them, who else is part of it.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct MetaCluster {
+    name: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    leader: Box<str>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    peer: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replicas: Vec<Replica>,
+    cluster_size: usize,
+    pending: u64,
+}
+
+/// `None`: the node is alone.
+pub(super) fn meta(jetstream: &JetStream) -> Option<MetaCluster> {
+    let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
+    let group = streams.names_group();
+    let leader = group
+        .members
+        .iter()
+        .find(|member| Some(member.node) == group.leader);
+    Some(MetaCluster {
+        name: jetstream.front.cluster().unwrap_or_default().to_owned(),
+        leader: leader.map(|member| member.name.clone()).unwrap_or_default(),
+        peer: leader.map(|member| member.node.to_string()).unwrap_or_default(),
+        replicas: match group.leads {
+            true => replicas(jetstream, &group, streams.node()),
+            false => Vec::new(),
+        },
+        cluster_size: group.members.len(),
+        pending: group.committed.saturating_sub(group.applied),
+    })
+}
+
+/// This node leads the group of names, or is alone.
+pub(super) fn leads_names(jetstream: &JetStream) -> bool {
+    let streams = jetstream.streams();
+    streams.is_some_and(|streams| !streams.is_clustered() || streams.names_group().leads)
+}
+
+fn replicas(jetstream: &JetStream, group: &GroupInfo, own: u64) -> Vec<Replica> {
+    let silences = jetstream.silences();
+    let others = group.members.iter().filter(|member| member.node != own);
+    let replica = |member: &mainstem_streams::Member| Replica {
+        name: member.name.clone(),
+        current: member.is_connected && member.lag == Some(0),
+        offline: !member.is_connected,
+        active: silences.get(&member.node.to_string()).copied().unwrap_or(0),
+        lag: member.lag.unwrap_or(0),
+        peer: member.node.to_string(),
+    };
+    others.map(replica).collect()
+}
+
+impl JetStream {
+    /// Empty unless this node leads the metadata group.
+    pub(crate) fn metadata_replicas(&self) -> Vec<Replica> {
+        meta(self).map(|meta| meta.replicas).unwrap_or_default()
+    }
+
+    /// Since when nothing was heard of each other node.
+    pub(crate) fn silences(&self) -> Silences {
+        let routes = self
+            .front
+            .peers()
+            .map(|peers| peers.last_activity())
+            .unwrap_or_default();
+        let now = SystemTime::now();
+        let silence = |(node, last_activity)| {
+            let silence = now.duration_since(last_activity).ok()?;
+            Some((node, silence.as_nanos() as u64))
+        };
+        routes.into_iter().filter_map(silence).collect()
+    }
+}
+
+/// Groups here of which other nodes have replicas as well.
+pub(super) fn shared_groups(streams: &Streams) -> usize {
+    let groups = streams.groups();
+    groups.iter().filter(|group| group.members.len() > 1).count()
+}
+
+pub(super) fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
+    let jetstream = Arc::clone(jetstream);
+    Arc::new(move |request: Request| {
+        let jetstream = Arc::clone(&jetstream);
+        Box::pin(async move { check(&jetstream, &request).await })
+    })
+}
+
+/// A problem counts if it does not go away in a moment.
+async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy> {
+    let mut looks = 1;
+    while let Some(problem) = problem(jetstream, request) {
+        if looks == LOOKS {
+            return Err(Unhealthy::unavailable(problem));
+        }
+        looks += 1;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// What keeps this node from doing its part in the cluster.
+fn problem(jetstream: &JetStream, request: &Request) -> Option<String> {
+    let is_set = |switch: &str| request.query.bool(switch).unwrap_or_default();
+    if ["js-server-only", "js-enabled-only", "js-enabled"]
+        .into_iter()
+        .any(is_set)
+    {
+        return None;
+    }
+    let streams = jetstream.streams().filter(|streams| streams.is_clustered())?;
+    if streams.names_group().leader.is_none() {
+        return Some("JetStream has not established contact with a meta leader".to_owned());
+    }
+    if !streams.is_known() {
+        return Some("JetStream is not current with the meta leader".to_owned());
+    }
+    if is_set("js-meta-only") {
+        return None;
+    }
+    let groups = streams.groups();
+    // A stalled group comes first: what stalls it can also keep the new leaders of other groups from taking over.
+    if let Some(stalled) = groups
+        .iter()
+        .find(|group| group.is_stalled && group.leader.is_some())
+    {
+        return Some(format!("JetStream group {} cannot commit", stalled.name));
+    }
+    let without = groups.iter().find(|group| group.leader.is_none())?;
+    Some(format!("JetStream group {} has no leader", without.name))
+}

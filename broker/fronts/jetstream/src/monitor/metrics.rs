@@ -1,0 +1,243 @@
+//! Metrics of streams and consumers.
+
+use std::sync::Arc;
+
+use mainstem_monitoring::BoxFuture;
+use mainstem_monitoring::metrics::{Family, MetricSource};
+use mainstem_streams::{ConsumerInfo, StreamInfo, Streams};
+
+use crate::{FrontContext, JetStream};
+
+/// Streams that have metrics of their own, and as many consumers: those that come first by account and name. A label for
+/// each of more would cost more than it tells.
+const MAX_LABELS: usize = 1000;
+/// Streams or consumers that are asked for at once.
+const PAGE: usize = 256;
+
+/// Collects them, while JetStream is served.
+pub(super) struct Metrics(pub(super) Arc<FrontContext>);
+
+impl MetricSource for Metrics {
+    fn collect(&self) -> BoxFuture<'_, Vec<Family>> {
+        Box::pin(async {
+            let Some(jetstream) = self.0.jetstream() else {
+                return Vec::new();
+            };
+            let Some(streams) = jetstream.streams() else {
+                return Vec::new();
+            };
+            let mut families = of_the_api(&jetstream);
+            let mut shown = Shown::default();
+            for account in jetstream.used().into_iter().map(|(name, _)| name) {
+                collect(&streams, &account, &mut shown).await;
+            }
+            families.extend(shown.of_streams());
+            families.extend(shown.behind());
+            families.extend(shown.of_consumers());
+            families
+        })
+    }
+}
+
+fn of_the_api(jetstream: &JetStream) -> Vec<Family> {
+    let stats = jetstream.api.stats();
+    vec![
+        Family::counter(
+            "mainstem_nats_jetstream_api_requests_total",
+            "JetStream API requests completed.",
+        )
+        .with(&[], stats.total),
+        Family::counter(
+            "mainstem_nats_jetstream_api_errors_total",
+            "JetStream API requests that returned an error.",
+        )
+        .with(&[], stats.errors),
+        Family::gauge(
+            "mainstem_nats_jetstream_api_inflight",
+            "JetStream API requests queued or in progress.",
+        )
+        .with(&[], stats.inflight),
+        Family::counter(
+            "mainstem_stream_source_skipped_total",
+            "Messages that a mirror or source skipped because its stream can never store them.",
+        )
+        .with(&[], jetstream.sources.skipped()),
+    ]
+}
+
+/// What has metrics of its own, each with its account; a consumer with the last sequence of its stream.
+#[derive(Default)]
+struct Shown {
+    streams: Vec<(String, StreamInfo, Option<Behind>)>,
+    consumers: Vec<(String, ConsumerInfo, u64)>,
+}
+
+/// What is before the consumers of one stream.
+#[derive(Clone, Copy, Default)]
+struct Behind {
+    /// Of all together.
+    pending: u64,
+    ack_pending: u64,
+    /// Of the slowest.
+    lag: u64,
+}
+
+impl Behind {
+    fn add(&mut self, consumer: &ConsumerInfo, last_seq: u64) {
+        self.pending += consumer.num_pending;
+        self.ack_pending += consumer.num_ack_pending as u64;
+        self.lag = self.lag.max(lag(consumer, last_seq));
+    }
+}
+
+/// Sequences from the last that is acknowledged with all before it to the stream's last.
+fn lag(consumer: &ConsumerInfo, last_seq: u64) -> u64 {
+    last_seq.saturating_sub(consumer.ack_floor.stream)
+}
+
+async fn collect(streams: &Streams, account: &str, shown: &mut Shown) {
+    let mut offset = 0;
+    while shown.streams.len() < MAX_LABELS {
+        let limit = PAGE.min(MAX_LABELS - shown.streams.len());
+        let page = streams.stream_list(account, None, offset, limit).await;
+        let items = page.map(|page| page.items).unwrap_or_default();
+        if items.is_empty() {
+            return;
+        }
+        offset += items.len();
+        for info in items {
+            let behind = collect_consumers(streams, account, &info, shown).await;
+            shown.streams.push((account.to_owned(), info, behind));
+        }
+    }
+}
+
+/// `None`: the stream has more consumers than are shown.
+async fn collect_consumers(
+    streams: &Streams,
+    account: &str,
+    stream: &StreamInfo,
+    shown: &mut Shown,
+) -> Option<Behind> {
+    let (mut offset, mut behind) = (0, Behind::default());
+    while shown.consumers.len() < MAX_LABELS && offset < stream.state.consumers {
+        let limit = PAGE.min(MAX_LABELS - shown.consumers.len());
+        let page = streams
+            .consumers_now(account, &stream.config.name, offset, limit)
+            .await;
+        let items = page.map(|page| page.items).unwrap_or_default();
+        if items.is_empty() {
+            break;
+        }
+        offset += items.len();
+        for info in items {
+            behind.add(&info, stream.state.last_seq);
+            shown
+                .consumers
+                .push((account.to_owned(), info, stream.state.last_seq));
+        }
+    }
+    (offset >= stream.state.consumers).then_some(behind)
+}
+
+impl Shown {
+    fn of_streams(&self) -> Vec<Family> {
+        let family = |name: &'static str, help: &'static str, value: fn(&StreamInfo) -> u64| {
+            self.streams
+                .iter()
+                .fold(Family::gauge(name, help), |family, (account, info, _)| {
+                    family.with(
+                        &[("account", account), ("stream", &info.config.name)],
+                        value(info),
+                    )
+                })
+        };
+        vec![
+            family(
+                "mainstem_stream_messages",
+                "Messages stored in a stream.",
+                |info| info.state.msgs,
+            ),
+            family("mainstem_stream_bytes", "Bytes stored in a stream.", |info| {
+                info.state.bytes
+            }),
+            family(
+                "mainstem_stream_last_sequence",
+                "Last sequence of a stream.",
+                |info| info.state.last_seq,
+            ),
+            family("mainstem_stream_consumers", "Consumers of a stream.", |info| {
+                info.state.consumers as u64
+            }),
+        ]
+    }
+
+    /// Streams all of whose consumers are shown.
+    fn behind(&self) -> Vec<Family> {
+        let family = |name: &'static str, help: &'static str, value: fn(Behind) -> u64| {
+            let known = self
+                .streams
+                .iter()
+                .filter_map(|(account, info, behind)| Some((account, info, (*behind)?)));
+            known.fold(Family::gauge(name, help), |family, (account, info, behind)| {
+                let labels = [("account", &**account), ("stream", &*info.config.name)];
+                family.with(&labels, value(behind))
+            })
+        };
+        vec![
+            family(
+                "mainstem_stream_pending",
+                "Messages pending delivery, across all consumers of a stream.",
+                |behind| behind.pending,
+            ),
+            family(
+                "mainstem_stream_ack_pending",
+                "Messages pending acknowledgement, across all consumers of a stream.",
+                |behind| behind.ack_pending,
+            ),
+            family(
+                "mainstem_stream_lag",
+                "The largest lag of a stream's consumers.",
+                |behind| behind.lag,
+            ),
+        ]
+    }
+
+    fn of_consumers(&self) -> Vec<Family> {
+        let family = |name: &'static str, help: &'static str, value: fn(&ConsumerInfo, u64) -> u64| {
+            let family = Family::gauge(name, help);
+            self.consumers
+                .iter()
+                .fold(family, |family, (account, info, last_seq)| {
+                    let labels: [(&str, &str); 3] = [
+                        ("account", account),
+                        ("stream", &info.stream),
+                        ("consumer", &info.name),
+                    ];
+                    family.with(&labels, value(info, *last_seq))
+                })
+        };
+        vec![
+            family(
+                "mainstem_consumer_pending",
+                "Messages pending delivery by a consumer.",
+                |info, _| info.num_pending,
+            ),
+            family(
+                "mainstem_consumer_ack_pending",
+                "Messages delivered and pending acknowledgement.",
+                |info, _| info.num_ack_pending as u64,
+            ),
+            family(
+                "mainstem_consumer_redelivered",
+                "Unacknowledged messages that were delivered more than once.",
+                |info, _| info.num_redelivered as u64,
+            ),
+            family(
+                "mainstem_consumer_lag",
+                "Sequences between the consumer's ack floor and the stream's last sequence.",
+                lag,
+            ),
+        ]
+    }
+}

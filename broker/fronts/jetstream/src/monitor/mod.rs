@@ -1,0 +1,222 @@
+//! JetStream as monitoring shows it: `/jsz`, its part of `/varz`, health of one stream or consumer, and metrics.
+
+mod cluster;
+mod jsz;
+mod metrics;
+mod raftz;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mainstem_monitoring::{BadQuery, HealthCheck, Registry, Reply, Request, Unhealthy, handler};
+use mainstem_streams::{AccountInfo, InfoOptions};
+use serde::Serialize;
+
+use super::json::info::ApiStats;
+use super::json::is_default;
+use super::{FrontContext, JetStream, RequestLimits};
+
+/// What a node says that is asked only if it leads the group of names. Among several that are asked, it is to be silent.
+pub const NOT_LEADER: &str = "filtered response: not leader";
+
+/// Serves `/jsz`, the metrics and the health checks, of the JetStream that there is when somebody asks.
+pub fn register(registry: &mut Registry, front: &Arc<FrontContext>) {
+    let served = Arc::clone(front);
+    let answer = move |request: Request| {
+        let front = Arc::clone(&served);
+        async move {
+            let options = jsz::Options::parse(&request.query)?;
+            let jetstream = front.jetstream();
+            let leads = jetstream
+                .as_ref()
+                .is_some_and(|jetstream| cluster::leads_names(jetstream));
+            if options.leader_only && !leads {
+                return Ok(Reply::error(400, NOT_LEADER));
+            }
+            let answer = match &jetstream {
+                Some(jetstream) => jsz::jsz(jetstream, &options).await,
+                None => jsz::Jsz::disabled(&front),
+            };
+            Ok::<_, BadQuery>(Reply::json(&answer))
+        }
+    };
+    registry.route("/jsz", handler(answer));
+    let served = Arc::clone(front);
+    let answer = move |request: Request| {
+        let jetstream = served.jetstream();
+        async move {
+            match jetstream {
+                Some(jetstream) => raftz::serve(jetstream, request).await,
+                None => Reply::error(404, "No Raft nodes registered"),
+            }
+        }
+    };
+    registry.route("/raftz", handler(answer));
+    registry.health("JETSTREAM", if_served(front, cluster::health));
+    registry.metrics(Arc::new(metrics::Metrics(Arc::clone(front))));
+    registry.health("STREAM", if_served(front, health));
+}
+
+/// All is well where there is no JetStream.
+fn if_served(front: &Arc<FrontContext>, check: fn(&Arc<JetStream>) -> HealthCheck) -> HealthCheck {
+    let front = Arc::clone(front);
+    Arc::new(move |request| match front.jetstream() {
+        Some(jetstream) => check(&jetstream)(request),
+        None => Box::pin(async { Ok(()) }),
+    })
+}
+
+/// The part of `/varz`.
+#[derive(Clone, Debug, Serialize)]
+pub struct JetStreamVarz {
+    config: Config,
+    stats: Stats,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    meta: Option<cluster::MetaCluster>,
+    limits: RequestLimits,
+}
+
+impl JetStreamVarz {
+    /// Where it is stored concerns this machine alone.
+    pub fn without_folder(self) -> Self {
+        let config = Config {
+            store_dir: String::new(),
+            ..self.config
+        };
+        Self { config, ..self }
+    }
+}
+
+/// Settings.
+#[derive(Clone, Debug, Default, Serialize)]
+struct Config {
+    max_memory: u64,
+    max_storage: u64,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    store_dir: String,
+    /// What is acknowledged is synced.
+    #[serde(skip_serializing_if = "is_default")]
+    sync_always: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    domain: Option<Box<str>>,
+    #[serde(skip_serializing_if = "is_default")]
+    strict: bool,
+}
+
+/// What is used.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+struct Stats {
+    memory: u64,
+    storage: u64,
+    reserved_memory: u64,
+    reserved_storage: u64,
+    accounts: usize,
+    ha_assets: usize,
+    api: ApiStats,
+}
+
+impl JetStream {
+    /// JetStream's section of `/varz`.
+    pub fn varz(&self) -> JetStreamVarz {
+        JetStreamVarz {
+            config: self.shown_config(),
+            stats: self.stats(),
+            meta: cluster::meta(self),
+            limits: self.config.limits,
+        }
+    }
+
+    fn shown_config(&self) -> Config {
+        let [max_memory, max_storage] = [0, 1].map(|of| self.bounds[of].load(Ordering::Relaxed));
+        Config {
+            max_memory,
+            max_storage,
+            store_dir: self.config.store_dir.display().to_string(),
+            sync_always: true,
+            domain: self.config.domain.clone(),
+            strict: self.config.strict,
+        }
+    }
+
+    fn stats(&self) -> Stats {
+        let used = self.used();
+        let sum = |part: fn(&AccountInfo) -> u64| used.iter().map(|(_, info)| part(info)).sum();
+        Stats {
+            memory: sum(|info| info.memory_bytes),
+            storage: sum(|info| info.store_bytes),
+            reserved_memory: sum(|info| info.reserved_memory_bytes),
+            reserved_storage: sum(|info| info.reserved_store_bytes),
+            accounts: used.len(),
+            ha_assets: self
+                .streams()
+                .map_or(0, |streams| cluster::shared_groups(&streams)),
+            api: self.api.stats(),
+        }
+    }
+
+    /// Accounts that have JetStream and what they use, in the order of their names.
+    fn used(&self) -> Vec<(String, AccountInfo)> {
+        let Some(streams) = self.streams() else {
+            return Vec::new();
+        };
+        let mut used: Vec<_> = self
+            .enabled_accounts()
+            .into_iter()
+            .map(|name| {
+                let info = streams.account_info(&name);
+                (name, info)
+            })
+            .collect();
+        used.sort_by(|(one, _), (other, _)| one.cmp(other));
+        used
+    }
+}
+
+fn health(jetstream: &Arc<JetStream>) -> HealthCheck {
+    let jetstream = Arc::clone(jetstream);
+    Arc::new(move |request: Request| {
+        let jetstream = Arc::clone(&jetstream);
+        Box::pin(async move { check(&jetstream, &request).await })
+    })
+}
+
+/// JetStream serves; so do the account, the stream and the consumer that the query names.
+async fn check(jetstream: &JetStream, request: &Request) -> Result<(), Unhealthy> {
+    let query = &request.query;
+    let is_set = |switch: &str| query.bool(switch).unwrap_or_default();
+    if is_set("js-server-only") {
+        return Ok(());
+    }
+    let Some(streams) = jetstream.streams() else {
+        return Err(Unhealthy::unavailable(
+            "JetStream is not current with the meta leader",
+        ));
+    };
+    let Some(account) = query.get("account") else {
+        return Ok(());
+    };
+    if !jetstream.enabled_accounts().iter().any(|name| name == account) {
+        let error = format!("JetStream account {account:?} not found");
+        return Err(Unhealthy::unavailable(error));
+    }
+    let Some(stream) = query.get("stream") else {
+        return Ok(());
+    };
+    let options = InfoOptions::default();
+    if streams.stream_info(account, stream, &options).await.is_err() {
+        let error = format!("JetStream stream {stream:?} not found on account {account:?}");
+        return Err(Unhealthy::unavailable(error));
+    }
+    let Some(consumer) = query.get("consumer") else {
+        return Ok(());
+    };
+    match streams.consumer_info(account, stream, consumer).await {
+        Ok(_) => Ok(()),
+        Err(_) => {
+            let error = format!(
+                "JetStream consumer {consumer:?} not found for stream {stream:?} on account {account:?}"
+            );
+            Err(Unhealthy::unavailable(error))
+        }
+    }
+}

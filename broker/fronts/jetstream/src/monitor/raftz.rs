@@ -1,0 +1,181 @@
+//! `/raftz`: the groups of which this node has replicas.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use mainstem_monitoring::{Reply, Request};
+use mainstem_streams::{GroupInfo, GroupUse, Member};
+use serde::Serialize;
+
+use crate::JetStream;
+
+/// nats-server's name of the group of names.
+const META: &str = "_meta_";
+
+/// Groups by account and name. A group holds streams of several accounts: it stands under the system account, or under
+/// the one that is asked for.
+type Raftz = BTreeMap<String, BTreeMap<String, RaftGroup>>;
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct RaftGroup {
+    id: String,
+    state: &'static str,
+    size: usize,
+    quorum_needed: usize,
+    committed: u64,
+    applied: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader: Option<String>,
+    ever_had_leader: bool,
+    term: u64,
+    pindex: u64,
+    /// Streams that it holds.
+    streams: usize,
+    peers: BTreeMap<String, RaftPeer>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct RaftPeer {
+    name: Box<str>,
+    known: bool,
+    /// It can be reached from here.
+    connected: bool,
+    /// Committed entries that it does not have, as the leader knows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lag: Option<u64>,
+}
+
+pub(super) async fn serve(jetstream: Arc<JetStream>, request: Request) -> Reply {
+    let Some(streams) = jetstream.streams().filter(|streams| streams.is_clustered()) else {
+        return Reply::error(404, "No Raft nodes registered");
+    };
+    let held = streams.group_use();
+    let account = request.query.get("acc");
+    let name = request.query.get("group");
+    let groups = streams.groups();
+    let shown = groups
+        .iter()
+        .filter(|group| account.is_none_or(|account| is_of(held.get(&group.id), account)));
+    let named: BTreeMap<_, _> = shown
+        .map(|group| {
+            let streams_held = held.get(&group.id).map_or(0, |held| held.streams);
+            (shown_name(group), describe(group, streams.node(), streams_held))
+        })
+        .filter(|(shown, _)| name.is_none_or(|name| shown == name))
+        .collect();
+    let mut answer = Raftz::new();
+    if !named.is_empty() {
+        let account = account.unwrap_or(&jetstream.front.system_account);
+        answer.insert(account.to_owned(), named);
+    }
+    Reply::json(&answer)
+}
+
+fn is_of(held: Option<&GroupUse>, account: &str) -> bool {
+    held.is_some_and(|held| held.accounts.contains(account))
+}
+
+fn shown_name(group: &GroupInfo) -> String {
+    match group.id {
+        0 => META.to_owned(),
+        _ => group.name.to_string(),
+    }
+}
+
+fn describe(group: &GroupInfo, own: u64, streams: usize) -> RaftGroup {
+    let voters = group.members.iter().filter(|member| member.is_voter).count();
+    let is_voter = |member: &&Member| member.node == own && member.is_voter;
+    RaftGroup {
+        id: own.to_string(),
+        state: match (group.leads, group.leader) {
+            (true, _) => "LEADER",
+            (false, Some(_)) => "FOLLOWER",
+            (false, None) if group.members.iter().any(|member| is_voter(&member)) => "CANDIDATE",
+            (false, None) => "FOLLOWER",
+        },
+        size: voters,
+        quorum_needed: voters / 2 + 1,
+        committed: group.committed.saturating_sub(1),
+        applied: group.applied.saturating_sub(1),
+        leader: group.leader.map(|leader| leader.to_string()),
+        ever_had_leader: group.term > 0,
+        term: group.term,
+        pindex: group.last_index.saturating_sub(1),
+        streams,
+        peers: group
+            .members
+            .iter()
+            .filter(|member| member.node != own)
+            .map(|member| (member.node.to_string(), peer(member)))
+            .collect(),
+    }
+}
+
+fn peer(member: &Member) -> RaftPeer {
+    RaftPeer {
+        name: member.name.clone(),
+        known: !member.name.is_empty(),
+        connected: member.is_connected,
+        lag: member.lag,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group() -> GroupInfo {
+        let member = |node: u64, lag| Member {
+            node,
+            name: format!("n{node}").into(),
+            is_voter: true,
+            is_connected: node != 3,
+            lag,
+        };
+        GroupInfo {
+            id: 17,
+            name: "R3F-17".into(),
+            leader: Some(1),
+            term: 4,
+            leads: true,
+            last_index: 12,
+            committed: 11,
+            applied: 10,
+            is_stalled: false,
+            members: vec![member(1, None), member(2, Some(0)), member(3, Some(5))],
+        }
+    }
+
+    #[test]
+    fn a_group_as_its_leader_shows_it() {
+        let shown = serde_json::to_string(&describe(&group(), 1, 2)).unwrap_or_default();
+        let expected = concat!(
+            r#"{"id":"1","state":"LEADER","size":3,"quorum_needed":2,"committed":10,"applied":9,"leader":"1","#,
+            r#""ever_had_leader":true,"term":4,"pindex":11,"streams":2,"peers":{"#,
+            r#""2":{"name":"n2","known":true,"connected":true,"lag":0},"#,
+            r#""3":{"name":"n3","known":true,"connected":false,"lag":5}}}"#
+        );
+        assert_eq!(shown, expected);
+    }
+
+    #[test]
+    fn states() {
+        let state = |leads, leader, own| {
+            let group = GroupInfo {
+                leads,
+                leader,
+                ..group()
+            };
+            describe(&group, own, 0).state
+        };
+        assert_eq!(state(false, Some(2), 1), "FOLLOWER");
+        assert_eq!(state(false, None, 1), "CANDIDATE");
+        assert_eq!(state(false, None, 9), "FOLLOWER");
+    }
+
+    #[test]
+    fn the_group_of_names_has_nats_servers_name() {
+        assert_eq!(shown_name(&GroupInfo { id: 0, ..group() }), "_meta_");
+        assert_eq!(shown_name(&group()), "R3F-17");
+    }
+}

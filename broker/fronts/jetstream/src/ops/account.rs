@@ -1,0 +1,14 @@
+//! `INFO`: what the account uses and may use.
+
+use super::Context;
+use crate::error::ApiError;
+use crate::json::info::AccountInfo;
+
+pub(super) async fn info(context: &Context<'_>) -> Result<Option<AccountInfo>, ApiError> {
+    context.streams.refresh().await?;
+    let info = context.streams.account_info_of_all(context.account).await;
+    let api = context.request.counts.stats(0);
+    let mut info = AccountInfo::new(&info, api);
+    info.domain = context.domain();
+    Ok(Some(info))
+}

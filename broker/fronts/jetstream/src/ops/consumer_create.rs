@@ -1,0 +1,96 @@
+//! `CONSUMER.CREATE` in its three forms.
+
+use mainstem_core::subject::is_reserved;
+use mainstem_streams::config;
+
+use super::Context;
+use crate::error::ApiError;
+use crate::json::consumer::ConsumerConfig;
+use crate::json::info::{ConsumerInfo, Shown};
+use crate::json::request::ConsumerCreate;
+use crate::json::version;
+use crate::now_ns;
+use crate::subject::ConsumerSubject;
+
+pub(super) async fn create(
+    context: &Context<'_>,
+    subject: ConsumerSubject<'_>,
+) -> Result<Option<ConsumerInfo>, ApiError> {
+    let mut request: ConsumerCreate = context.read()?;
+    let stream = subject.stream();
+    if request.stream_name != stream {
+        return Err(ApiError::stream_mismatch());
+    }
+    name(subject, &mut request.config)?;
+    if request.config.num_replicas > 1 && !context.streams.is_clustered() {
+        return Err(ApiError::replicas_not_supported());
+    }
+    let (action, pedantic) = (request.action(), request.pedantic);
+    let mut config =
+        config::ConsumerConfig::from(request.config).with_owner(context.request.owner.as_deref());
+    if is_reserved(config.deliver_subject.as_bytes()) {
+        return Err(ApiError::consumer_create(
+            "the deliver subject is reserved".to_owned(),
+        ));
+    }
+    // An update keeps the pause, and with it the required API level.
+    if let Some(existing) = context
+        .streams
+        .consumer_config(context.account, stream, &config.name)
+    {
+        config.pause_until_ns = existing.pause_until_ns;
+    }
+    version::mark_consumer(&mut config);
+    let info = context
+        .streams
+        .create_consumer(context.account, stream, config, action, pedantic)
+        .await?;
+    Ok(Some(ConsumerInfo::new(info, Shown::Versions, now_ns())))
+}
+
+/// Takes the name from the subject, and holds the request to what the subject says.
+fn name(subject: ConsumerSubject<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
+    let name = match subject {
+        ConsumerSubject::Ephemeral { .. } => &config.name,
+        ConsumerSubject::Durable { durable, .. } => durable,
+        ConsumerSubject::Named { name, .. } => name,
+    };
+    if name.contains(['/', '\\']) {
+        return Err(ApiError::consumer_name_with_separator());
+    }
+    match subject {
+        ConsumerSubject::Ephemeral { .. } if !config.durable_name.is_empty() => {
+            return Err(ApiError::ephemeral_with_durable());
+        }
+        ConsumerSubject::Ephemeral { .. } => {}
+        ConsumerSubject::Durable { durable, .. } => {
+            if config.durable_name.is_empty() {
+                return Err(ApiError::durable_not_set());
+            }
+            if *config.durable_name != *durable {
+                return Err(ApiError::durable_mismatch());
+            }
+            config.name = durable.into();
+        }
+        ConsumerSubject::Named { name, filter, .. } => {
+            if !config.durable_name.is_empty() && *config.durable_name != *name {
+                return Err(ApiError::durable_mismatch());
+            }
+            config.name = name.into();
+            check_filter(filter, config)?;
+        }
+    }
+    Ok(())
+}
+
+/// A filter in the subject, by which permissions may go, is the filter.
+fn check_filter(filter: Option<&str>, config: &ConsumerConfig) -> Result<(), ApiError> {
+    let Some(filter) = filter else { return Ok(()) };
+    if !config.filter_subjects.is_empty() {
+        return Err(ApiError::filters_in_subject());
+    }
+    match *config.filter_subject == *filter {
+        true => Ok(()),
+        false => Err(ApiError::filter_mismatch()),
+    }
+}

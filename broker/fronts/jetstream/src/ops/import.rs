@@ -1,0 +1,325 @@
+//! `STREAM.IMPORT`, by which a migration fills a stream that is marked as importing. Requests may be repeated.
+//!
+//! The body is a [`Head`] on one line, followed by messages: an [`Item`] on one line, and then its subject, headers and payload.
+
+use std::collections::BTreeSet;
+
+use mainstem_core::subject::{is_reserved, is_valid_filter};
+use mainstem_record::{Native, Record};
+use mainstem_routing::sources::{filters, hold_name, imported_conditions, source_id};
+use mainstem_streams::command::{Conditions, Import, Link, SeqPair, SourceSeq};
+use mainstem_streams::config::{self, DeliverPolicy, Retention, StreamConfig, StreamSource};
+use mainstem_streams::{Error, Level5, StoreBatch, StreamRef};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::Context;
+use crate::error::ApiError;
+use crate::json::consumer::ConsumerConfig;
+use crate::json::info::Success;
+use crate::json::time::Time;
+use crate::json::version;
+use crate::now_ns;
+
+/// How far the origin's clock may be ahead. A stream's times must ascend, and a move passes them on to a whole group.
+const MAX_SKEW_NS: u64 = 60_000_000_000;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Head {
+    /// The sequence that the first message follows.
+    previous: u64,
+    /// Ranges of sequences to remove, both ends included.
+    deleted: Vec<(u64, u64)>,
+    sources: Vec<SourcePosition>,
+    consumer: Option<Consumer>,
+    schedules: Option<Schedules>,
+    hold: Option<Hold>,
+}
+
+impl Head {
+    fn changes_messages(&self) -> bool {
+        !self.deleted.is_empty() || self.schedules.is_some()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Schedules {
+    /// Firings up to this time have happened on the origin.
+    fired_until: Time,
+    /// The sequence of each schedule, and the `Nats-Schedule-Next` of its latest stored copy.
+    next: Vec<(u64, Option<Time>)>,
+}
+
+/// The origin's consumer through which `stream` mirrors or sources this one.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Hold {
+    stream: String,
+    consumer: Consumer,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Item {
+    seq: u64,
+    time: Time,
+    /// Without them, only the last sequence is raised.
+    sizes: Option<[usize; 3]>,
+}
+
+/// The last message that a source has copied.
+#[derive(Deserialize)]
+struct SourcePosition {
+    index: usize,
+    seq: u64,
+    time: Time,
+}
+
+/// A consumer and its acknowledgement floor.
+#[derive(Deserialize)]
+struct Consumer {
+    config: ConsumerConfig,
+    created: Time,
+    stream_seq: u64,
+    consumer_seq: u64,
+}
+
+fn invalid(why: impl Into<String>) -> ApiError {
+    ApiError::new(400, 10003, why)
+}
+
+pub(super) async fn import(context: &Context<'_>, name: &str) -> Result<Success, ApiError> {
+    let streams = context.streams;
+    let stream = streams.find(context.account, name)?;
+    let config = streams
+        .config(context.account, name)
+        .ok_or(Error::StreamNotFound)?;
+    let mut body = context.body();
+    let head: Head = line(&mut body)?;
+    // A complete stream can still get the hold of an incomplete one. The state machine refuses it messages and consumers.
+    let holder = head
+        .hold
+        .as_ref()
+        .and_then(|hold| streams.config(context.account, &hold.stream));
+    let is_for_holder =
+        holder.as_ref().is_some_and(|holder| holder.is_importing()) && !head.changes_messages();
+    if !config.is_importing() && !is_for_holder {
+        return Err(ApiError::invalid_stream("stream is not being migrated"));
+    }
+    let level = streams
+        .level_5()
+        .await?
+        .ok_or_else(|| ApiError::invalid_stream("all nodes must be upgraded before a migration"))?;
+    let batch = batch(&stream, &config, &head, body)?;
+    if let Some(refusal) = batch.store(level).await?.into_iter().next() {
+        return Err(refusal.into());
+    }
+    if !head.deleted.is_empty() {
+        let level = streams.level_2().await?.ok_or(Error::NotAvailable)?;
+        streams.compact(level, stream.id(), head.deleted, &[]).await?;
+    }
+    if let Some(consumer) = head.consumer {
+        import_consumer(context, level, &stream, consumer).await?;
+    }
+    if let Some(Schedules { fired_until, next }) = head.schedules {
+        let next: Vec<_> = next
+            .into_iter()
+            .map(|(seq, time)| (seq, time.map(|time| time.0)))
+            .collect();
+        streams
+            .resume_schedules(level, &stream, &next, fired_until.0)
+            .await?;
+    }
+    if let Some(hold) = head.hold.filter(|_| config.retention != Retention::Limits) {
+        let holder = holder.ok_or(Error::StreamNotFound)?;
+        import_hold(context, level, &stream, &holder, hold.consumer).await?;
+    }
+    Ok(Success::DONE)
+}
+
+fn line<T: DeserializeOwned>(body: &mut &[u8]) -> Result<T, ApiError> {
+    let end = memchr::memchr(b'\n', body).map_or(body.len(), |at| at + 1);
+    serde_json::from_slice(take(body, end)?).map_err(ApiError::invalid_json)
+}
+
+fn take<'a>(body: &mut &'a [u8], bytes: usize) -> Result<&'a [u8], ApiError> {
+    body.split_off(..bytes)
+        .ok_or_else(|| invalid("a message is truncated"))
+}
+
+fn batch(
+    stream: &StreamRef,
+    config: &StreamConfig,
+    head: &Head,
+    mut body: &[u8],
+) -> Result<StoreBatch, ApiError> {
+    let (mut batch, mut previous, latest_ns) =
+        (StoreBatch::new(stream), head.previous, now_ns() + MAX_SKEW_NS);
+    while !body.is_empty() {
+        let Item {
+            seq,
+            time: Time(timestamp_ns),
+            sizes,
+        } = line(&mut body)?;
+        if seq <= previous {
+            return Err(invalid("sequences must ascend"));
+        }
+        if timestamp_ns > latest_ns {
+            return Err(invalid(format!(
+                "message {seq} is from the future: check the clocks"
+            )));
+        }
+        let block;
+        let properties;
+        let mut import = Import {
+            previous,
+            seq,
+            timestamp_ns,
+            ..Import::default()
+        };
+        if let Some([subject, headers, payload]) = sizes {
+            let (subject, headers, payload) = (
+                take(&mut body, subject)?,
+                take(&mut body, headers)?,
+                take(&mut body, payload)?,
+            );
+            if !is_valid_filter(subject)
+                || is_reserved(subject)
+                || subject.iter().any(|byte| b" \t\r\n".contains(byte))
+            {
+                return Err(invalid(format!(
+                    "message {seq} has an invalid or reserved subject"
+                )));
+            }
+            // As for a publish, so that no header is taken for a property of another protocol.
+            block = mainstem_message::nats::encode(headers);
+            let headers = &block[..];
+            import.conditions = imported_conditions(config, headers, timestamp_ns);
+            properties = mainstem_streams::timed::imported_properties(config, headers, now_ns());
+            import.record = Some(Record::Native(Native {
+                subject,
+                headers,
+                properties: &properties,
+                payload,
+                ..Native::default()
+            }));
+        }
+        batch.push(&import);
+        previous = seq;
+    }
+    for position in &head.sources {
+        let source = config
+            .sources
+            .get(position.index)
+            .ok_or_else(|| invalid("no such source"))?;
+        let seq = SourceSeq {
+            seq: position.seq,
+            stored_ns: position.time.0.min(latest_ns),
+        };
+        let link = Some(Link {
+            source: source_id(source),
+            previous: SourceSeq::default(),
+            seq,
+        });
+        batch.push(&Import {
+            previous,
+            conditions: Conditions {
+                link,
+                ..Conditions::default()
+            },
+            ..Import::default()
+        });
+    }
+    Ok(batch)
+}
+
+async fn import_consumer(
+    context: &Context<'_>,
+    level: Level5,
+    stream: &StreamRef,
+    consumer: Consumer,
+) -> Result<(), ApiError> {
+    let mut config = config::ConsumerConfig::from(consumer.config).with_owner(None);
+    if config.is_durable() {
+        config.name = config.durable.clone();
+    }
+    if config.name.is_empty()
+        || config
+            .name
+            .contains(['/', '\\', '.', '*', '>', ' ', '\t', '\r', '\n'])
+    {
+        return Err(invalid("the consumer needs a valid name"));
+    }
+    if is_reserved(config.deliver_subject.as_bytes()) {
+        return Err(ApiError::consumer_create("the deliver subject is reserved"));
+    }
+    version::mark_consumer(&mut config);
+    let next_seq = next_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
+    let position = SeqPair {
+        consumer: consumer.consumer_seq,
+        stream: next_seq.saturating_sub(1),
+    };
+    Ok(context
+        .streams
+        .import_consumer(level, stream, config, consumer.created.0, position)
+        .await?)
+}
+
+/// Starts the holds of a mirror or source where the origin's consumer was. The feed then acknowledges what is copied already; a hold
+/// of its own would start after those messages, and leave them in the stream.
+async fn import_hold(
+    context: &Context<'_>,
+    level: Level5,
+    stream: &StreamRef,
+    holder: &StreamConfig,
+    consumer: Consumer,
+) -> Result<(), ApiError> {
+    let config = config::ConsumerConfig::from(consumer.config);
+    let selected: BTreeSet<_> = config.filters().filter(|filter| !filter.is_empty()).collect();
+    let is_served = |source: &&StreamSource| {
+        *source.name == **stream.name()
+            && source.consumer.is_none()
+            && BTreeSet::from_iter(filters(source)) == selected
+    };
+    let sources: Vec<_> = holder.origins().filter(is_served).collect();
+    if sources.is_empty() {
+        return Err(Error::StreamNotFound.into());
+    }
+    let start_seq = next_seq(context, stream, &config, consumer.created, consumer.stream_seq).await?;
+    if consumer.stream_seq > context.streams.ends(context.account, stream.name())?.last_seq {
+        return Err(ApiError::invalid_stream(
+            "the consumer's position is beyond the stream's last sequence",
+        ));
+    }
+    for source in sources {
+        let filters = filters(source).into_iter().map(Box::from).collect();
+        let hold = config::ConsumerConfig::hold(&hold_name(holder, source), &holder.name, filters);
+        context
+            .streams
+            .create_hold(level, stream, hold, start_seq)
+            .await?;
+    }
+    Ok(())
+}
+
+/// The first sequence that a consumer has not acknowledged.
+async fn next_seq(
+    context: &Context<'_>,
+    stream: &StreamRef,
+    config: &config::ConsumerConfig,
+    created: Time,
+    floor: u64,
+) -> Result<u64, Error> {
+    let at = |ns: u64| context.streams.seq_at(context.account, stream.name(), ns);
+    // A replicated consumer of nats-server shows no floor before its first acknowledgement.
+    Ok(match (floor, config.deliver_policy) {
+        (0, DeliverPolicy::New) => at(created.0).await?,
+        (0, DeliverPolicy::ByStartTime) => {
+            at(config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs()).await?
+        }
+        (0, DeliverPolicy::ByStartSequence) => config.opt_start_seq.min(at(u64::MAX).await?),
+        (floor, _) => floor.saturating_add(1),
+    })
+}

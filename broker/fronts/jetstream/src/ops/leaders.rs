@@ -1,0 +1,59 @@
+//! `STREAM.LEADER.STEPDOWN`, `CONSUMER.LEADER.STEPDOWN` and `META.LEADER.STEPDOWN`: another node is to lead.
+
+use mainstem_streams::StepDownError;
+
+use super::Context;
+use crate::error::ApiError;
+use crate::json::info::Success;
+use crate::json::request::StepDown;
+
+/// Has the stream's group led by another node, and with it whatever else the group holds.
+pub(super) async fn stream(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
+    require_cluster(context)?;
+    context.streams.find(context.account, stream)?;
+    step_down(context, stream).await
+}
+
+/// A consumer is where its stream is.
+pub(super) async fn consumer(
+    context: &Context<'_>,
+    stream: &str,
+    consumer: &str,
+) -> Result<Success, ApiError> {
+    require_cluster(context)?;
+    context
+        .streams
+        .consumer_info(context.account, stream, consumer)
+        .await?;
+    step_down(context, stream).await
+}
+
+async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
+    let request: StepDown = context.read_optional()?;
+    let placement = request.placement.into();
+    let handed_over = context.streams.step_down(context.account, stream, &placement);
+    handed_over.await.map_err(refusal)?;
+    Ok(Success::DONE)
+}
+
+pub(super) async fn meta(context: &Context<'_>) -> Result<Success, ApiError> {
+    require_cluster(context)?;
+    let request: StepDown = context.read_optional()?;
+    let handed_over = context.streams.step_down_names(&request.placement.into()).await;
+    handed_over.map_err(refusal)?;
+    Ok(Success::DONE)
+}
+
+pub(super) fn require_cluster(context: &Context<'_>) -> Result<(), ApiError> {
+    match context.streams.is_clustered() {
+        true => Ok(()),
+        false => Err(ApiError::cluster_required()),
+    }
+}
+
+fn refusal(error: StepDownError) -> ApiError {
+    match error {
+        StepDownError::Failed(error) => error.into(),
+        placement => ApiError::no_peers(placement.to_string()),
+    }
+}

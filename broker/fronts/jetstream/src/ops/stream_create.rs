@@ -1,0 +1,99 @@
+//! `STREAM.CREATE` and `STREAM.UPDATE`.
+
+use mainstem_core::subject::is_reserved;
+use mainstem_routing::sources::rewind_added;
+use mainstem_streams::config;
+use serde::Serialize;
+
+use super::Context;
+use crate::error::ApiError;
+use crate::guard::is_managed;
+use crate::json::info::StreamInfo;
+use crate::json::stream::StreamConfig;
+use crate::json::{is_default, version};
+use crate::sources;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Created {
+    #[serde(flatten)]
+    info: Option<StreamInfo>,
+    #[serde(skip_serializing_if = "is_default")]
+    did_create: bool,
+}
+
+pub(super) async fn create(context: &Context<'_>, stream: &str) -> Result<Created, ApiError> {
+    let json: StreamConfig = context.read()?;
+    check_name(stream, &json)?;
+    if stream.contains(['/', '\\']) {
+        return Err(ApiError::stream_name_with_separator());
+    }
+    if json.sealed {
+        return Err(ApiError::invalid_stream(
+            "stream configuration for create can not be sealed",
+        ));
+    }
+    if json.mirror_direct && !json.is_mirror() {
+        return Err(ApiError::invalid_stream(
+            "stream has no mirror but does have mirror direct",
+        ));
+    }
+    let pedantic = json.pedantic;
+    let config = checked(json)?.with_owner(context.request.owner.as_deref());
+    let info = context
+        .streams
+        .create_stream(context.account, config, pedantic)
+        .await?;
+    Ok(Created {
+        info: Some(context.jetstream.describe_changed(context.account, info).await),
+        did_create: true,
+    })
+}
+
+pub(super) async fn update(context: &Context<'_>, stream: &str) -> Result<Option<StreamInfo>, ApiError> {
+    let json: StreamConfig = context.read()?;
+    check_name(stream, &json)?;
+    let pedantic = json.pedantic;
+    let mut config = checked(json)?.with_owner(context.request.owner.as_deref());
+    context.streams.keep_wanted_replicas(context.account, &mut config);
+    let rewind = rewind_added(context.streams, context.account, &config);
+    let info = context
+        .streams
+        .update_stream_after(context.account, config.clone(), pedantic, rewind)
+        .await?;
+    let mut info = context.jetstream.describe_changed(context.account, info).await;
+    info.domain = context.domain();
+    Ok(Some(info))
+}
+
+pub(crate) fn check_name(stream: &str, json: &StreamConfig) -> Result<(), ApiError> {
+    match *json.name == *stream {
+        true => Ok(()),
+        false => Err(ApiError::stream_mismatch()),
+    }
+}
+
+pub(crate) fn checked(json: StreamConfig) -> Result<config::StreamConfig, ApiError> {
+    if json.prefers_a_leader() {
+        return Err(ApiError::invalid_stream(
+            "preferred server not permitted in placement",
+        ));
+    }
+    let mut config = config::StreamConfig::from(json);
+    let reserved = config
+        .subjects
+        .iter()
+        .find(|subject| is_reserved(subject.as_bytes()));
+    if let Some(subject) = reserved.filter(|_| !is_managed(&config.name)) {
+        return Err(ApiError::invalid_stream(format!(
+            "subject {subject:?} is reserved"
+        )));
+    }
+    sources::check(&config)?;
+    if config.needs_owner() && is_managed(&config.name) {
+        return Err(ApiError::invalid_stream(
+            "queues and internal streams cannot mirror, source, transform or republish",
+        ));
+    }
+    version::mark_stream(&mut config);
+    Ok(config)
+}
