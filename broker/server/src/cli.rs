@@ -353,7 +353,7 @@ fn wrong(error: &clap::Error) -> Failure {
     // clap echoes the offending argument, which may be a URL with credentials.
     for (_, value) in error.context() {
         if let ContextValue::String(value) = value {
-            text = text.replace(value.as_str(), &client::url::redact(value));
+            text = text.replace(value.as_str(), &mainstem_text::url::redact(value));
         }
     }
     usage(text.trim_end().to_owned())

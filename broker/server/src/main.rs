@@ -21,7 +21,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
-use mainstem_cli::{self as client, exit, secret};
+use mainstem_cli::{self as client, exit};
 
 use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};

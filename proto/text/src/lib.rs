@@ -5,11 +5,13 @@
 pub mod duration;
 pub mod lookalike;
 mod problem;
+pub mod secret;
 pub mod suggest;
 pub mod text;
 pub mod time;
 mod tree;
 pub mod units;
+pub mod url;
 
 pub use problem::{Origin, Problem};
 pub use tree::{Body, MAX_FILE_BYTES, Name, Node, parse};

@@ -1,7 +1,7 @@
 //! `mainstem stream`, `mainstem kv` and `mainstem cluster`: clients of any NATS server with streams; the other commands: of ours. Data
 //! goes to standard output, everything else to standard error.
 //!
-//! What the broker itself has in common with them stands here too: [`exit`], [`secret`], [`text`], [`units`] and [`url`].
+//! The broker shares the exit codes in [`exit`].
 
 pub mod amqp;
 pub mod args;
@@ -21,12 +21,10 @@ mod nodes;
 mod print;
 pub mod pubsub;
 mod recover;
-pub mod secret;
 mod status;
 mod stream;
 mod tame;
 pub mod topic;
-pub mod url;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::Path;
@@ -35,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::{self, Context};
 use async_nats::{ConnectOptions, Event, ServerAddr};
-pub use mainstem_text::{text, units};
+use mainstem_text::{secret, text, units, url};
 use serde_json::Value;
 
 use amqp::args::{Definitions, Exchange, Policy, Queue, Reach};

@@ -1,9 +1,9 @@
 //! What a key's value may look like: reading it from text, saying what is allowed, printing it again.
 
-use mainstem_cli::url::redact;
+use mainstem_text::url::redact;
 
 use super::units::{self, BadQuantity};
-use crate::secret;
+use crate::config::secret;
 
 /// What is wrong with a value that is there, and says nothing.
 pub const EMPTY: &str = "the value is empty";

@@ -10,6 +10,7 @@ mod leaves;
 mod print;
 pub mod report;
 mod schema;
+pub mod secret;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -20,9 +21,9 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-pub use mainstem_cli::units;
 use mainstem_core::config::AuthConfig;
 use mainstem_monitoring::config::AdminConfig;
+pub use mainstem_text::units;
 use mainstem_text::{self as yaml, lookalike, suggest};
 
 use self::leaves::{env_name, leaves};
@@ -32,7 +33,7 @@ use self::variables::Variables;
 use self::yaml::{Body, Name, Node};
 use crate::exit::{Exit, Failure};
 use crate::options::Options;
-use crate::{secret, users};
+use crate::users;
 
 /// Variable that names the configuration file, as `--config` does.
 pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
@@ -291,7 +292,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
             yaml::MAX_FILE_BYTES
         )));
     }
-    mainstem_cli::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
+    mainstem_text::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
 }
 
 fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {

@@ -344,7 +344,7 @@ fn unknown_key<T>(keys: &[Key<T>], name: &str, report: &Report) -> String {
 
 fn found(node: &Node) -> String {
     match &node.body {
-        Body::Scalar { text, .. } => format!("{:?}", mainstem_cli::url::redact(text)),
+        Body::Scalar { text, .. } => format!("{:?}", mainstem_text::url::redact(text)),
         Body::List(_) => "a list".to_owned(),
         Body::Map(_) => "a mapping".to_owned(),
     }

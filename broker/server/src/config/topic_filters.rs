@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use mainstem_cli::import::subjects_of_filter;
 use mainstem_core::config::{AuthConfig, Permissions};
+use mainstem_message::filter::subjects_of_filter;
 
 /// Adds the intended subjects to deny lists, and leaves allow lists unchanged. Returns a key and a warning for each such rule.
 /// Must run before the users file is loaded, whose users copy their roles' permissions.

@@ -1,7 +1,7 @@
 //! `cluster` and the flags beside it: where the other servers are.
 
-use mainstem_cli::url::redact;
 use mainstem_net::config::TlsConfig;
+use mainstem_text::url::redact;
 use mainstem_transport::Login;
 use nats_conf::Node;
 use percent_encoding::percent_decode_str;

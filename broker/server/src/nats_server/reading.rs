@@ -110,7 +110,7 @@ pub(super) fn text(node: &Node) -> Read<&str> {
 /// A password or token, in plaintext or in a supported hash format.
 pub(super) fn secret(node: &Node) -> Read<&str> {
     let stored = text(node)?;
-    crate::secret::check_hash(stored).map_err(|reason| complaint(node, reason))?;
+    crate::config::secret::check_hash(stored).map_err(|reason| complaint(node, reason))?;
     Ok(stored)
 }
 

@@ -16,9 +16,9 @@ use mainstem_text::duration;
 use super::draft::{DEFAULT_HOST, Draft, port};
 use super::reading::split_host_port;
 use super::tls::{self, Tls};
+use crate::config::secret;
 use crate::config::topic_filters;
 use crate::options::{LogFormat, LogOptions, Options, Personality, StreamsOptions};
-use crate::secret;
 
 const DEFAULT_PORT: u16 = 4222;
 const DEFAULT_AUTH_TIMEOUT_MS: u64 = 2_000;

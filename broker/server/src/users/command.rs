@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use mainstem_core::auth::MAX_PASSWORD_BYTES;
 use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
+use mainstem_text::secret;
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};
 use super::line::{Line, is_field, name_of};
 use crate::exit::{Exit, Failure};
-use crate::secret;
 
 const SALT_BYTES: usize = 16;
 
@@ -144,7 +144,7 @@ fn password(name: &str) -> Result<String, Failure> {
         // Room for UTF-16, a byte order mark and a line ending.
         let mut input = io::stdin().lock().take(2 * (MAX_PASSWORD_BYTES as u64 + 4));
         input.read_to_end(&mut bytes).map_err(failure)?;
-        mainstem_cli::text::decode(&bytes).map_err(failure)?
+        mainstem_text::text::decode(&bytes).map_err(failure)?
     };
     match secret::read(&text) {
         None => wrong("the password is empty: nothing was changed"),

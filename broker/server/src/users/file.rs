@@ -37,7 +37,7 @@ pub(super) fn read(path: &Path) -> io::Result<String> {
             MAX_FILE_BYTES >> 20
         )));
     }
-    mainstem_cli::text::decode_lines(&bytes)
+    mainstem_text::text::decode_lines(&bytes)
 }
 
 fn users(
@@ -113,8 +113,8 @@ fn password(secret: &str, variables: &mut Variables<'_>) -> Result<String, Strin
     let Some((name, value)) = variables.resolve(secret)? else {
         return Ok(secret.to_owned());
     };
-    let value =
-        crate::secret::read(&value).ok_or_else(|| format!("the environment variable {name} is empty"))?;
+    let value = crate::config::secret::read(&value)
+        .ok_or_else(|| format!("the environment variable {name} is empty"))?;
     check_stored(value).map_err(|why| format!("{name}: {why}"))?;
     Ok(value.to_owned())
 }

@@ -6,6 +6,7 @@ pub mod amqp;
 mod block;
 pub mod deaths;
 mod escape;
+pub mod filter;
 pub mod import;
 pub mod kafka;
 pub mod mqtt;

@@ -5,8 +5,8 @@
 pub mod mosquitto;
 pub(crate) mod rabbitmq;
 
-use mainstem_core::address;
 use mainstem_core::config::{Permissions, SubjectPermission};
+use mainstem_message::filter::{escaped, subjects_of_filter};
 use serde_json::Value;
 
 use crate::tame;
@@ -15,31 +15,6 @@ const ALL_QUEUES: &str = "$QUEUE.>";
 const ALL_EXCHANGES: &str = "$EXCHANGE.>";
 /// The broker's APIs and stores, which `>` matches but "all topics" must not include.
 const API_SUBJECTS: [&str; 5] = ["$JS.>", "$KV.>", "$O.>", "$SRV.>", "$SYS.>"];
-
-/// The subjects that an MQTT filter matches, or `None` if it is invalid. `a/#` includes `a`.
-pub fn subjects_of_filter(filter: &str) -> Option<Vec<String>> {
-    let mut tokens: Vec<String> = Vec::new();
-    let mut levels = filter.split('/').peekable();
-    while let Some(level) = levels.next() {
-        match level {
-            "#" if levels.peek().is_none() => {
-                let parent = (!tokens.is_empty()).then(|| tokens.join("."));
-                tokens.push(">".to_owned());
-                return Some(parent.into_iter().chain([tokens.join(".")]).collect());
-            }
-            "+" => tokens.push("*".to_owned()),
-            _ if level.contains(['+', '#']) => return None,
-            _ => tokens.push(escaped(level, address::to_token)),
-        }
-    }
-    Some(vec![tokens.join(".")])
-}
-
-fn escaped(text: &str, escape: fn(&[u8], &mut Vec<u8>)) -> String {
-    let mut bytes = Vec::new();
-    escape(text.as_bytes(), &mut bytes);
-    String::from_utf8_lossy(&bytes).into_owned()
-}
 
 /// Whether the configuration accepts the text as a name or within a subject.
 fn is_word(text: &str) -> bool {

@@ -10,8 +10,8 @@ use mainstem_net::config::{TlsConfig, WebsocketConfig};
 
 use super::report::Report;
 use super::{is_open, units};
+use crate::config::secret;
 use crate::options::Options;
-use crate::secret;
 
 /// Notes everything that contradicts itself or needs a file that is not there.
 pub fn check(options: &Options, report: &mut Report) {

@@ -14,7 +14,7 @@ use super::rules::{CONNECTION_TYPE, FILE, NKEY, WORD};
 use super::{MAX_COUNT, MIB};
 use crate::config::kind::{Kind, Value};
 use crate::config::schema::{Key, Records, Section, WrongKey};
-use crate::secret;
+use crate::config::secret;
 
 pub static AUTH: &[Key<AuthConfig>] = &[
     Key::optional(

@@ -12,10 +12,10 @@ use proptest::prelude::*;
 use crate::config::kind::Kind;
 use crate::config::leaves::leaves;
 use crate::config::report::{Origin, Report};
+use crate::config::secret;
 use crate::config::yaml::{self, Body, Name, Node};
 use crate::config::{default_entries, effective_yaml, schema, table, units};
 use crate::options::{AccountStreams, Options};
-use crate::secret;
 
 /// Texts that trip YAML writers, and at least one that each rule of the table accepts.
 const TEXTS: &[&str] = &[

@@ -4,9 +4,6 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use mainstem_core::auth::{BadHash, check_stored};
-use mainstem_core::config::{AuthConfig, Credential};
-
 /// No password is longer than that.
 const MAX_FILE_BYTES: u64 = 4096;
 
@@ -48,43 +45,9 @@ pub fn argument(text: &str) -> Result<String, &'static str> {
         .ok_or("the flag or its environment variable is empty: set a value or omit it")
 }
 
-/// Checks a configured password or token that looks like a hash. As in nats-server, a malformed bcrypt hash is accepted and
-/// matches no password.
-///
-/// # Errors
-/// The hash is malformed or its format is not supported.
-pub fn check_hash(stored: &str) -> Result<(), String> {
-    match check_stored(stored) {
-        Ok(()) | Err(BadHash::Bcrypt) => Ok(()),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
 /// Nobody who types the secret would type all of it.
 pub fn is_padded(secret: &str) -> bool {
     !secret.starts_with(is_visible) || !secret.ends_with(is_visible)
-}
-
-/// A line for each secret that has more to it than can be seen.
-pub fn warnings(auth: &AuthConfig) -> Vec<String> {
-    let token = auth
-        .token
-        .iter()
-        .map(|token| ("the token".to_owned(), token.as_str()));
-    let passwords = auth.users.iter().filter_map(|user| match &user.credential {
-        Credential::Password(password) if !password.is_empty() => {
-            Some((format!("the password of user {:?}", user.name), password.as_str()))
-        }
-        _ => None,
-    });
-    let padded = token.chain(passwords).filter(|(_, secret)| is_padded(secret));
-    padded
-        .map(|(what, _)| {
-            format!(
-                "{what} begins or ends with whitespace or invisible characters: clients must send them too"
-            )
-        })
-        .collect()
 }
 
 /// Zero-width characters and byte order marks are no white space to Unicode.
@@ -123,14 +86,5 @@ mod tests {
             assert!(is_padded(secret), "{secret:?}");
         }
         assert!(!is_padded("a b") && !is_padded("ü☃"));
-        let auth = AuthConfig {
-            token: Some("s3cret ".into()),
-            ..AuthConfig::default()
-        };
-        let lines = warnings(&auth);
-        assert!(
-            lines.len() == 1 && lines[0].starts_with("the token begins or ends with whitespace"),
-            "{lines:?}"
-        );
     }
 }

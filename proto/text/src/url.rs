@@ -1,7 +1,7 @@
 //! Credentials in URLs: used to authenticate, and never printed.
 
 /// A server URL, split into its printable part and its credentials.
-pub(crate) struct ServerUrl {
+pub struct ServerUrl {
     pub address: String,
     pub user: Option<String>,
     /// A token if there is no user.
