@@ -67,7 +67,7 @@ fn is_nats_server(program: &OsString) -> bool {
 }
 
 fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
-    let options = sources.load()?;
+    let options = sources.load().map_err(config_failure)?;
     match mode {
         Mode::Print => print(&config::effective_yaml(&options)),
         Mode::Check => {
@@ -82,6 +82,13 @@ fn serve(Serve { sources, mode }: Serve) -> Result<ExitCode, Failure> {
             options,
             Box::new(move |_| sources.load().map_err(|failure| failure.to_string())),
         ),
+    }
+}
+
+fn config_failure(error: config::LoadError) -> Failure {
+    Failure {
+        exit: if error.is_usage { Exit::Usage } else { Exit::Config },
+        lines: error.lines,
     }
 }
 
@@ -114,7 +121,7 @@ fn print(text: &str) -> Result<ExitCode, Failure> {
 fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
     match nats_server::parse(args) {
         Ok(nats_server::Command::Run(options)) => broker(
-            config::with_pool_variables(*options)?,
+            config::with_pool_variables(*options).map_err(config_failure)?,
             Box::new(|options| {
                 config::with_pool_variables(nats_server::reload(options)?)
                     .map_err(|failure| failure.to_string())
@@ -133,5 +140,21 @@ fn nats_server(args: &[OsString]) -> Result<ExitCode, Failure> {
             Err(failure) => Ok(failure.print()),
         },
         Err(failure) => Ok(failure.print()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_flags_exit_with_64_and_other_sources_with_78() {
+        for (is_usage, code) in [(true, 64), (false, 78)] {
+            let lines = Vec::new();
+            assert_eq!(
+                config_failure(config::LoadError { is_usage, lines }).exit as u8,
+                code
+            );
+        }
     }
 }

@@ -31,7 +31,6 @@ use self::report::{Origin, Report};
 use self::schema::Entry;
 use self::variables::Variables;
 use self::yaml::{Body, Name, Node};
-use crate::exit::{Exit, Failure};
 use crate::options::Options;
 use crate::users;
 
@@ -78,11 +77,30 @@ pub struct Settable {
     pub help: String,
 }
 
+/// An invalid or unreadable configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .lines.join("\n"))]
+pub struct LoadError {
+    /// Whether all problems are in flags, rather than in a file or a variable.
+    pub is_usage: bool,
+    /// One line per problem, without a line ending.
+    pub lines: Vec<String>,
+}
+
+impl LoadError {
+    fn new(line: String) -> Self {
+        Self {
+            is_usage: false,
+            lines: vec![line],
+        }
+    }
+}
+
 /// Sizes thread pools from the environment, for nats-server mode, whose file and flags have no such settings.
 ///
 /// # Errors
 /// A `MAINSTEM_LIMITS_*` variable is invalid.
-pub fn with_pool_variables(mut options: Options) -> Result<Options, Failure> {
+pub fn with_pool_variables(mut options: Options) -> Result<Options, LoadError> {
     let mut environment = Sources::environment();
     environment.retain(|(name, _)| name.starts_with("MAINSTEM_LIMITS_"));
     if !environment.is_empty() {
@@ -115,7 +133,7 @@ impl Sources {
     ///
     /// # Errors
     /// One line a problem; exit code 64 when only flags are to blame, else 78.
-    pub fn load(&self) -> Result<Options, Failure> {
+    pub fn load(&self) -> Result<Options, LoadError> {
         let mut options = Options {
             config_file: self.file.clone(),
             ..Options::default()
@@ -132,7 +150,7 @@ impl Sources {
             let text = read_file(file)?;
             match yaml::parse(&file.to_string_lossy(), &text) {
                 Ok(node) => read(node, &mut variables, &mut options, &mut report),
-                Err(problem) => return Err(Failure::new(Exit::Config, problem.to_string())),
+                Err(problem) => return Err(LoadError::new(problem.to_string())),
             }
             report.explain(&text);
         }
@@ -174,13 +192,8 @@ impl Sources {
             check::check(&options, &mut report);
         }
         if !report.is_clean() {
-            let exit = if report.is_only_flags() {
-                Exit::Usage
-            } else {
-                Exit::Config
-            };
-            return Err(Failure {
-                exit,
+            return Err(LoadError {
+                is_usage: report.is_only_flags(),
                 lines: report.lines(),
             });
         }
@@ -279,9 +292,9 @@ fn default_entries() -> Vec<Entry> {
     schema::entries(table::ROOT, &default, &default)
 }
 
-fn read_file(path: &Path) -> Result<String, Failure> {
+fn read_file(path: &Path) -> Result<String, LoadError> {
     let name = path.display();
-    let failure = |text: String| Failure::new(Exit::Config, format!("{name}: {text}"));
+    let failure = |text: String| LoadError::new(format!("{name}: {text}"));
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(yaml::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))

@@ -14,8 +14,7 @@ use std::fs;
 
 use proptest::prelude::*;
 
-use super::{Sources, yaml};
-use crate::exit::Failure;
+use super::{LoadError, Sources, yaml};
 use crate::options::Options;
 use crate::samples;
 
@@ -34,7 +33,7 @@ fn load(yaml: &str) -> Result<Options, Vec<String>> {
     load_with(yaml, Sources::default()).map_err(|failure| failure.lines)
 }
 
-fn load_with(yaml: &str, sources: Sources) -> Result<Options, Failure> {
+fn load_with(yaml: &str, sources: Sources) -> Result<Options, LoadError> {
     let folder = tempfile::tempdir().unwrap();
     let dir = folder.path().to_str().unwrap();
     samples::write(folder.path());
@@ -45,7 +44,7 @@ fn load_with(yaml: &str, sources: Sources) -> Result<Options, Failure> {
         ..sources
     }
     .load();
-    result.map_err(|failure| Failure {
+    result.map_err(|failure| LoadError {
         lines: failure
             .lines
             .iter()

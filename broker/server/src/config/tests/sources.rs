@@ -7,7 +7,6 @@ use mainstem_net::config::HandshakeFirst;
 
 use super::{load, load_with};
 use crate::config::{Setting, Sources};
-use crate::exit::Exit;
 use crate::options::{LogFormat, LogLevel, Options};
 
 fn environment(pairs: &[(&str, &str)]) -> Sources {
@@ -200,7 +199,7 @@ fn an_empty_variable_takes_no_token_away() {
             environment(&[("MAINSTEM_AUTH_TOKEN", text)]),
         )
         .unwrap_err();
-        assert_eq!(failure.exit, Exit::Config);
+        assert!(!failure.is_usage);
         assert!(
             failure.lines[0].starts_with("MAINSTEM_AUTH_TOKEN: auth.token: the value is empty; "),
             "{failure}"
@@ -293,7 +292,7 @@ fn problems_name_the_variable_or_flag() {
         ..environment(&[("MAINSTEM_NATS_MAX_PAYLOAD", "1")])
     };
     let failure = load_with("nats: {port: y}\n", sources).unwrap_err();
-    assert_eq!(failure.exit, Exit::Config);
+    assert!(!failure.is_usage);
     assert_eq!(
         failure.lines,
         [
@@ -309,7 +308,7 @@ fn problems_name_the_variable_or_flag() {
         ..Sources::default()
     };
     let failure = clash.load().unwrap_err();
-    assert_eq!(failure.exit, Exit::Usage);
+    assert!(failure.is_usage);
     assert_eq!(
         failure.lines,
         [
@@ -356,7 +355,7 @@ fn unreadable_files_are_refused() {
         }
         .load()
         .unwrap_err();
-        assert_eq!(failure.exit, Exit::Config);
+        assert!(!failure.is_usage);
         failure
             .to_string()
             .replace(&format!("{}/", folder.path().display()), "")
