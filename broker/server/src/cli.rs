@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::error::ContextValue;
 use clap::{Arg, ArgAction, ArgMatches, Command, FromArgMatches, value_parser};
+use mainstem_config::{self as config, Setting, Sources};
 use mainstem_load::cli::Args as BenchArgs;
 
 use crate::client;
 use crate::client::mqtt::args::Trace;
-use crate::config::{self, Setting, Sources};
 use crate::doctor::Doctor;
 use crate::exit::{Exit, Failure};
 use crate::fixtures::Fixtures;

@@ -2,17 +2,10 @@
 
 mod checksums;
 mod cli;
-mod config;
 mod doctor;
 mod fixtures;
 mod logging;
 mod manual;
-mod nats_server;
-mod nkey;
-mod options;
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod samples;
 mod start;
 mod users;
 
@@ -22,10 +15,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use mainstem_cli::{self as client, exit};
+use mainstem_config::options::{Options, Personality};
+use mainstem_config::{self as config, nats_server};
 
 use crate::cli::{Action, Mode, Serve};
 use crate::exit::{Exit, Failure};
-use crate::options::{Options, Personality};
 use crate::start::Reload;
 
 /// Less processor time than the C library's (a tenth to a seventh of a stored message), and memory that is freed is given

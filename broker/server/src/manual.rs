@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Command};
 use clap_complete::Shell;
+use mainstem_config as config;
 
-use crate::config;
 use crate::exit::{Exit, Failure};
 
 /// `mainstem completions`.

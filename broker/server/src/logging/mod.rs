@@ -14,6 +14,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use mainstem_config::options::{LogFormat, LogLevel, LogOptions};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{EnvFilter, filter_fn};
@@ -22,7 +23,6 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 use self::format::{Clock, NatsServerLine};
 use self::writer::{Sink, Writer};
-use crate::options::{LogFormat, LogLevel, LogOptions};
 
 /// Target of lines after which the process ends; nats-server's format shows them as `FTL`.
 pub const FATAL: &str = "fatal";
@@ -76,11 +76,6 @@ pub fn init(options: &LogOptions) -> Result<LogHandle, LogError> {
     tracing::subscriber::set_global_default(subscriber)
         .map_err(|error| LogError::Start(error.to_string()))?;
     Ok(handle)
-}
-
-/// Can the text be used as [`LogOptions::filter`]?
-pub fn is_filter(text: &str) -> bool {
-    EnvFilter::try_new(text).is_ok()
 }
 
 impl LogHandle {

@@ -3,8 +3,7 @@
 use front_http_common::Api;
 use front_nats::monitor::snapshot::MonitoringAddress;
 use front_nats::{Front, Listening, NATS_VERSION};
-
-use crate::options::{Options, Personality};
+use mainstem_config::options::{Options, Personality};
 
 pub(super) fn starting(options: &Options) {
     match options.personality {

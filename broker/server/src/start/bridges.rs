@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use mainstem_bridge::Bridges;
-
-use crate::options::Options;
+use mainstem_config::options::Options;
 
 pub(super) fn new(options: &Options, mqtt: &Arc<front_mqtt::Front>) -> Arc<Bridges> {
     Bridges::new(Arc::clone(mqtt), name(options))

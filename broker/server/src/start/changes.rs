@@ -5,8 +5,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::Path;
 use std::time::Duration;
 
+use mainstem_config::options::Options;
+
 use super::Reload;
-use crate::options::Options;
 
 /// Looks from time to time, where the options want it.
 pub(super) struct Changes {

@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
+use mainstem_config::options::Options;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 use super::{StartError, streams};
-use crate::options::Options;
 
 /// Looks at the files and folders that a start writes to.
 ///
@@ -69,7 +69,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::options::LogOptions;
+    use mainstem_config::options::LogOptions;
 
     #[test]
     fn folders_are_made_where_they_can_be() {

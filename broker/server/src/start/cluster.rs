@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use front_nats::{ConnectUrls, Front};
 use mainstem_cluster::{ClientUrls, Cluster, Decision, Discovery, Present};
+use mainstem_config::options::{ClusterOptions, ClusterTls, Options};
 use mainstem_net::Listener;
 use mainstem_net::config::ListenAddr;
 use mainstem_streams::Streams;
@@ -21,7 +22,6 @@ use super::identity::{self, Number};
 use super::members::Members;
 use super::routes::{host_and_port, look};
 use super::{names, recover, remembered, urls};
-use crate::options::{ClusterOptions, ClusterTls, Options};
 
 /// Groups that a node leads at most, where nobody says how many.
 const MAX_GROUPS: usize = 8;

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use mainstem_config::options::{ClusterOptions, Options};
 use mainstem_storage::{Storage, StorageError};
 
 use super::streams::{Live, Shown};
 use super::{StartError, aside, remembered};
 use crate::exit::Exit;
 use crate::logging::LogHandle;
-use crate::options::{ClusterOptions, Options};
 
 /// Time between two looks for damage.
 const LOOK: Duration = Duration::from_millis(200);

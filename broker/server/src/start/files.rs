@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use front_common::ports;
+use mainstem_config::options::Options;
 use serde::Serialize;
 
 use super::StartError;
-use crate::options::Options;
 
 /// Files to remove at the end.
 #[derive(Default)]

@@ -5,12 +5,12 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mainstem_config::options::Options;
 use mainstem_core::auth::Principal;
 use mainstem_core::config::GLOBAL_ACCOUNT;
 use mainstem_fixtures::{Backend, Fixtures, RUNAWAY};
 
 use super::{Broker, StartError};
-use crate::options::Options;
 
 /// How long a standalone node postpones its readiness for the declarations.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,6 +10,7 @@ use front_common::ports::StartError;
 use front_common::serving::{Renewed, Serving};
 use front_http_common::Api;
 use front_nats::Front;
+use mainstem_config::options::Options;
 use mainstem_core::Worker;
 use mainstem_management::model::Protocol;
 use mainstem_management::operator::Subjects;
@@ -19,7 +20,6 @@ use tokio::sync::Semaphore;
 
 use super::traffic_metrics::TrafficMetrics;
 use super::{TELLING, announce};
-use crate::options::Options;
 
 pub(super) struct Others {
     pub(super) clients: Arc<Clients>,

@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
+use mainstem_config::options::Options;
+
 use super::{StartError, aside, damage, remembered};
-use crate::options::Options;
 
 const MAGIC: &[u8; 8] = b"MSNODE1\n";
 const FILE: &str = "node";
@@ -285,7 +286,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let options = Options {
             data_dir: folder.path().into(),
-            cluster: crate::options::ClusterOptions {
+            cluster: mainstem_config::options::ClusterOptions {
                 listen: Some("127.0.0.1:1".into()),
                 peers: vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()],
                 ..Default::default()

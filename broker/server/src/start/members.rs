@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mainstem_cluster::Cluster;
+use mainstem_config::options::ClusterOptions;
 use mainstem_transport::{NodeId, Transport};
 use tokio::sync::{Notify, watch};
-
-use crate::options::ClusterOptions;
 
 /// Tells transport and links of the other nodes.
 pub(super) struct Members {

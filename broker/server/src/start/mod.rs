@@ -41,6 +41,7 @@ use std::time::Duration;
 use front_jetstream::GuestFront;
 use front_nats::{Front, Local, Serving};
 use mainstem_bridge::Bridges;
+use mainstem_config::options::{Options, Personality};
 use mainstem_core::Node;
 use mainstem_core::auth::Access;
 use mainstem_net::tls::ServerConfig;
@@ -56,7 +57,6 @@ use self::readiness::Readiness;
 use self::signals::Signals;
 use crate::exit::Exit;
 use crate::logging::LogHandle;
-use crate::options::{Options, Personality};
 
 /// Reads the configuration again; the current options are given.
 pub type Reload = Box<dyn Fn(&Options) -> Result<Options, String> + Send>;

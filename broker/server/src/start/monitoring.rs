@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use front_nats::{Collector, Front};
 use mainstem_bridge::Bridges;
+use mainstem_config::options::{Options, Personality};
 use mainstem_monitoring::Registry;
 use mainstem_monitoring::process::BuildInfo;
 use mainstem_net::tls::{ServerConfig, TlsError, server_config};
@@ -13,7 +14,6 @@ use tokio::sync::watch;
 use super::fronts::Others;
 use super::readiness::{self, Readiness};
 use super::{StartError, announce, streams};
-use crate::options::{Options, Personality};
 
 /// What monitoring has to have for TLS; `None`: it does without.
 pub(super) fn tls(options: &Options) -> Result<Option<Arc<ServerConfig>>, TlsError> {

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use front_nats::config::NatsConfig;
+use mainstem_config::options::Options;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
-
-use crate::options::Options;
 
 /// Connections of other nodes and of monitoring, the log, and what threads wait on: so many, or an eighth of few files.
 const OF_OTHERS: usize = 256;

@@ -1,10 +1,10 @@
 //! Reading the configuration again: what can change while the broker runs changes, and what can not is named.
 
+use mainstem_config::options::Options;
 use tokio::time::timeout;
 
 use super::{Broker, Reload, TELLING, announce, bridges, cluster, files, monitoring, streams, systemd};
 use crate::logging::LogHandle;
-use crate::options::Options;
 
 impl Broker {
     /// Takes over what is new. A mistake in the configuration, or a certificate that can not be used, changes nothing.

@@ -4,12 +4,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use mainstem_config::options::Options;
 use mainstem_transport::NodeId;
 
 use super::cluster::{Clustered, of_number};
 use super::members::Members;
 use super::{StartError, identity};
-use crate::options::Options;
 
 impl Clustered {
     /// Takes the new name over, if there is one.

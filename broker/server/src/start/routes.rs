@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use front_nats::monitor::snapshot::{ClusterSnapshot, RouteSnapshot, Traffic};
 use mainstem_cluster::{Cluster, PeerSnapshot};
-
-use crate::options::ClusterOptions;
+use mainstem_config::options::ClusterOptions;
 
 /// How monitoring looks at the other nodes.
 pub(super) fn look(

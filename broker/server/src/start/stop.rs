@@ -4,12 +4,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use front_nats::CloseReason;
+use mainstem_config::options::Personality;
 
 use super::changes::Changes;
 use super::signals::{Signals, Trapped};
 use super::{Broker, Reload, TELLING, systemd};
 use crate::logging::LogHandle;
-use crate::options::Personality;
 
 impl Broker {
     pub(super) async fn answer_signals(

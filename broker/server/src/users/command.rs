@@ -4,13 +4,13 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use mainstem_config::users::line::{Line, is_field, name_of};
 use mainstem_core::auth::MAX_PASSWORD_BYTES;
 use mainstem_core::auth::scram::{MAX_ITERATIONS, MIN_ITERATIONS, Mechanism, Verifier};
 use mainstem_text::secret;
 
 use super::edit::edit;
 use super::import::{self, ImportArgs};
-use super::line::{Line, is_field, name_of};
 use crate::exit::{Exit, Failure};
 
 const SALT_BYTES: usize = 16;

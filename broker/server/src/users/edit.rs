@@ -31,7 +31,7 @@ pub fn edit<E: From<io::Error>>(
     let folder = File::open(folder)?;
     // Until the folder is closed; the file itself is another one after each change.
     flock(&folder, FlockOperation::LockExclusive).map_err(io::Error::from)?;
-    let old = match super::file::read(&path) {
+    let old = match mainstem_config::users::file::read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         text => Some((text?, fs::metadata(&path)?)),
     };

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use clap::Args;
 use mainstem_cli::import::mosquitto::{Import, ROLE_PREFIX, Source};
+use mainstem_config as config;
+use mainstem_config::users::line::{Line, name_of};
 
 use super::edit::edit;
-use super::line::{Line, name_of};
-use crate::config;
 use crate::exit::{Exit, Failure};
 
 #[derive(Clone, Debug, Args)]
@@ -26,7 +26,7 @@ pub struct ImportArgs {
 
 pub fn run(args: &ImportArgs, file: &Path) -> Result<Exit, Failure> {
     let read = |path: &str| {
-        super::file::read(Path::new(path))
+        mainstem_config::users::file::read(Path::new(path))
             .map_err(|error| Failure::new(Exit::NoInput, format!("cannot read {path}: {error}")))
     };
     let passwords = read(&args.passwords)?;

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use front_jetstream::{GuestFront, JetStream};
 use front_nats::Front;
+use mainstem_config::nats_server::default_store_dir;
+use mainstem_config::options::{Options, Personality, StreamsOptions};
 use mainstem_exchanges::Topologies;
 use mainstem_monitoring::{HealthCheck, Unhealthy};
 use mainstem_queues::{Backend, Inboxes, Queues};
@@ -24,8 +26,6 @@ use super::cluster::{Clustered, of_number};
 use super::fronts::Others;
 use super::outlet::Fronts;
 use super::{StartError, damage, http, identity, recover};
-use crate::nats_server::default_store_dir;
-use crate::options::{Options, Personality, StreamsOptions};
 
 /// How long tasks may take to end when a reload turns streams off.
 const ENDING: Duration = Duration::from_secs(5);

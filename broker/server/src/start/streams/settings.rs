@@ -5,9 +5,9 @@ use std::io;
 use std::path::Path;
 
 use front_jetstream::{API_LEVEL, Enabled, JetStreamConfig, RequestLimits};
+use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
-use crate::options::{AccountStreams, Options, StreamsOptions};
 use crate::start::{StartError, memory};
 
 /// What all streams may hold.

@@ -1,0 +1,52 @@
+//! Bridges: their accounts, passwords and certificates, as a connection finds them.
+
+use mainstem_bridge::config::{BridgeConfig, TlsConfig};
+use mainstem_bridge::tls::client_config;
+use mainstem_core::config::{GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+
+use crate::options::Options;
+use crate::report::Report;
+
+pub(super) fn check(options: &Options, report: &mut Report) {
+    let system = options.auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
+    for (index, bridge) in options.bridges.iter().enumerate() {
+        let key = |name: &str| format!("bridges[{index}].{name}");
+        let account = &*bridge.account;
+        let is_known = account == GLOBAL_ACCOUNT
+            || (account != system && options.auth.accounts.iter().any(|one| one.name == account));
+        if !is_known {
+            report.problem_of(
+                &key("account"),
+                format!("unknown account {account:?}; allowed: a name from auth.accounts, or $G"),
+            );
+        }
+        password(bridge, key, report);
+        if let Some(tls) = &bridge.tls {
+            certificates(tls, key, report);
+        }
+    }
+}
+
+fn password(bridge: &BridgeConfig, key: impl Fn(&str) -> String, report: &mut Report) {
+    if let Err(error) = bridge.secret() {
+        let name = match bridge.password_file {
+            Some(_) => "password_file",
+            None => "password_variable",
+        };
+        report.problem_of(&key(name), error.to_string());
+    }
+}
+
+fn certificates(tls: &TlsConfig, key: impl Fn(&str) -> String, report: &mut Report) {
+    let (given, missing) = match (&tls.cert_file, &tls.key_file) {
+        (Some(_), None) => ("tls.cert_file", "key_file"),
+        (None, Some(_)) => ("tls.key_file", "cert_file"),
+        _ => {
+            if let Err(error) = client_config(tls) {
+                report.problem_of(&key(&format!("tls.{}", error.setting())), error.to_string());
+            }
+            return;
+        }
+    };
+    report.problem_of(&key(given), format!("also requires {missing}"));
+}

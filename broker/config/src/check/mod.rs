@@ -1,0 +1,326 @@
+//! What must hold between keys, and between the configuration and the machine, before any port is bound.
+
+mod bridges;
+mod tls;
+
+use front_common::serving::Served as _;
+use front_http_common::Api;
+use mainstem_core::config::{AuthConfig, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
+use mainstem_net::config::{TlsConfig, WebsocketConfig};
+
+use super::report::Report;
+use super::{is_open, units};
+use crate::options::Options;
+use crate::secret;
+
+/// Notes everything that contradicts itself or needs a file that is not there.
+pub fn check(options: &Options, report: &mut Report) {
+    ports(options, report);
+    tls::check(options, report);
+    auth(options, report);
+    bridges::check(options, report);
+    streams(options, report);
+    nats(options, report);
+    folders(options, report);
+    cluster(options, report);
+}
+
+fn cluster(options: &Options, report: &mut Report) {
+    let cluster = &options.cluster;
+    if let Some(founder) = cluster
+        .founder
+        .as_ref()
+        .filter(|founder| !cluster.peers.contains(founder))
+    {
+        let text = format!("{founder:?} is not in cluster.peers; allowed: an address from that list");
+        report.problem_of("cluster.founder", text);
+    }
+}
+
+struct Listener<'a> {
+    key: String,
+    host: &'a str,
+    port: u16,
+}
+
+/// The plaintext port and the main port of a section.
+fn of_section<'a>(
+    section: &str,
+    host: &'a str,
+    port: Option<u16>,
+    tls: Option<&TlsConfig>,
+) -> Vec<Listener<'a>> {
+    let plaintext = tls.and_then(|tls| tls.plaintext_port);
+    let ports = [("tls.plaintext_port", plaintext), ("port", port)].into_iter();
+    ports
+        .filter_map(|(key, port)| {
+            Some(Listener {
+                key: format!("{section}.{key}"),
+                host,
+                port: port?,
+            })
+        })
+        .collect()
+}
+
+fn of_websocket<'a>(protocol: &str, websocket: Option<&'a WebsocketConfig>) -> Vec<Listener<'a>> {
+    let Some(WebsocketConfig { listen, tls, .. }) = websocket else {
+        return Vec::new();
+    };
+    of_section(
+        &format!("{protocol}.websocket"),
+        &listen.host,
+        Some(listen.port),
+        tls.as_ref(),
+    )
+}
+
+fn listeners(options: &Options) -> Vec<Listener<'_>> {
+    let nats = &options.nats;
+    let mut listeners = Vec::new();
+    if !nats.is_port_off {
+        listeners = of_section(
+            "nats",
+            &nats.listen.host,
+            Some(nats.listen.port),
+            nats.tls.as_ref(),
+        );
+    }
+    listeners.extend(of_websocket("nats", nats.websocket.as_ref()));
+    let admin = &options.admin;
+    let admin_ports = [
+        ("admin.port", admin.port),
+        ("admin.metrics_port", admin.metrics_port),
+    ];
+    listeners.extend(admin_ports.into_iter().filter_map(|(key, port)| {
+        port.map(|port| Listener {
+            key: key.to_owned(),
+            host: &admin.host,
+            port,
+        })
+    }));
+    listeners.extend(other_fronts(options));
+    let of_cluster = options.cluster.listen.as_deref().and_then(|listen| {
+        let (host, port) = listen.rsplit_once(':')?;
+        Some(Listener {
+            key: "cluster.listen".to_owned(),
+            host,
+            port: port.parse().ok()?,
+        })
+    });
+    listeners.extend(of_cluster);
+    listeners
+}
+
+/// Those of the other frontends whose ports are named: without a name these take a port only if it is free.
+fn other_fronts(options: &Options) -> Vec<Listener<'_>> {
+    let default_host = match is_open(&options.auth) {
+        true => "127.0.0.1",
+        false => "0.0.0.0",
+    };
+    let fronts = [
+        ("mqtt", front_mqtt::Front::ports(&options.mqtt)),
+        ("stomp", front_stomp::Front::ports(&options.stomp)),
+        ("amqp", front_amqp::Front::ports(&options.amqp)),
+        ("kafka", front_kafka::Front::ports(&options.kafka)),
+        ("kafka.external", front_kafka::External::ports(&options.kafka)),
+    ];
+    let http = options
+        .http
+        .iter()
+        .map(|http| (http.api.section(), front_http_common::Front::ports(http)));
+    let mut listeners = Vec::new();
+    for (section, ports) in fronts.into_iter().chain(http) {
+        let Some(ports) = ports else { continue };
+        // A default port cannot yield to its own plaintext port.
+        let plaintext = ports.tls.and_then(|tls| tls.plaintext_port);
+        let port = ports
+            .port
+            .or(plaintext.filter(|port| *port == ports.default_port));
+        listeners.extend(of_section(
+            section,
+            ports.host.unwrap_or(default_host),
+            port,
+            ports.tls,
+        ));
+        listeners.extend(of_websocket(section, ports.websocket));
+    }
+    listeners
+}
+
+pub fn http_port_key(api: Api) -> &'static str {
+    [
+        "http.port",
+        "rest.port",
+        "registry.port",
+        "console.port",
+        "management.port",
+    ][api as usize]
+}
+
+/// The default HTTP ports are common choices for monitoring and WebSocket, and a configured listener takes precedence.
+pub fn yield_default_ports(options: &mut Options) {
+    let taken: Vec<_> = listeners(options)
+        .into_iter()
+        .map(|listener| (listener.key, listener.port))
+        .collect();
+    for http in options
+        .http
+        .iter_mut()
+        .filter(|http| http.enabled && http.port.is_none())
+    {
+        if let Some((other, port)) = taken.iter().find(|(_, port)| *port == http.api.default_port()) {
+            http.enabled = false;
+            let (label, key) = (http.api.label(), http_port_key(http.api));
+            options.warnings.push(format!(
+                "{label} is disabled: {other} uses its default port {port}; set {key} to use another port"
+            ));
+        }
+    }
+}
+
+fn ports(options: &Options, report: &mut Report) {
+    let listeners = listeners(options);
+    for (index, one) in listeners.iter().enumerate() {
+        let clash = listeners[..index]
+            .iter()
+            .find(|other| one.port != 0 && one.port == other.port && hosts_overlap(one.host, other.host));
+        let Some(other) = clash else { continue };
+        // Blame the one that the operator wrote, the other may be a default.
+        let (blamed, other) = if report.is_given(&one.key) {
+            (one, other)
+        } else {
+            (other, one)
+        };
+        let place = report.exact_origin(&other.key);
+        report.problem_of(
+            &blamed.key,
+            format!(
+                "{} is already used by {} ({place}); allowed: a different port, or 0",
+                one.port, other.key
+            ),
+        );
+    }
+}
+
+/// Could both hosts mean the same address?
+fn hosts_overlap(one: &str, other: &str) -> bool {
+    let is_any = |host: &str| ["0.0.0.0", "::", "[::]"].contains(&host);
+    let is_loopback = |host: &str| ["localhost", "127.0.0.1", "::1", "[::1]"].contains(&host);
+    one == other
+        || is_any(one)
+        || is_any(other)
+        || ((one == "localhost" || other == "localhost") && is_loopback(one) && is_loopback(other))
+}
+
+fn auth(options: &Options, report: &mut Report) {
+    let auth = &options.auth;
+    let system = auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
+    if system != SYSTEM_ACCOUNT && !auth.accounts.iter().any(|account| account.name == system) {
+        report.problem_of(
+            "auth.system_account",
+            format!("unknown account {system:?}; allowed: a name from auth.accounts"),
+        );
+    }
+    for (index, user) in auth.users.iter().enumerate() {
+        let hosts = user.virtual_hosts.iter().enumerate();
+        let hosts =
+            hosts.map(|(index, host)| (format!("virtual_hosts[{index}].account"), host.account.as_str()));
+        let mut seen = Vec::new();
+        for (key, name) in std::iter::once(("account".to_owned(), user.account.as_str())).chain(hosts) {
+            let key = format!("auth.users[{index}].{key}");
+            let is_known =
+                name == GLOBAL_ACCOUNT || name == system || auth.accounts.iter().any(|one| one.name == name);
+            if !is_known {
+                report.problem_of(
+                    &key,
+                    format!("unknown account {name:?}; allowed: a name from auth.accounts"),
+                );
+            } else if seen.contains(&name) {
+                report.problem_of(&key, format!("the user already has account {name:?}"));
+            }
+            seen.push(name);
+        }
+    }
+    if let Some(Err(reason)) = auth.token.as_deref().map(secret::check_hash) {
+        report.problem_of("auth.token", reason);
+    }
+    if auth.token.is_some() && (!auth.users.is_empty() || auth.users_file.is_some()) {
+        report.problem_of(
+            "auth.token",
+            "cannot be combined with auth.users or auth.users_file",
+        );
+    }
+    no_auth_user(auth, auth.no_auth_user.as_deref(), "auth.no_auth_user", report);
+    let websocket = options.nats.websocket.as_ref();
+    let of_websocket = websocket.and_then(|websocket| websocket.no_auth_user.as_deref());
+    no_auth_user(auth, of_websocket, "nats.websocket.no_auth_user", report);
+}
+
+fn streams(options: &Options, report: &mut Report) {
+    let system = options.auth.system_account.as_deref().unwrap_or(SYSTEM_ACCOUNT);
+    for (index, account) in options.streams.accounts.iter().enumerate() {
+        let name = account.name.as_str();
+        let key = format!("streams.accounts[{index}].name");
+        if name == system {
+            report.problem_of(
+                &key,
+                format!("{name:?} is the system account, which cannot have streams"),
+            );
+        } else if name != GLOBAL_ACCOUNT && !options.auth.accounts.iter().any(|one| one.name == name) {
+            report.problem_of(
+                &key,
+                format!("unknown account {name:?}; allowed: a name from auth.accounts, or $G"),
+            );
+        }
+    }
+}
+
+fn no_auth_user(auth: &AuthConfig, name: Option<&str>, key: &str, report: &mut Report) {
+    let mut names = auth.users.iter().chain(auth.listed.iter().map(AsRef::as_ref));
+    if let Some(name) = name.filter(|name| !names.any(|user| user.name == *name)) {
+        report.problem_of(
+            key,
+            format!("unknown user {name:?}; allowed: a name or nkey from auth.users"),
+        );
+    }
+}
+
+fn nats(options: &Options, report: &mut Report) {
+    let (payload, pending) = (options.nats.max_payload_bytes, options.limits.max_pending_bytes);
+    if payload > pending {
+        let [payload, pending] = [payload, pending].map(|bytes| units::print_size(bytes as u64));
+        let text = format!("{payload} must not exceed limits.max_pending ({pending})");
+        report.problem_of("nats.max_payload", text);
+    }
+    let (grace, duration) = (
+        options.nats.lame_duck_grace_ms,
+        options.nats.lame_duck_duration_ms,
+    );
+    if grace > duration {
+        let [grace, duration] = [grace, duration].map(units::print_duration);
+        // Blame the one that the operator wrote, the other may be a default.
+        if report.is_given("nats.lame_duck_grace") {
+            let text = format!("{grace} must not exceed nats.lame_duck_duration ({duration})");
+            report.problem_of("nats.lame_duck_grace", text);
+        } else {
+            let text = format!("{duration} must be at least nats.lame_duck_grace ({grace})");
+            report.problem_of("nats.lame_duck_duration", text);
+        }
+    }
+}
+
+fn folders(options: &Options, report: &mut Report) {
+    let folders = [
+        ("data_dir", Some(&options.data_dir)),
+        ("ports_file_dir", options.ports_file_dir.as_ref()),
+    ];
+    for (key, folder) in folders {
+        if let Some(folder) = folder.filter(|folder| folder.exists() && !folder.is_dir()) {
+            report.problem_of(
+                key,
+                format!("{} is a file; allowed: a directory", folder.display()),
+            );
+        }
+    }
+}

@@ -1,0 +1,447 @@
+//! One process's configuration: file, then environment, then flags, each overriding the one before.
+//!
+//! Everything derives from one table ([`table`]); problems are lines that name the place, the key, what was found
+//! and what is allowed, and no port is bound while there is one.
+//!
+//! This crate turns text into [`Options`]: Mainstem's own sources here, and nats-server's in [`nats_server`]. It starts nothing,
+//! and must not depend on the server or the CLI.
+
+pub mod aliases;
+mod check;
+mod kind;
+mod leaves;
+pub mod nats_server;
+mod nkey;
+pub mod options;
+mod print;
+mod report;
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod samples;
+mod schema;
+mod secret;
+mod table;
+#[cfg(test)]
+mod tests;
+mod topic_filters;
+pub mod users;
+mod variables;
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use mainstem_core::config::AuthConfig;
+use mainstem_monitoring::config::AdminConfig;
+use mainstem_text::{self as yaml, lookalike, suggest, units};
+
+use self::leaves::{env_name, leaves};
+use self::report::{Origin, Report};
+use self::schema::Entry;
+use self::variables::Variables;
+use self::yaml::{Body, Name, Node};
+use crate::options::Options;
+
+/// Variable that names the configuration file, as `--config` does.
+pub const FILE_VARIABLE: &str = "MAINSTEM_CONFIG";
+/// Replaces the default of `data_dir`, for container images. `MAINSTEM_DATA_DIR` would override the user's file.
+const DEFAULT_DATA_DIR_VARIABLE: &str = "MAINSTEM_DEFAULT_DATA_DIR";
+const VARIABLE_PREFIX: &str = "MAINSTEM_";
+
+/// Everything that says how to run, before it is read.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    /// YAML file.
+    pub file: Option<PathBuf>,
+    /// Variables whose name starts with `MAINSTEM_`.
+    pub environment: Vec<(String, String)>,
+    /// Values given by flags.
+    pub flags: Vec<Setting>,
+    /// `--admin`: open the monitoring port even if the file or a variable turns it off.
+    pub admin: bool,
+    /// `--metrics` without a port: serve metrics even if monitoring is off.
+    pub metrics: bool,
+}
+
+/// One key set by a flag.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// The flag with its dashes, for messages.
+    pub flag: String,
+    /// Dotted path of the key.
+    pub key: String,
+    pub text: String,
+}
+
+/// A key that a flag can set.
+pub struct Settable {
+    /// Dotted path.
+    pub key: String,
+    /// Flag without dashes, if the key has one of its own.
+    pub flag: Option<&'static str>,
+    /// One word for the value.
+    pub noun: &'static str,
+    /// Meaning, what is allowed, default.
+    pub help: String,
+}
+
+/// An invalid or unreadable configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .lines.join("\n"))]
+pub struct LoadError {
+    /// Whether all problems are in flags, rather than in a file or a variable.
+    pub is_usage: bool,
+    /// One line per problem, without a line ending.
+    pub lines: Vec<String>,
+}
+
+impl LoadError {
+    fn new(line: String) -> Self {
+        Self {
+            is_usage: false,
+            lines: vec![line],
+        }
+    }
+}
+
+/// Sizes thread pools from the environment, for nats-server mode, whose file and flags have no such settings.
+///
+/// # Errors
+/// A `MAINSTEM_LIMITS_*` variable is invalid.
+pub fn with_pool_variables(mut options: Options) -> Result<Options, LoadError> {
+    let mut environment = Sources::environment();
+    environment.retain(|(name, _)| name.starts_with("MAINSTEM_LIMITS_"));
+    if !environment.is_empty() {
+        let limits = Sources {
+            environment,
+            ..Sources::default()
+        }
+        .load()?
+        .limits;
+        (options.limits.workers, options.limits.pools) = (limits.workers, limits.pools);
+    }
+    Ok(options)
+}
+
+impl Sources {
+    /// The variables of this process that concern it.
+    pub fn environment() -> Vec<(String, String)> {
+        std::env::vars_os()
+            .map(|(name, value)| {
+                (
+                    name.to_string_lossy().into_owned(),
+                    value.to_string_lossy().into_owned(),
+                )
+            })
+            .filter(|(name, _)| name.starts_with(VARIABLE_PREFIX) && name != FILE_VARIABLE)
+            .collect()
+    }
+
+    /// Reads and checks everything.
+    ///
+    /// # Errors
+    /// One line a problem; exit code 64 when only flags are to blame, else 78.
+    pub fn load(&self) -> Result<Options, LoadError> {
+        let mut options = Options {
+            config_file: self.file.clone(),
+            ..Options::default()
+        };
+        for (name, text) in &self.environment {
+            if name == DEFAULT_DATA_DIR_VARIABLE && !text.is_empty() {
+                options.data_dir = PathBuf::from(text);
+            }
+        }
+        let settables = settables().into_iter().map(|settable| settable.key);
+        let mut report = Report::new(settables.collect());
+        let mut variables = Variables::new(&self.environment);
+        if let Some(file) = &self.file {
+            let text = read_file(file)?;
+            match yaml::parse(&file.to_string_lossy(), &text) {
+                Ok(node) => read(node, &mut variables, &mut options, &mut report),
+                Err(problem) => return Err(LoadError::new(problem.to_string())),
+            }
+            report.explain(&text);
+        }
+        keep_enabled_ports(&mut options, &mut report);
+        self.read_environment(&mut variables, &mut options, &mut report);
+        let default_port = AdminConfig::default().port;
+        if self.admin {
+            options.admin.port = options.admin.port.or(default_port);
+        }
+        for Setting { flag, key, text } in &self.flags {
+            set(
+                key,
+                text,
+                Origin::Flag(flag.clone()),
+                &mut variables,
+                &mut options,
+                &mut report,
+            );
+        }
+        if self.metrics && options.admin.port.is_none() {
+            options.admin.metrics_port = options.admin.metrics_port.or(default_port);
+        }
+        if report.is_clean() {
+            close_ports(&mut options, &report);
+            settle(&mut options);
+            check::yield_default_ports(&mut options);
+            for (key, warning) in topic_filters::translate(&mut options.auth) {
+                options
+                    .warnings
+                    .push(format!("{}: {key}: {warning}", report.origin(&key)));
+            }
+            users::load(&mut options.auth, &mut variables, &mut report);
+            if is_open(&options.auth) && report.is_given("auth.users") {
+                let origin = report.exact_origin("auth.users");
+                let warning = format!("{origin}: auth.users is empty: authentication is disabled");
+                options.warnings.push(warning);
+            }
+            options.warnings.extend(secret::warnings(&options.auth));
+            check::check(&options, &mut report);
+        }
+        if !report.is_clean() {
+            return Err(LoadError {
+                is_usage: report.is_only_flags(),
+                lines: report.lines(),
+            });
+        }
+        Ok(options)
+    }
+
+    fn read_environment(&self, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
+        let defaults = default_entries();
+        let known: Vec<(String, String)> = leaves(&defaults)
+            .into_iter()
+            .filter(|leaf| !leaf.in_records)
+            .map(|leaf| (env_name(&leaf.path), leaf.path))
+            .chain(aliases::ALIASES.map(|(alias, _)| (env_name(alias), alias.to_owned())))
+            .collect();
+        for (name, text) in &self.environment {
+            match known.iter().find(|(variable, _)| variable == name) {
+                Some(_) if text.starts_with("tcp://") || text.starts_with("udp://") => {
+                    options.warnings.push(format!(
+                        "{name} looks like a Kubernetes service link and is ignored"
+                    ));
+                }
+                Some((_, key)) => set(
+                    key,
+                    text,
+                    Origin::Environment(name.clone()),
+                    variables,
+                    options,
+                    report,
+                ),
+                None if name == DEFAULT_DATA_DIR_VARIABLE
+                    || is_service_link(name)
+                    || variables.is_referenced(name) => {}
+                None => {
+                    let near = suggest::nearest(name, known.iter().map(|(variable, _)| variable.as_str()));
+                    let hint = near
+                        .map(|near| format!("; did you mean {near}?"))
+                        .unwrap_or_default();
+                    options
+                        .warnings
+                        .push(format!("{name} is not a known variable and is ignored{hint}"));
+                }
+            }
+        }
+    }
+}
+
+/// The whole configuration as commented YAML that loads to the same options.
+pub fn effective_yaml(options: &Options) -> String {
+    print::yaml(&schema::entries(table::ROOT, options, &Options::default()))
+}
+
+/// Whether generated YAML is small enough to load as a configuration file.
+pub fn is_within_limits(text: &str) -> bool {
+    text.len() <= yaml::MAX_FILE_BYTES && yaml::parse("", text).is_ok()
+}
+
+/// All keys as a table in Markdown.
+pub fn reference() -> String {
+    print::reference(&default_entries())
+}
+
+/// All keys as a page for `man`.
+pub fn man_page() -> String {
+    print::man_page(&default_entries())
+}
+
+/// Every key that a flag can set, in the order of the table.
+pub fn settables() -> Vec<Settable> {
+    let settable = |leaf: leaves::LeafInfo<'_>| Settable {
+        help: format!(
+            "{} [{}] [default: {}]",
+            leaf.doc,
+            leaf.kind.allowed(),
+            leaf.default_behavior()
+                .map_or_else(|| leaf.kind.print(leaf.default), str::to_owned)
+        ),
+        noun: leaf.kind.noun(),
+        flag: leaf.flag,
+        key: leaf.path,
+    };
+    leaves(&default_entries())
+        .into_iter()
+        .filter(|leaf| !leaf.in_records)
+        .map(settable)
+        .collect()
+}
+
+/// The key that was most likely meant.
+pub fn nearest_key(typo: &str) -> Option<String> {
+    let keys: Vec<String> = settables().into_iter().map(|settable| settable.key).collect();
+    suggest::nearest(typo, keys.iter().map(String::as_str)).map(str::to_owned)
+}
+
+fn default_entries() -> Vec<Entry> {
+    let default = Options::default();
+    schema::entries(table::ROOT, &default, &default)
+}
+
+fn read_file(path: &Path) -> Result<String, LoadError> {
+    let name = path.display();
+    let failure = |text: String| LoadError::new(format!("{name}: {text}"));
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(yaml::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| failure(format!("cannot read the configuration file: {error}")))?;
+    if bytes.len() > yaml::MAX_FILE_BYTES {
+        return Err(failure(format!(
+            "too large; allowed: {} bytes",
+            yaml::MAX_FILE_BYTES
+        )));
+    }
+    mainstem_text::text::decode_lines(&bytes).map_err(|error| failure(error.to_string()))
+}
+
+fn read(mut node: Node, variables: &mut Variables<'_>, options: &mut Options, report: &mut Report) {
+    if variables.expand(&mut node, "", report) {
+        schema::read_section(table::ROOT, &node, "", options, report);
+    }
+}
+
+/// Reads one value as if the file held nothing else.
+fn set(
+    key: &str,
+    text: &str,
+    origin: Origin,
+    variables: &mut Variables<'_>,
+    options: &mut Options,
+    report: &mut Report,
+) {
+    let (had_token, had_users) = (options.auth.token.is_some(), options.auth.users_file.is_some());
+    let leaf = Node::scalar(origin.clone(), text);
+    let node = key.rsplit('.').fold(leaf, |inner, name| {
+        let name = Name {
+            origin: origin.clone(),
+            text: name.to_owned(),
+        };
+        Node {
+            origin: origin.clone(),
+            body: Body::Map(vec![(name, inner)]),
+        }
+    });
+    read(node, variables, options, report);
+    let taken = [
+        ("token", had_token && options.auth.token.is_none()),
+        ("users file", had_users && options.auth.users_file.is_none()),
+    ];
+    for (what, _) in taken.iter().filter(|(_, is_taken)| *is_taken) {
+        let warning = format!("{origin} unsets the {what} that was configured earlier");
+        options.warnings.push(warning);
+    }
+}
+
+/// Everybody may connect.
+pub fn is_open(auth: &AuthConfig) -> bool {
+    auth.token.is_none() && auth.users.is_empty() && auth.users_file.is_none()
+}
+
+/// `--print-config` of earlier versions wrote `enabled: true` with `port: off` to mean the default port. Such files keep that meaning.
+fn keep_enabled_ports(options: &mut Options, report: &mut Report) {
+    for (protocol, enabled) in [
+        ("mqtt", options.mqtt.enabled),
+        ("stomp", options.stomp.enabled),
+        ("amqp", options.amqp.enabled),
+        ("kafka", options.kafka.enabled),
+    ] {
+        let port = format!("{protocol}.port");
+        if enabled && report.is_given(&format!("{protocol}.enabled")) && report.is_off(&port) {
+            report.set_off(&port, false);
+            options.warnings.push(format!(
+                "{protocol}.enabled is true, so `{port}: off` selects the default port: remove one of the two"
+            ));
+        }
+    }
+}
+
+/// Applies `off` after all sources are read, so that a later source can reopen a port with its other settings intact.
+fn close_ports(options: &mut Options, report: &Report) {
+    for http in &mut options.http {
+        // A port turns on an API that is off by default.
+        http.enabled |= http.port.is_some() && !report.is_given(&format!("{}.enabled", http.api.section()));
+        http.enabled &= !report.is_off(check::http_port_key(http.api));
+    }
+    if report.is_off("kafka.external.port") {
+        options.kafka.external = None;
+    }
+    for (key, websocket) in [
+        ("nats.websocket.port", &mut options.nats.websocket),
+        ("mqtt.websocket.port", &mut options.mqtt.websocket),
+        ("stomp.websocket.port", &mut options.stomp.websocket),
+    ] {
+        if report.is_off(key) {
+            *websocket = None;
+        }
+    }
+    for (key, enabled, has_websocket) in [
+        (
+            "mqtt.port",
+            &mut options.mqtt.enabled,
+            options.mqtt.websocket.is_some(),
+        ),
+        (
+            "stomp.port",
+            &mut options.stomp.enabled,
+            options.stomp.websocket.is_some(),
+        ),
+        ("amqp.port", &mut options.amqp.enabled, false),
+        ("kafka.port", &mut options.kafka.enabled, false),
+    ] {
+        if report.is_off(key) {
+            *enabled = false;
+            if has_websocket {
+                options.warnings.push(format!(
+                    "{key} is off, which also disables the protocol's WebSocket port"
+                ));
+            }
+        }
+    }
+}
+
+/// What follows from the values given.
+fn settle(options: &mut Options) {
+    let kafka = &options.kafka;
+    if kafka.tls.is_some()
+        && kafka
+            .external
+            .as_ref()
+            .is_some_and(|external| external.tls.is_none())
+    {
+        let warning = "kafka.external is plaintext: it does not inherit kafka.tls; set kafka.external.tls";
+        options.warnings.push(warning.to_owned());
+    }
+    if options.admin.metrics_port == options.admin.port && options.admin.port != Some(0) {
+        options.admin.metrics_port = None;
+    }
+}
+
+/// Variables that Kubernetes sets in every pod for a service called `mainstem`.
+fn is_service_link(name: &str) -> bool {
+    name.contains("_SERVICE_HOST")
+        || name.contains("_SERVICE_PORT")
+        || name.contains("_PORT_")
+        || name == "MAINSTEM_PORT"
+}

@@ -1,0 +1,128 @@
+//! Keys of the AMQP front.
+
+use front_amqp::config::AmqpConfig;
+
+use super::fields::{Slot, at};
+use super::nats::TLS;
+use super::rules::HOST;
+use super::{GIB, HOUR_MS, MAX_COUNT, MIB};
+use crate::kind::Kind;
+use crate::schema::{Key, Section};
+
+pub static AMQP: &[Key<AmqpConfig>] = &[
+    Key::value(
+        "enabled",
+        Kind::Switch,
+        at!(AmqpConfig, enabled),
+        "Listen for AMQP clients.",
+    )
+    .flag("amqp"),
+    Key::optional(
+        "host",
+        Kind::Text(HOST),
+        at!(AmqpConfig, host),
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for AMQP clients.",
+    )
+    .flag("amqp-host"),
+    Key::optional(
+        "port",
+        Kind::ProtocolPort,
+        at!(AmqpConfig, port),
+        "5672 (5671 with TLS), if it is free",
+        "Port for AMQP clients. `off` disables AMQP.",
+    )
+    .flag("amqp-port"),
+    Key::value(
+        "max_connections",
+        Kind::Count {
+            min: 0,
+            max: MAX_COUNT,
+        },
+        at!(AmqpConfig, max_connections),
+        "Maximum concurrent connections. 0: no limit.",
+    ),
+    Key::value(
+        "max_channels",
+        Kind::Count { min: 1, max: 65_535 },
+        at!(AmqpConfig, max_channels),
+        "Maximum channels per connection (`channel_max`).",
+    ),
+    Key::value(
+        "max_frame",
+        Kind::Size {
+            min: 4096,
+            max: 64 * MIB,
+        },
+        at!(AmqpConfig, max_frame_bytes),
+        "Maximum frame size (`frame_max`). A message may span several frames.",
+    ),
+    Key::value(
+        "max_message",
+        Kind::Size {
+            min: 1024,
+            max: 64 * MIB,
+        },
+        at!(AmqpConfig, max_message_bytes),
+        "Maximum message body size.",
+    ),
+    Key::value(
+        "max_consumers",
+        Kind::Count {
+            min: 1,
+            max: 1_000_000,
+        },
+        at!(AmqpConfig, max_consumers),
+        "Maximum consumers per connection.",
+    ),
+    Key::value(
+        "max_prefetch",
+        Kind::Count {
+            min: 1,
+            max: 1_000_000,
+        },
+        at!(AmqpConfig, max_prefetch),
+        "Maximum unacknowledged messages per consumer; basic.qos can lower it.",
+    ),
+    Key::value(
+        "max_transaction",
+        Kind::Size { min: 1024, max: GIB },
+        at!(AmqpConfig, max_transaction_bytes),
+        "Maximum size of a channel's open transaction.",
+    ),
+    Key::value(
+        "heartbeat",
+        Kind::Count { min: 0, max: 65_535 },
+        at!(AmqpConfig, heartbeat_s),
+        "Heartbeat timeout in seconds; clients may negotiate another value. 0: disabled.",
+    ),
+    Key::value(
+        "connect_timeout",
+        Kind::Duration {
+            min: 10,
+            max: HOUR_MS,
+        },
+        at!(AmqpConfig, connect_timeout_ms),
+        "Timeout for the connection handshake.",
+    ),
+    Key::value(
+        "write_deadline",
+        Kind::Duration {
+            min: 100,
+            max: HOUR_MS,
+        },
+        at!(AmqpConfig, write_deadline_ms),
+        "Write timeout, after which a client is disconnected. Consumers get backpressure instead.",
+    ),
+    Key::tree(
+        "tls",
+        &Section {
+            keys: TLS,
+            get: |amqp: &AmqpConfig| amqp.tls.clone(),
+            put: |amqp, tls| amqp.tls = Some(tls),
+            fresh: Default::default,
+        },
+        "TLS for the AMQP port.",
+    ),
+    super::fixtures::dir(at!(AmqpConfig, fixtures_dir)),
+];

@@ -1,0 +1,39 @@
+//! The keys of fixtures.
+
+use super::fields::{Slot, at};
+use super::rules::FOLDER;
+use crate::kind::{Kind, Rule};
+use crate::options::FixturesOptions;
+use crate::schema::{Field, Key};
+
+pub static FIXTURES: &[Key<FixturesOptions>] = &[
+    Key::optional(
+        "dir",
+        Kind::Text(FOLDER),
+        at!(FixturesOptions, dir),
+        "none",
+        "Directory of fixture files, which are reloaded when they change.",
+    )
+    .flag("fixtures"),
+    Key::optional(
+        "user",
+        Kind::Text(Rule {
+            allowed: "a user name",
+            accepts: |text| !text.is_empty(),
+        }),
+        at!(FixturesOptions, user),
+        "full access to the default account",
+        "User whose account and permissions fixtures have.",
+    ),
+];
+
+/// A frontend's `fixtures_dir`.
+pub const fn dir<T>(field: Field<T>) -> Key<T> {
+    Key::optional(
+        "fixtures_dir",
+        Kind::Text(FOLDER),
+        field,
+        "none",
+        "Another directory of fixture files, like fixtures.dir.",
+    )
+}

@@ -1,0 +1,444 @@
+//! The one table of all keys: name, type, bounds, meaning, and the field that holds the value.
+//!
+//! Parsing, `--print-config`, the reference, flags and environment variables all derive from it. Defaults are
+//! not repeated here: they are those of the options themselves.
+
+mod amqp;
+mod auth;
+mod bridges;
+mod cluster;
+mod fields;
+mod fixtures;
+mod http;
+mod kafka;
+mod mqtt;
+mod nats;
+mod permissions;
+mod rules;
+mod stomp;
+mod streams;
+
+use mainstem_core::config::CoreLimits;
+use mainstem_monitoring::config::AdminConfig;
+use tracing_subscriber::EnvFilter;
+
+use self::fields::{Slot, at, empty_is_unset};
+use self::rules::{FILE, FOLDER, HOST, PATH_PREFIX, WORD};
+use super::kind::{Kind, Rule, Value};
+use super::schema::{Field, Key, Records, Section};
+use crate::options::{LogFormat, LogLevel, LogOptions, Options};
+
+const HOUR_MS: u64 = 3_600_000;
+const TIB: u64 = 1 << 40;
+/// Bytes that what is stored may be at most.
+const MAX_BYTES: u64 = 1024 * TIB;
+const GIB: u64 = 1 << 30;
+const MIB: u64 = 1 << 20;
+const KIB: u64 = 1 << 10;
+const MAX_COUNT: u64 = u32::MAX as u64;
+
+/// Every key of the configuration.
+pub static ROOT: &[Key<Options>] = &[
+    Key::optional(
+        "server_name",
+        Kind::Text(WORD),
+        empty_is_unset!(Options, nats.server_name),
+        "the server ID, generated at startup",
+        "Name of this server, shown to clients and in monitoring.",
+    )
+    .flag("server-name"),
+    Key::value(
+        "data_dir",
+        Kind::Text(FOLDER),
+        at!(Options, data_dir),
+        "Data directory; created if missing. A relative path is resolved against the working directory.",
+    )
+    .flag("data-dir"),
+    Key::optional(
+        "pid_file",
+        Kind::Text(FILE),
+        at!(Options, pid_file),
+        "none",
+        "File to write the process ID to.",
+    )
+    .flag("pid-file"),
+    Key::optional(
+        "ports_file_dir",
+        Kind::Text(FOLDER),
+        at!(Options, ports_file_dir),
+        "none",
+        "Directory in which to write a JSON file with the client, WebSocket and monitoring addresses.",
+    ),
+    Key::value(
+        "drain_timeout",
+        Kind::Duration { min: 0, max: HOUR_MS },
+        at!(Options, drain_timeout_ms),
+        "Timeout for draining connections after SIGTERM. A second SIGTERM stops the broker immediately.",
+    )
+    .flag("drain-timeout"),
+    Key::optional(
+        "reload_interval",
+        Kind::Duration {
+            min: 100,
+            max: 24 * HOUR_MS,
+        },
+        at!(Options, reload_interval_ms),
+        "reload only on SIGHUP",
+        "How often to check the configuration, password and certificate files. A change triggers a reload, like SIGHUP.",
+    ),
+    Key::tree(
+        "nats",
+        &Section {
+            keys: nats::NATS,
+            get: |options: &Options| Some(options.nats.clone()),
+            put: |options, nats| options.nats = nats,
+            fresh: Default::default,
+        },
+        "NATS protocol settings.",
+    ),
+    Key::tree(
+        "mqtt",
+        &Section {
+            keys: mqtt::MQTT,
+            get: |options: &Options| Some(options.mqtt.clone()),
+            put: |options, mqtt| options.mqtt = mqtt,
+            fresh: Default::default,
+        },
+        "MQTT protocol settings.",
+    ),
+    Key::tree(
+        "stomp",
+        &Section {
+            keys: stomp::STOMP,
+            get: |options: &Options| Some(options.stomp.clone()),
+            put: |options, stomp| options.stomp = stomp,
+            fresh: Default::default,
+        },
+        "STOMP protocol settings.",
+    ),
+    Key::tree(
+        "amqp",
+        &Section {
+            keys: amqp::AMQP,
+            get: |options: &Options| Some(options.amqp.clone()),
+            put: |options, amqp| options.amqp = amqp,
+            fresh: Default::default,
+        },
+        "AMQP 0-9-1 protocol settings.",
+    ),
+    Key::tree(
+        "kafka",
+        &Section {
+            keys: kafka::KAFKA,
+            get: |options: &Options| Some(options.kafka.clone()),
+            put: |options, kafka| options.kafka = kafka,
+            fresh: Default::default,
+        },
+        "Kafka protocol settings.",
+    ),
+    Key::tree("http", &http::GATEWAY, "HTTP gateway settings."),
+    Key::tree("rest", &http::REST, "Kafka REST proxy settings."),
+    Key::tree("registry", &http::REGISTRY, "Schema registry settings."),
+    Key::tree(
+        "console",
+        &http::CONSOLE,
+        "Web console and administration API settings.",
+    ),
+    Key::tree(
+        "management",
+        &http::MANAGEMENT,
+        "RabbitMQ management API settings.",
+    ),
+    Key::tree(
+        "bridges",
+        &Records {
+            keys: bridges::BRIDGE,
+            get: |options: &Options| options.bridges.clone(),
+            push: |options, bridge| bridges::push(&mut options.bridges, bridge),
+            fresh: Default::default,
+        },
+        "Bridges to other MQTT brokers.",
+    ),
+    Key::tree(
+        "fixtures",
+        &Section {
+            keys: fixtures::FIXTURES,
+            get: |options: &Options| Some(options.fixtures.clone()),
+            put: |options, fixtures| options.fixtures = fixtures,
+            fresh: Default::default,
+        },
+        "Declarations and generated traffic from YAML files.",
+    ),
+    Key::tree(
+        "streams",
+        &Section {
+            keys: streams::STREAMS,
+            get: |options: &Options| Some(options.streams.clone()),
+            put: |options, streams| options.streams = streams,
+            fresh: Default::default,
+        },
+        "Stream storage under data_dir, and its limits.",
+    ),
+    Key::tree(
+        "cluster",
+        &Section {
+            keys: cluster::CLUSTER,
+            get: |options: &Options| Some(options.cluster.clone()),
+            put: |options, cluster| options.cluster = cluster,
+            fresh: Default::default,
+        },
+        "Clustering and replication.",
+    ),
+    Key::tree(
+        "admin",
+        &Section {
+            keys: ADMIN,
+            get: |options: &Options| Some(options.admin.clone()),
+            put: |options, admin| options.admin = admin,
+            fresh: Default::default,
+        },
+        "Monitoring, health and metrics over HTTP.",
+    ),
+    Key::tree(
+        "limits",
+        &Section {
+            keys: LIMITS,
+            get: |options: &Options| Some(options.limits.clone()),
+            put: |options, limits| options.limits = limits,
+            fresh: Default::default,
+        },
+        "Thread and memory limits shared by all protocols.",
+    ),
+    Key::tree(
+        "auth",
+        &Section {
+            keys: auth::AUTH,
+            get: |options: &Options| Some(options.auth.clone()),
+            put: |options, auth| options.auth = auth,
+            fresh: Default::default,
+        },
+        "Authentication and authorization. Disabled unless a token or users are configured.",
+    ),
+    Key::tree(
+        "log",
+        &Section {
+            keys: LOG,
+            get: |options: &Options| Some(options.log.clone()),
+            put: |options, log| options.log = log,
+            fresh: Default::default,
+        },
+        "Log destination, format and level.",
+    ),
+];
+
+static ADMIN: &[Key<AdminConfig>] = &[
+    Key::value(
+        "host",
+        Kind::Text(HOST),
+        at!(AdminConfig, host),
+        "Bind address for monitoring and metrics. Neither requires authentication: keep it private.",
+    )
+    .flag("admin-host"),
+    Key::optional(
+        "port",
+        Kind::Port,
+        at!(AdminConfig, port),
+        "no monitoring",
+        "HTTP port for monitoring, health checks and metrics.",
+    )
+    .flag("admin-port"),
+    Key::optional(
+        "metrics_port",
+        Kind::Port,
+        at!(AdminConfig, metrics_port),
+        "/metrics is served only on the monitoring port",
+        "Additional port that serves only /metrics and /healthz. `--metrics` without a port keeps the configured ports, or \
+         serves metrics on 8222 if both are off.",
+    )
+    .flag("metrics"),
+    Key::value(
+        "tls",
+        Kind::Switch,
+        at!(AdminConfig, tls),
+        "Serve over TLS with the certificate of nats.tls.",
+    ),
+    Key::optional(
+        "base_path",
+        Kind::Text(PATH_PREFIX),
+        empty_is_unset!(AdminConfig, base_path),
+        "no prefix",
+        "Path prefix for the monitoring endpoints.",
+    ),
+];
+
+static LIMITS: &[Key<CoreLimits>] = &[
+    Key::value(
+        "cores",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.cores),
+        "Number of cores that thread pools and Raft groups are sized for. 0: those available, within the CPU affinity and cgroup quota.",
+    ),
+    Key::value(
+        "workers",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, workers),
+        "Worker threads for client connections. 0: one per core.",
+    )
+    .flag("workers"),
+    Key::value(
+        "service_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.service_threads),
+        "Threads for Kafka and HTTP connections, TLS handshakes and cluster links. 0: one per core, at least 2.",
+    ),
+    Key::value(
+        "stream_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.stream_threads),
+        "Threads for Raft groups and consumers. 0: one per core; with up to two cores, 1 on a standalone node and 2 in a cluster.",
+    ),
+    Key::value(
+        "reader_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.reader_threads),
+        "Threads for disk reads. 0: one per core, at least 4.",
+    ),
+    Key::value(
+        "compute_threads",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.compute_threads),
+        "Threads for password hashes, and as many for schemas. 0: half the cores, at least 2.",
+    ),
+    Key::value(
+        "storage_jobs",
+        Kind::Count { min: 0, max: 1024 },
+        at!(CoreLimits, pools.storage_jobs),
+        "Concurrent RocksDB flushes and compactions. 0: half the cores, at least 2.",
+    ),
+    Key::value(
+        "stream_groups",
+        Kind::Count {
+            min: 0,
+            max: mainstem_streams::MAX_STANDALONE_GROUPS as u64,
+        },
+        at!(CoreLimits, pools.stream_groups),
+        "Raft groups that a standalone node spreads new streams and partitions over. 0: one per two cores, up to 13.",
+    ),
+    Key::value(
+        "max_pending",
+        Kind::Size {
+            min: 64 * KIB,
+            max: 4 * GIB,
+        },
+        at!(CoreLimits, max_pending_bytes),
+        "Maximum outbound bytes buffered per connection before the client is disconnected as a slow consumer.",
+    ),
+    Key::value(
+        "worker_queue",
+        Kind::Size {
+            min: MIB,
+            max: 4 * GIB,
+        },
+        at!(CoreLimits, worker_queue_bytes),
+        "Maximum bytes queued between two workers before backpressure is applied to publishers.",
+    ),
+    Key::value(
+        "route_cache_entries",
+        Kind::Count {
+            min: 64,
+            max: 16 << 20,
+        },
+        at!(CoreLimits, route_cache_entries),
+        "Maximum subjects in each worker's routing cache.",
+    ),
+    Key::value(
+        "request_budget",
+        Kind::Size { min: MIB, max: TIB },
+        at!(CoreLimits, request_budget_bytes),
+        "Memory for large requests that are being received, across all connections of the node. Above it, their senders are slowed down.",
+    ),
+];
+
+static LOG: &[Key<LogOptions>] = &[
+    Key::value(
+        "format",
+        Kind::Choice(&["text", "json", "nats-server"]),
+        Field {
+            get: |log: &LogOptions| {
+                let word = match log.format {
+                    LogFormat::Text => "text",
+                    LogFormat::Json => "json",
+                    LogFormat::NatsServer => "nats-server",
+                };
+                Value::Text(word.to_owned())
+            },
+            set: |log: &mut LogOptions, value: Value| {
+                log.format = match value.as_text() {
+                    "json" => LogFormat::Json,
+                    "nats-server" => LogFormat::NatsServer,
+                    _ => LogFormat::Text,
+                }
+            },
+        },
+        "Log format: plain text, JSON, or nats-server's format.",
+    )
+    .flag("log-format"),
+    Key::value(
+        "level",
+        Kind::Choice(&["error", "warn", "info", "debug", "trace"]),
+        Field {
+            get: |log: &LogOptions| {
+                let word = match log.level {
+                    _ if log.trace => "trace",
+                    _ if log.debug => "debug",
+                    LogLevel::Error => "error",
+                    LogLevel::Warn => "warn",
+                    LogLevel::Info => "info",
+                };
+                Value::Text(word.to_owned())
+            },
+            set: |log: &mut LogOptions, value: Value| {
+                let level = value.as_text();
+                log.trace = level == "trace";
+                log.debug = log.trace || level == "debug";
+                log.level = match level {
+                    "error" => LogLevel::Error,
+                    "warn" => LogLevel::Warn,
+                    _ => LogLevel::Info,
+                };
+            },
+        },
+        "Minimum log level; trace logs every protocol line.",
+    )
+    .flag("log-level"),
+    Key::optional(
+        "filter",
+        Kind::Text(Rule {
+            allowed: "a filter such as info,front_nats=debug",
+            accepts: |text| !text.is_empty() && EnvFilter::try_new(text).is_ok(),
+        }),
+        at!(LogOptions, filter),
+        "log.level applies",
+        "Per-module log levels. Overrides log.level.",
+    ),
+    Key::optional(
+        "file",
+        Kind::Text(FILE),
+        at!(LogOptions, file),
+        "standard error",
+        "Log file to append to. SIGUSR1 reopens it after rotation.",
+    )
+    .flag("log-file"),
+    Key::value(
+        "time",
+        Kind::Switch,
+        at!(LogOptions, time),
+        "Prefix each line with a timestamp.",
+    ),
+    Key::value(
+        "utc",
+        Kind::Switch,
+        at!(LogOptions, utc),
+        "Use UTC timestamps instead of local time.",
+    ),
+];

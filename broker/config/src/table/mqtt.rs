@@ -1,0 +1,229 @@
+//! Keys of the MQTT front.
+
+use front_mqtt::config::MqttConfig;
+use mainstem_net::config::WebsocketConfig;
+
+use super::fields::{Slot, at};
+use super::nats::TLS;
+use super::rules::{HOST, ORIGIN};
+use super::{HOUR_MS, MIB};
+use crate::kind::Kind;
+use crate::schema::{Key, Section};
+
+const MAX_COUNT: u64 = 1 << 31;
+
+pub static MQTT: &[Key<MqttConfig>] = &[
+    Key::value(
+        "enabled",
+        Kind::Switch,
+        at!(MqttConfig, enabled),
+        "Listen for MQTT clients.",
+    )
+    .flag("mqtt"),
+    Key::optional(
+        "host",
+        Kind::Text(HOST),
+        at!(MqttConfig, host),
+        "all interfaces, or loopback only if anonymous clients are allowed",
+        "Bind address for MQTT clients.",
+    )
+    .flag("mqtt-host"),
+    Key::optional(
+        "port",
+        Kind::ProtocolPort,
+        at!(MqttConfig, port),
+        "1883, if it is free",
+        "Port for MQTT clients; 8883 is conventional with TLS. `off` disables MQTT, including over WebSocket.",
+    )
+    .flag("mqtt-port"),
+    Key::value(
+        "max_connections",
+        Kind::Count {
+            min: 0,
+            max: MAX_COUNT,
+        },
+        at!(MqttConfig, max_connections),
+        "Maximum concurrent connections. 0: no limit.",
+    ),
+    Key::value(
+        "max_packet",
+        Kind::Size {
+            min: 1024,
+            max: 256 * MIB,
+        },
+        at!(MqttConfig, max_packet_bytes),
+        "Maximum size of an incoming packet.",
+    ),
+    Key::value(
+        "receive_maximum",
+        Kind::Count { min: 1, max: 65_535 },
+        at!(MqttConfig, receive_maximum),
+        "In-flight QoS 1 and 2 messages that MQTT 5 clients are asked not to exceed.",
+    ),
+    Key::value(
+        "max_inflight",
+        Kind::Count { min: 1, max: 65_535 },
+        at!(MqttConfig, max_inflight),
+        "Maximum in-flight QoS 1 and 2 messages to a client; the client may request fewer.",
+    ),
+    Key::value(
+        "max_queued",
+        Kind::Count {
+            min: 1,
+            max: 1_000_000,
+        },
+        at!(MqttConfig, max_queued),
+        "Maximum messages queued in memory for a client whose in-flight window is full. Further messages wait in the log.",
+    ),
+    Key::value(
+        "max_session_messages",
+        Kind::Count {
+            min: 0,
+            max: i64::MAX as u64,
+        },
+        at!(MqttConfig, max_session_messages),
+        "Maximum QoS 1 and 2 messages queued for an offline client; the oldest are dropped first. Must be the same on all \
+         nodes. 0: no limit.",
+    ),
+    Key::value(
+        "max_session_bytes",
+        Kind::Size { min: 0, max: 1 << 40 },
+        at!(MqttConfig, max_session_bytes),
+        "Maximum bytes queued for an offline client, including topics and properties; the oldest messages are dropped \
+         first. Must be the same on all nodes. 0: no limit.",
+    ),
+    Key::value(
+        "max_topic_aliases",
+        Kind::Count { min: 0, max: 65_535 },
+        at!(MqttConfig, max_topic_aliases),
+        "Maximum topic aliases per client.",
+    ),
+    Key::value(
+        "max_subscriptions",
+        Kind::Count {
+            min: 1,
+            max: 1_000_000,
+        },
+        at!(MqttConfig, max_subscriptions),
+        "Maximum subscriptions per session.",
+    ),
+    Key::value(
+        "max_topic_levels",
+        Kind::Count { min: 1, max: 2_048 },
+        at!(MqttConfig, max_topic_levels),
+        "Maximum levels in a topic or filter.",
+    ),
+    Key::value(
+        "max_topic",
+        Kind::Size { min: 16, max: 65_535 },
+        at!(MqttConfig, max_topic_bytes),
+        "Maximum length of a topic or filter.",
+    ),
+    Key::value(
+        "max_keep_alive",
+        Kind::Count { min: 0, max: 65_535 },
+        at!(MqttConfig, max_keep_alive_s),
+        "Maximum keep-alive in seconds, announced to MQTT 5 clients. 0: no limit.",
+    ),
+    Key::value(
+        "max_session_expiry",
+        Kind::Count {
+            min: 0,
+            max: u32::MAX as u64,
+        },
+        at!(MqttConfig, max_session_expiry_s),
+        "Maximum session expiry interval in seconds. Also the expiry of persistent MQTT 3.1.1 sessions.",
+    ),
+    Key::value(
+        "return_grace",
+        Kind::Duration {
+            min: 3_000,
+            max: HOUR_MS,
+        },
+        at!(MqttConfig, return_grace_ms),
+        "Grace period for clients of a failed or stopped node to reconnect to any node before their will messages are \
+         published. Must be the same on all nodes.",
+    ),
+    Key::value(
+        "sys_interval",
+        Kind::Duration { min: 0, max: HOUR_MS },
+        at!(MqttConfig, sys_interval_ms),
+        "Publish interval of $SYS topics. 0s: disabled.",
+    ),
+    Key::value(
+        "connect_timeout",
+        Kind::Duration {
+            min: 10,
+            max: HOUR_MS,
+        },
+        at!(MqttConfig, connect_timeout_ms),
+        "Timeout for receiving CONNECT.",
+    ),
+    Key::value(
+        "write_deadline",
+        Kind::Duration {
+            min: 100,
+            max: HOUR_MS,
+        },
+        at!(MqttConfig, write_deadline_ms),
+        "Write timeout, after which the client is disconnected as a slow consumer.",
+    ),
+    Key::tree(
+        "tls",
+        &Section {
+            keys: TLS,
+            get: |mqtt: &MqttConfig| mqtt.tls.clone(),
+            put: |mqtt, tls| mqtt.tls = Some(tls),
+            fresh: Default::default,
+        },
+        "TLS for the MQTT port.",
+    ),
+    Key::tree(
+        "websocket",
+        &Section {
+            keys: WEBSOCKET,
+            get: |mqtt: &MqttConfig| mqtt.websocket.clone(),
+            put: |mqtt, websocket| mqtt.websocket = Some(websocket),
+            fresh: Default::default,
+        },
+        "Listener for MQTT over WebSocket.",
+    ),
+    super::fixtures::dir(at!(MqttConfig, fixtures_dir)),
+];
+
+static WEBSOCKET: &[Key<WebsocketConfig>] = &[
+    Key::value(
+        "host",
+        Kind::Text(HOST),
+        at!(WebsocketConfig, listen.host),
+        "Bind address for MQTT over WebSocket.",
+    ),
+    Key::value(
+        "port",
+        Kind::Port,
+        at!(WebsocketConfig, listen.port),
+        "Port for MQTT over WebSocket. Setting any other `mqtt.websocket` key changes the default to 8080.",
+    ),
+    Key::value(
+        "compression",
+        Kind::Switch,
+        at!(WebsocketConfig, compression),
+        "Accept compressed frames (permessage-deflate).",
+    ),
+    Key::value(
+        "allowed_origins",
+        Kind::Texts(ORIGIN),
+        at!(WebsocketConfig, allowed_origins),
+        "Allowed values of the Origin header. Empty: all.",
+    ),
+    Key::tree(
+        "tls",
+        &Section {
+            keys: TLS,
+            get: |websocket: &WebsocketConfig| websocket.tls.clone(),
+            put: |websocket, tls| websocket.tls = Some(tls),
+            fresh: Default::default,
+        },
+        "TLS for the WebSocket port.",
+    ),
+];

@@ -1,0 +1,70 @@
+//! Password hashes, virtual hosts and permissions written as topic filters.
+
+use super::load;
+use crate::effective_yaml;
+
+fn user(keys: &str) -> String {
+    format!("auth:\n  accounts: [{{name: A}}]\n  users: [{{name: u, {keys}}}]\n")
+}
+
+#[test]
+fn an_unknown_hash_is_refused_with_its_location() {
+    for (yaml, location) in [
+        (
+            user("password: '$argon2id$s3cret'"),
+            "m.yaml:3:31: auth.users[0].password",
+        ),
+        (
+            "auth: {token: '{SHA}s3cret'}".to_owned(),
+            "m.yaml:1:15: auth.token",
+        ),
+    ] {
+        let error = load(&yaml).unwrap_err().join("\n");
+        assert!(
+            error.starts_with(&format!("{location}: unsupported password hash")) && !error.contains("s3cret"),
+            "{error}"
+        );
+    }
+    load(&user("password: '$pa$$word'")).unwrap();
+}
+
+#[test]
+fn virtual_hosts_are_distinct_known_accounts() {
+    for (hosts, expected) in [
+        ("{account: B}", "virtual_hosts[0].account: unknown account"),
+        (
+            "{account: A}, {account: A}",
+            "virtual_hosts[1].account: the user already has",
+        ),
+        ("{account: $G}", "virtual_hosts[0].account: the user already has"),
+        ("{permissions: {}}", "virtual_hosts[0].account: missing"),
+    ] {
+        let error = load(&user(&format!("password: p, virtual_hosts: [{hosts}]")))
+            .unwrap_err()
+            .join("\n");
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_topic_filter_extends_deny_but_not_allow() {
+    let keys =
+        "password: p, virtual_hosts: [{account: A, permissions: {publish: {allow: [a/+], deny: ['b/#']}}}]";
+    let options = load(&user(keys)).unwrap();
+    let publish = &options.auth.users[0].virtual_hosts[0]
+        .permissions
+        .as_ref()
+        .unwrap()
+        .publish;
+    assert_eq!(publish.allow.as_deref().unwrap(), ["a/+"]);
+    assert_eq!(publish.deny, ["b/#", "b", "b.>"]);
+    assert_eq!(
+        options
+            .warnings
+            .iter()
+            .filter(|line| line.contains("m.yaml:3:"))
+            .count(),
+        2
+    );
+    assert_eq!(load(&effective_yaml(&options)).unwrap().auth, options.auth);
+}
