@@ -1,5 +1,9 @@
 //! Credentials in URLs: used to authenticate, and never printed.
 
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode_str;
+
 /// A server URL, split into its printable part and its credentials.
 pub struct ServerUrl {
     pub address: String,
@@ -37,18 +41,20 @@ pub fn redact(value: &str) -> String {
 
 /// Decodes `%40` and the like. A `%` without two hexadecimal digits is kept.
 fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| !digits.starts_with('+'));
-        let (byte, rest) = match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => (byte, &part[2..]),
-            None => (b'%', part),
-        };
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+/// Percent-decodes a stored name or reference. `%+A` means `%0A`, as it did when earlier releases stored it.
+pub fn percent_decode_stored(text: &str) -> String {
+    let mut bytes = Cow::from(text.as_bytes());
+    for (at, _) in text.match_indices('%') {
+        if matches!(bytes[at..], [_, b'+', digit, ..] if digit.is_ascii_hexdigit()) {
+            bytes.to_mut()[at + 1] = b'0';
+        }
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode(&bytes)
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 /// The scheme with its `://`, the credentials, and the rest. The last `@` counts, so a password may contain one.
@@ -81,6 +87,18 @@ mod tests {
                 (url.address.as_str(), url.user.as_deref(), url.password.as_deref()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn malformed_escapes_in_stored_names_keep_their_meaning() {
+        for (text, expected) in [
+            ("%2e%C3%BC%252e", ".ü%2e"),
+            ("%+a%%+1", "\n%\u{1}"),
+            ("%+z%-1%ü%4%+", "%+z%-1%ü%4%+"),
+            ("%ff", "\u{fffd}"),
+        ] {
+            assert_eq!(percent_decode_stored(text), expected);
         }
     }
 

@@ -3,6 +3,7 @@
 use mainstem_core::address;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::StreamConfig;
+use mainstem_text::url::percent_decode_stored as unescape;
 
 /// Stands before the name of a queue: in its stream's name, and in its subject.
 pub(crate) const STREAM: &str = "$QUEUE_";
@@ -23,17 +24,6 @@ pub fn name_of(stream: &StreamRef) -> String {
 /// The queue that a stream of this name holds, if any.
 pub fn queue_of(stream: &str) -> Option<String> {
     stream.strip_prefix(STREAM).map(unescape)
-}
-
-fn unescape(token: &str) -> String {
-    let (mut name, mut rest) = (Vec::with_capacity(token.len()), token.as_bytes());
-    while let Some((&first, behind)) = rest.split_first() {
-        let digits = behind.get(..2).filter(|_| first == b'%');
-        let byte = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-        name.push(byte.unwrap_or(first));
-        rest = if byte.is_some() { &behind[2..] } else { behind };
-    }
-    String::from_utf8_lossy(&name).into_owned()
 }
 
 /// What is published to a queue has this subject.

@@ -100,7 +100,7 @@ impl<'a> Resolver<'a> {
         let target = [base, ""].into_iter().find_map(|base| {
             let document = *self.targets.get(&join(base, url))?;
             if fragment.is_empty() || fragment.starts_with('/') {
-                return document.pointer(&percent_decode(fragment));
+                return document.pointer(&mainstem_text::url::percent_decode_stored(fragment));
             }
             let base = &self.scopes.get(&ptr::from_ref(document))?.base;
             self.targets.get(&format!("{base}#{fragment}")).copied()
@@ -139,18 +139,4 @@ fn join(base: &str, url: &str) -> String {
         }
     }
     segments.join("/")
-}
-
-fn percent_decode(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = Vec::from(parts.next().unwrap_or_default());
-    for part in parts {
-        let decoded = part
-            .split_at_checked(2)
-            .and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = decoded.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
