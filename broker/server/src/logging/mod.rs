@@ -3,6 +3,7 @@
 //! Lines are formatted where they arise and written by a thread of their own ([`writer`]), so that a slow disk or
 //! terminal never holds a worker.
 
+mod aliases;
 mod format;
 #[cfg(test)]
 mod tests;
@@ -155,7 +156,8 @@ fn open(file: Option<&Path>) -> Result<Sink, LogError> {
 /// Decides which lines are written.
 fn filter_layer(options: &LogOptions) -> Result<BoxedLayer<Registry>, LogError> {
     if let Some(filter) = &options.filter {
-        let filter = EnvFilter::try_new(filter).map_err(|_| LogError::Filter(filter.clone()))?;
+        let filter =
+            EnvFilter::try_new(aliases::expand(filter)).map_err(|_| LogError::Filter(filter.clone()))?;
         return Ok(filter.boxed());
     }
     let (debug, trace) = (options.debug, options.trace);

@@ -272,3 +272,27 @@ fn a_reopened_file_is_a_new_one() {
     });
     assert!(text.ends_with("new\n") && !text.contains("old"));
 }
+
+#[test]
+fn former_crate_names_apply_at_startup_and_after_a_reload() {
+    let filtered = |filter: &str| LogOptions {
+        filter: Some(filter.into()),
+        ..nats_server()
+    };
+    let log = |round: u8| {
+        tracing::debug!(target: "front_jetstream::api", "jetstream {round}");
+        tracing::debug!(target: "front_gateway::api", "gateway {round}");
+        tracing::debug!(target: "front_http_common::serve", "common {round}");
+    };
+    let text = logged(filtered("front_nats=debug"), |handle, path| {
+        log(1);
+        let options = LogOptions {
+            file: Some(path.to_owned()),
+            ..filtered("front_http=debug")
+        };
+        handle.reload(&options).unwrap();
+        log(2);
+    });
+    let messages: Vec<_> = text.lines().filter_map(|line| line.rsplit("] ").next()).collect();
+    assert_eq!(messages, ["jetstream 1", "gateway 2"]);
+}
