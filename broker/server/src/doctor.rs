@@ -46,7 +46,7 @@ pub fn run(doctor: &Doctor) -> Result<Exit, Failure> {
 }
 
 fn accept_loss(folder: &Path, options: Options) -> Result<Exit, Failure> {
-    if crate::start::remembered::has_any(folder) {
+    if crate::start::data_dir::remembered::has_any(folder) {
         return Err(Failure::new(
             Exit::General,
             "this node has peers, and a repair would make its replicas diverge from theirs: start it to recover from them, \

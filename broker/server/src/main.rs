@@ -44,7 +44,7 @@ fn run(args: &[OsString]) -> Result<ExitCode, Failure> {
         Action::Bench(args) => mainstem_load::cli::run(*args)
             .map(|()| Exit::Ok.into())
             .map_err(|error| Failure::new(Exit::General, format!("{error:#}"))),
-        Action::Client(command) => client::run(*command, start::recover::order).map(Into::into),
+        Action::Client(command) => client::run(*command, start::data_dir::recover::order).map(Into::into),
         Action::Doctor(args) => doctor::run(&args).map(Into::into),
         Action::Fixtures(args) => fixtures::run(&args).map(Into::into),
         Action::Man(args) => args.write(cli::command()).map(Into::into),

@@ -96,7 +96,7 @@ pub(super) fn console(broker: &super::Broker) {
 
 pub(super) fn ready() {
     tracing::info!("Server is ready");
-    super::systemd::ready();
+    super::process::systemd::ready();
 }
 
 fn host_port(host: &str, port: u16) -> String {

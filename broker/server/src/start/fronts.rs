@@ -18,7 +18,7 @@ use mainstem_management::{Parts, Service};
 use mainstem_monitoring::Registry;
 use tokio::sync::Semaphore;
 
-use super::traffic_metrics::TrafficMetrics;
+use super::monitoring::traffic_metrics::TrafficMetrics;
 use super::{TELLING, announce};
 
 pub(super) struct Others {
@@ -104,7 +104,7 @@ impl Others {
         );
         let management = Service::new(Parts {
             node_name: nats.server_name(),
-            max_memory_bytes: super::memory::available(),
+            max_memory_bytes: super::process::memory::available(),
             system_account: nats.system_account.clone(),
             clients: Arc::clone(&clients),
             mqtt: Arc::<front_mqtt::Front>::clone(&mqtt.front),

@@ -1,37 +1,21 @@
 //! Starts the broker, and runs it until it is told to stop or can not go on.
 
 mod announce;
-mod aside;
 mod bridges;
 mod changes;
 mod check;
 mod cluster;
-mod damage;
+pub mod data_dir;
 mod error;
-mod files;
 mod fixtures;
 mod fronts;
 mod http;
-mod identity;
-mod members;
-mod memory;
 mod monitoring;
-mod names;
-mod open_files;
 mod outlet;
-mod readiness;
-pub mod recover;
+mod process;
 mod reload;
-pub mod remembered;
-mod rename;
-mod routes;
-mod signals;
 mod stop;
-mod store_metrics;
 mod streams;
-mod systemd;
-mod traffic_metrics;
-mod urls;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -50,11 +34,13 @@ use tokio::sync::watch;
 
 use self::changes::Changes;
 pub use self::check::check;
+use self::data_dir::damage;
 pub use self::error::StartError;
 use self::fronts::Others;
-use self::open_files::OpenFiles;
-use self::readiness::Readiness;
-use self::signals::Signals;
+use self::monitoring::readiness::Readiness;
+use self::process::open_files::OpenFiles;
+use self::process::signals::Signals;
+use self::process::{files, systemd};
 use crate::exit::Exit;
 use crate::logging::LogHandle;
 

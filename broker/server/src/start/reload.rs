@@ -3,7 +3,8 @@
 use mainstem_config::options::Options;
 use tokio::time::timeout;
 
-use super::{Broker, Reload, TELLING, announce, bridges, cluster, files, monitoring, streams, systemd};
+use super::process::{files, systemd};
+use super::{Broker, Reload, TELLING, announce, bridges, cluster, monitoring, streams};
 use crate::logging::LogHandle;
 
 impl Broker {

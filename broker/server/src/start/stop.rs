@@ -7,8 +7,9 @@ use front_nats::CloseReason;
 use mainstem_config::options::Personality;
 
 use super::changes::Changes;
-use super::signals::{Signals, Trapped};
-use super::{Broker, Reload, TELLING, systemd};
+use super::process::signals::{Signals, Trapped};
+use super::process::systemd;
+use super::{Broker, Reload, TELLING};
 use crate::logging::LogHandle;
 
 impl Broker {

@@ -23,9 +23,10 @@ use self::settings::{
     signed,
 };
 use super::cluster::{Clustered, of_number};
+use super::data_dir::{damage, identity, recover};
 use super::fronts::Others;
 use super::outlet::Fronts;
-use super::{StartError, damage, http, identity, recover};
+use super::{StartError, http};
 
 /// How long tasks may take to end when a reload turns streams off.
 const ENDING: Duration = Duration::from_secs(5);

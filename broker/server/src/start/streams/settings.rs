@@ -8,7 +8,8 @@ use front_jetstream::{API_LEVEL, Enabled, JetStreamConfig, RequestLimits};
 use mainstem_config::options::{AccountStreams, Options, StreamsOptions};
 use mainstem_streams::AccountLimits;
 
-use crate::start::{StartError, memory};
+use crate::start::StartError;
+use crate::start::process::memory;
 
 /// What all streams may hold.
 pub(super) struct Bounds {

@@ -7,9 +7,9 @@ use mainstem_core::Node;
 use mainstem_monitoring::BoxFuture;
 use mainstem_monitoring::metrics::{Family, MetricSource};
 
-pub(super) struct TrafficMetrics {
-    pub(super) node: Arc<Node>,
-    pub(super) fixtures: Arc<mainstem_fixtures::Stats>,
+pub(in crate::start) struct TrafficMetrics {
+    pub(in crate::start) node: Arc<Node>,
+    pub(in crate::start) fixtures: Arc<mainstem_fixtures::Stats>,
 }
 
 impl MetricSource for TrafficMetrics {

@@ -17,7 +17,7 @@ const PASSING: usize = 16;
 const MANY: usize = 65_536;
 
 /// How the open files of the process are shared out.
-pub(super) struct OpenFiles {
+pub(in crate::start) struct OpenFiles {
     /// What the process may have open.
     all: usize,
     /// What of it connections of clients may take, those that come or go included.
@@ -28,7 +28,7 @@ pub(super) struct OpenFiles {
 
 impl OpenFiles {
     /// Raises the limit of the process as far as it may, which Go does for nats-server.
-    pub(super) fn raise(options: &Options) -> Self {
+    pub(in crate::start) fn raise(options: &Options) -> Self {
         let limit = getrlimit(Resource::Nofile);
         let raised = Rlimit {
             current: limit.maximum,
@@ -58,17 +58,17 @@ impl OpenFiles {
     }
 
     /// Places for the connections of all listeners together.
-    pub(super) fn places(&self) -> Arc<Semaphore> {
+    pub(in crate::start) fn places(&self) -> Arc<Semaphore> {
         Arc::clone(&self.places)
     }
 
     /// Connections that other nodes may open.
-    pub(super) fn of_nodes(&self) -> usize {
+    pub(in crate::start) fn of_nodes(&self) -> usize {
         (self.all / 8).clamp(LEAST_OF_NODES, OF_OTHERS)
     }
 
     /// Lowers the bound of connections to what there are files for.
-    pub(super) fn bound(&self, nats: &mut NatsConfig) {
+    pub(in crate::start) fn bound(&self, nats: &mut NatsConfig) {
         let most = (self.of_clients - self.of_clients / PASSING).max(1);
         let wanted = match nats.max_connections {
             0 => usize::MAX,

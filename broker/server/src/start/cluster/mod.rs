@@ -1,5 +1,11 @@
 //! The node's part in a cluster: listening for other nodes, finding them, and telling everybody who is there.
 
+mod members;
+mod names;
+mod rename;
+mod routes;
+mod urls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -16,12 +22,12 @@ use mainstem_transport::{Hello, NodeId, Tls, Transport};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use self::members::Members;
+use self::routes::{host_and_port, look};
 use super::StartError;
-use super::aside;
-use super::identity::{self, Number};
-use super::members::Members;
-use super::routes::{host_and_port, look};
-use super::{names, recover, remembered, urls};
+use super::data_dir::aside;
+use super::data_dir::identity::{self, Number};
+use super::data_dir::{recover, remembered};
 
 /// Groups that a node leads at most, where nobody says how many.
 const MAX_GROUPS: usize = 8;

@@ -26,11 +26,11 @@ enum Stage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Readiness(watch::Sender<Stage>);
+pub(in crate::start) struct Readiness(watch::Sender<Stage>);
 
 impl Readiness {
     /// Clients are served. They should come when the replicas have what they missed.
-    pub(super) fn serve(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
+    pub(in crate::start) fn serve(self: &Arc<Self>, streams: Option<Arc<Streams>>) {
         let Some(streams) = streams else {
             return self.pass(Stage::Starting, Stage::Ready);
         };
@@ -50,7 +50,7 @@ impl Readiness {
     }
 
     /// Clients should go elsewhere from now on.
-    pub(super) fn leave(&self) {
+    pub(in crate::start) fn leave(&self) {
         self.0.send_replace(Stage::Leaving);
     }
 
@@ -95,7 +95,7 @@ impl Progress {
 }
 
 /// Call it on the service runtime.
-pub(super) fn register(registry: &mut Registry, readiness: &Arc<Readiness>, node: &Arc<Node>) {
+pub(in crate::start) fn register(registry: &mut Registry, readiness: &Arc<Readiness>, node: &Arc<Node>) {
     let readiness = Arc::clone(readiness);
     registry.route(
         "/readyz",

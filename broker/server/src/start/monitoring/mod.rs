@@ -1,5 +1,9 @@
 //! The port of monitoring: who shows what there, and with which certificate.
 
+pub(super) mod readiness;
+mod store_metrics;
+pub(super) mod traffic_metrics;
+
 use std::sync::Arc;
 
 use front_nats::{Collector, Front};
@@ -11,8 +15,8 @@ use mainstem_net::tls::{ServerConfig, TlsError, server_config};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use self::readiness::Readiness;
 use super::fronts::Others;
-use super::readiness::{self, Readiness};
 use super::{StartError, announce, streams};
 
 /// What monitoring has to have for TLS; `None`: it does without.

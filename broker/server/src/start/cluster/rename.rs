@@ -7,16 +7,17 @@ use std::sync::Arc;
 use mainstem_config::options::Options;
 use mainstem_transport::NodeId;
 
-use super::cluster::{Clustered, of_number};
 use super::members::Members;
-use super::{StartError, identity};
+use super::{Clustered, of_number};
+use crate::start::StartError;
+use crate::start::data_dir::identity;
 
 impl Clustered {
     /// Takes the new name over, if there is one.
     ///
     /// # Errors
     /// Another cluster has that name: what the two hold can not be put together.
-    pub(super) async fn rename(&mut self, options: &Options) -> Result<(), StartError> {
+    pub(in crate::start) async fn rename(&mut self, options: &Options) -> Result<(), StartError> {
         if !self.number.is_renamed {
             return Ok(());
         }
@@ -34,7 +35,7 @@ impl Clustered {
             )));
         }
         tracing::info!("cluster renamed to {name}: this node keeps its data");
-        let folder = super::streams::folder(options);
+        let folder = crate::start::streams::folder(options);
         let renamed = keep_name(
             Arc::clone(&self.members),
             folder,

@@ -26,7 +26,7 @@ const MOST: usize = 16;
 ///
 /// # Errors
 /// It can not be moved, or there are too many already.
-pub(super) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
+pub(in crate::start) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
     if let Some(taken) = [beside(folder), below(folder)]
         .into_iter()
         .find(|(_, count)| *count >= MOST)
@@ -61,7 +61,7 @@ pub(super) fn set_aside(folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Ends what [`set_aside`] was at when the process stopped.
-pub(super) fn recover(folder: &Path) -> io::Result<()> {
+pub(in crate::start) fn recover(folder: &Path) -> io::Result<()> {
     let new = with_suffix(folder, "new");
     match folder.exists() || !new.join(REJOINS).exists() {
         true => Ok(()),
@@ -70,7 +70,7 @@ pub(super) fn recover(folder: &Path) -> io::Result<()> {
 }
 
 /// The node lost its folder, and is not part of its cluster again yet.
-pub(super) fn is_rejoining(folder: &Path) -> bool {
+pub(in crate::start) fn is_rejoining(folder: &Path) -> bool {
     folder.join(REJOINS).exists()
 }
 
@@ -78,7 +78,7 @@ pub(super) fn is_rejoining(folder: &Path) -> bool {
 ///
 /// # Errors
 /// The mark can not be removed.
-pub(super) fn rejoined(folder: &Path) -> io::Result<()> {
+pub(in crate::start) fn rejoined(folder: &Path) -> io::Result<()> {
     match fs::remove_file(folder.join(REJOINS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -86,7 +86,7 @@ pub(super) fn rejoined(folder: &Path) -> io::Result<()> {
 }
 
 /// Replaces this process by a new one with the same arguments, under the same process number. Returns only when that fails.
-pub(super) fn begin_anew() -> io::Error {
+pub(in crate::start) fn begin_anew() -> io::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
     match std::env::current_exe() {
@@ -112,7 +112,7 @@ fn move_below(folder: &Path) -> io::Result<PathBuf> {
         let name = entry.file_name();
         let is_kept = name == REJOINS
             || name == remembered::FILE
-            || name == super::http::AUDIT_DIRECTORY
+            || name == crate::start::http::AUDIT_DIRECTORY
             || name.to_string_lossy().starts_with(ASIDE);
         if !is_kept {
             fs::rename(entry.path(), aside.join(name))?;

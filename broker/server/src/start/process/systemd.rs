@@ -8,12 +8,12 @@ use sd_notify::NotifyState;
 const MARGIN: Duration = Duration::from_secs(5);
 
 /// Clients are served, with the configuration as it is now.
-pub(super) fn ready() {
+pub(in crate::start) fn ready() {
     tell(&[NotifyState::Ready]);
 }
 
 /// The configuration is read again; [`ready`] follows.
-pub(super) fn reloading() {
+pub(in crate::start) fn reloading() {
     // Newer versions of systemd ask for the time, to tell this reload from one before.
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
@@ -22,7 +22,7 @@ pub(super) fn reloading() {
 }
 
 /// The process ends within this time: systemd waits as long, also where its own patience (`TimeoutStopSec`) is shorter.
-pub(super) fn stopping(within: Duration) {
+pub(in crate::start) fn stopping(within: Duration) {
     let within = u32::try_from((within + MARGIN).as_micros()).unwrap_or(u32::MAX);
     tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(within)]);
 }

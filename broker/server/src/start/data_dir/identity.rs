@@ -7,7 +7,8 @@ use std::path::Path;
 
 use mainstem_config::options::Options;
 
-use super::{StartError, aside, damage, remembered};
+use super::{aside, damage, remembered};
+use crate::start::StartError;
 
 const MAGIC: &[u8; 8] = b"MSNODE1\n";
 const FILE: &str = "node";
@@ -15,16 +16,16 @@ const STARTS: &str = "starts";
 
 /// The number of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Number {
-    pub(super) number: u64,
+pub(in crate::start) struct Number {
+    pub(in crate::start) number: u64,
     /// It was made just now: there was none in the folder.
-    pub(super) is_new: bool,
+    pub(in crate::start) is_new: bool,
     /// The folder is of a node that was alone until now: it is not part of the cluster before it is [kept](keep).
-    pub(super) grows: bool,
+    pub(in crate::start) grows: bool,
     /// The cluster had another name when the node stopped. The folder keeps that until members are [met](rename) under the new one.
-    pub(super) is_renamed: bool,
+    pub(in crate::start) is_renamed: bool,
     /// How often the node was started with this folder, this time included.
-    pub(super) starts: u64,
+    pub(in crate::start) starts: u64,
 }
 
 /// The number of a node that stores nothing: another one each time.
@@ -48,11 +49,11 @@ const DATA: &str = "FORMAT";
 ///
 /// # Errors
 /// The folder can not be read or written; [`StartError::Damaged`] where something of it is missing.
-pub(super) fn of_options(options: &Options) -> Result<Number, StartError> {
+pub(in crate::start) fn of_options(options: &Options) -> Result<Number, StartError> {
     if !options.streams.enabled {
         return Ok(fleeting());
     }
-    let folder = super::streams::folder(options);
+    let folder = crate::start::streams::folder(options);
     let failed = |source| StartError::File {
         what: "the node ID file".to_owned(),
         source,
@@ -146,7 +147,7 @@ fn forget(folder: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The folder is one of a cluster's.
-pub(super) fn is_alone(folder: &Path) -> io::Result<()> {
+pub(in crate::start) fn is_alone(folder: &Path) -> io::Result<()> {
     let cluster = match fs::read(folder.join(FILE)) {
         Ok(bytes) => decode(&bytes).map(|(_, cluster)| cluster.to_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -162,13 +163,13 @@ pub(super) fn is_alone(folder: &Path) -> io::Result<()> {
 }
 
 /// The folder of a node that was alone is one of the cluster's from now on.
-pub(super) fn keep(folder: &Path, cluster: &str) -> io::Result<()> {
+pub(in crate::start) fn keep(folder: &Path, cluster: &str) -> io::Result<()> {
     rename(folder, ALONE, cluster)?;
     record_start(folder, 1)
 }
 
 /// The cluster of the node with this number is called so from now on.
-pub(super) fn rename(folder: &Path, number: u64, cluster: &str) -> io::Result<()> {
+pub(in crate::start) fn rename(folder: &Path, number: u64, cluster: &str) -> io::Result<()> {
     write(&folder.join(FILE), &encode(number, cluster))
 }
 
@@ -182,7 +183,7 @@ fn next_start(folder: &Path) -> u64 {
 }
 
 /// Call it after the store has passed its checks, so that a refused start changes no file, and before the cluster learns the number.
-pub(super) fn record_start(folder: &Path, starts: u64) -> io::Result<()> {
+pub(in crate::start) fn record_start(folder: &Path, starts: u64) -> io::Result<()> {
     let mut bytes = starts.to_le_bytes().to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
     write(&folder.join(STARTS), &bytes)
@@ -195,7 +196,7 @@ fn decode_starts(bytes: &[u8]) -> Option<u64> {
 }
 
 /// Writes a file as a whole, or not at all. It is durable when this returns.
-pub(super) fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(in crate::start) fn write(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut out = File::create(&new)?;
     out.write_all(bytes)?;

@@ -5,7 +5,7 @@ use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// What the process was told.
-pub(super) enum Trapped {
+pub(in crate::start) enum Trapped {
     Interrupt,
     Terminate,
     LameDuck,
@@ -14,7 +14,7 @@ pub(super) enum Trapped {
 }
 
 /// The signals that the broker answers.
-pub(super) struct Signals {
+pub(in crate::start) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     lame_duck: Signal,
@@ -23,7 +23,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    pub(super) fn listen() -> io::Result<Self> {
+    pub(in crate::start) fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
@@ -34,7 +34,7 @@ impl Signals {
     }
 
     /// The next signal. Of several that wait, the one to become a lame duck is first: SIGTERM is sent behind it.
-    pub(super) async fn next(&mut self) -> Trapped {
+    pub(in crate::start) async fn next(&mut self) -> Trapped {
         tokio::select! {
             biased;
             _ = self.lame_duck.recv() => Trapped::LameDuck,
@@ -46,7 +46,7 @@ impl Signals {
     }
 
     /// Returns when the process is told to stop, once more.
-    pub(super) async fn another_stop(&mut self) {
+    pub(in crate::start) async fn another_stop(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}

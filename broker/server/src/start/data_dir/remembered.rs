@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::identity;
 
 const MAGIC: &[u8; 8] = b"MSPEERS1";
-pub(super) const FILE: &str = "peers";
+pub(in crate::start) const FILE: &str = "peers";
 
 /// The node is one of several.
 pub fn has_any(folder: &Path) -> bool {
@@ -20,13 +20,13 @@ pub fn has_any(folder: &Path) -> bool {
 }
 
 /// Nothing, if it can not be read: the others come by themselves.
-pub(super) fn read(folder: &Path) -> BTreeMap<NodeId, String> {
+pub(in crate::start) fn read(folder: &Path) -> BTreeMap<NodeId, String> {
     let bytes = fs::read(folder.join(FILE)).unwrap_or_default();
     decode(&bytes).unwrap_or_default()
 }
 
 /// Writes down where the others are, whenever that changes.
-pub(super) async fn keep(folder: PathBuf, mut members: watch::Receiver<BTreeMap<NodeId, String>>) {
+pub(in crate::start) async fn keep(folder: PathBuf, mut members: watch::Receiver<BTreeMap<NodeId, String>>) {
     while members.changed().await.is_ok() {
         let (folder, peers) = (folder.clone(), members.borrow_and_update().clone());
         #[allow(clippy::disallowed_methods, reason = "one at a time, and seldom")]
@@ -39,7 +39,7 @@ pub(super) async fn keep(folder: PathBuf, mut members: watch::Receiver<BTreeMap<
 
 /// # Errors
 /// The file can not be written or removed.
-pub(super) fn write(folder: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {
+pub(in crate::start) fn write(folder: &Path, peers: &BTreeMap<NodeId, String>) -> io::Result<()> {
     match peers.is_empty() {
         true => forget(folder),
         false => identity::write(&folder.join(FILE), &encode(peers)),
@@ -50,7 +50,7 @@ pub(super) fn write(folder: &Path, peers: &BTreeMap<NodeId, String>) -> io::Resu
 ///
 /// # Errors
 /// The file can not be removed.
-pub(super) fn forget(folder: &Path) -> io::Result<()> {
+pub(in crate::start) fn forget(folder: &Path) -> io::Result<()> {
     match fs::remove_file(folder.join(FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::open(folder)?.sync_all(),

@@ -9,7 +9,7 @@ use mainstem_transport::{NodeId, Transport};
 use tokio::sync::{Notify, watch};
 
 /// Tells transport and links of the other nodes.
-pub(super) struct Members {
+pub(in crate::start) struct Members {
     own: NodeId,
     transport: Arc<Transport>,
     live: Arc<Cluster>,

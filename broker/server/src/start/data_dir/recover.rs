@@ -19,7 +19,7 @@ pub fn order(folder: &Path) -> io::Result<()> {
 }
 
 /// The node is to go on alone.
-pub(super) fn is_ordered(folder: &Path) -> bool {
+pub(in crate::start) fn is_ordered(folder: &Path) -> bool {
     folder.join(FILE).exists()
 }
 
@@ -27,7 +27,7 @@ pub(super) fn is_ordered(folder: &Path) -> bool {
 ///
 /// # Errors
 /// The file can not be removed: the next start would do it again.
-pub(super) fn done(folder: &Path) -> io::Result<()> {
+pub(in crate::start) fn done(folder: &Path) -> io::Result<()> {
     fs::remove_file(folder.join(FILE))?;
     File::open(folder)?.sync_all()
 }

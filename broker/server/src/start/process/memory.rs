@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 /// Bytes of RAM that there are for this process.
-pub(super) fn available() -> u64 {
+pub(in crate::start) fn available() -> u64 {
     let info = rustix::system::sysinfo();
     let all = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

@@ -9,14 +9,14 @@ use front_common::ports;
 use mainstem_config::options::Options;
 use serde::Serialize;
 
-use super::StartError;
+use crate::start::StartError;
 
 /// Files to remove at the end.
 #[derive(Default)]
-pub(super) struct Files(Vec<PathBuf>);
+pub(in crate::start) struct Files(Vec<PathBuf>);
 
 impl Files {
-    pub(super) fn remove(&self) {
+    pub(in crate::start) fn remove(&self) {
         // A device that was named in place of a file stays.
         for path in self.0.iter().filter(|path| path.is_file()) {
             if let Err(error) = std::fs::remove_file(path) {
@@ -27,16 +27,16 @@ impl Files {
 }
 
 /// Where the process listens.
-pub(super) struct Listening {
-    pub(super) front: front_nats::Listening,
-    pub(super) mqtt: ports::Listening,
-    pub(super) stomp: ports::Listening,
-    pub(super) amqp: ports::Listening,
-    pub(super) kafka: ports::Listening,
-    pub(super) kafka_external: ports::Listening,
-    pub(super) http: [ports::Listening; front_http_common::Api::ALL.len()],
-    pub(super) monitoring: Option<SocketAddr>,
-    pub(super) cluster: Option<SocketAddr>,
+pub(in crate::start) struct Listening {
+    pub(in crate::start) front: front_nats::Listening,
+    pub(in crate::start) mqtt: ports::Listening,
+    pub(in crate::start) stomp: ports::Listening,
+    pub(in crate::start) amqp: ports::Listening,
+    pub(in crate::start) kafka: ports::Listening,
+    pub(in crate::start) kafka_external: ports::Listening,
+    pub(in crate::start) http: [ports::Listening; front_http_common::Api::ALL.len()],
+    pub(in crate::start) monitoring: Option<SocketAddr>,
+    pub(in crate::start) cluster: Option<SocketAddr>,
 }
 
 /// nats-server's ports file.
@@ -148,7 +148,7 @@ fn other_ports(options: &Options, listening: &Listening) -> BTreeMap<String, Vec
 ///
 /// # Errors
 /// The process id can not be written.
-pub(super) fn write(options: &Options, listening: &Listening) -> Result<Files, StartError> {
+pub(in crate::start) fn write(options: &Options, listening: &Listening) -> Result<Files, StartError> {
     let pid = std::process::id();
     let mut files = Files::default();
     if let Some(path) = &options.pid_file {

@@ -8,20 +8,21 @@ use std::time::Duration;
 use mainstem_config::options::{ClusterOptions, Options};
 use mainstem_storage::{Storage, StorageError};
 
-use super::streams::{Live, Shown};
-use super::{StartError, aside, remembered};
+use super::{aside, remembered};
 use crate::exit::Exit;
 use crate::logging::LogHandle;
+use crate::start::StartError;
+use crate::start::streams::{Live, Shown};
 
 /// Time between two looks for damage.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// There are other nodes, which have what this one loses: it knows some, or its configuration names them. One that has always been
 /// alone has nobody: what it has is kept, and read as far as it can be.
-pub(super) fn has_peers(options: &Options) -> bool {
+pub(in crate::start) fn has_peers(options: &Options) -> bool {
     let cluster = &options.cluster;
     let is_named = || cluster.peers.len() > 1 || cluster.peers.iter().any(|peer| is_other(cluster, peer));
-    cluster.listen.is_some() && (remembered::has_any(&super::streams::folder(options)) || is_named())
+    cluster.listen.is_some() && (remembered::has_any(&crate::start::streams::folder(options)) || is_named())
 }
 
 /// It is certain that another node is meant. One that listens on all addresses may be called by any host.
@@ -37,11 +38,11 @@ fn is_other(cluster: &ClusterOptions, peer: &str) -> bool {
 }
 
 /// What was found to be damaged. A full disk is no damage.
-pub(super) fn of(store: &Storage) -> Option<StorageError> {
+pub(in crate::start) fn of(store: &Storage) -> Option<StorageError> {
     store.read_only().filter(is_one)
 }
 
-pub(super) fn is_one(error: &StorageError) -> bool {
+pub(in crate::start) fn is_one(error: &StorageError) -> bool {
     matches!(
         error,
         StorageError::Damaged { .. } | StorageError::Truncated { .. }
@@ -50,7 +51,7 @@ pub(super) fn is_one(error: &StorageError) -> bool {
 
 /// Returns when the process has to begin anew: the store takes nothing any more until it is opened again; or, on a node of a
 /// cluster, damage is met, or the folder turns out to be an older one, and there are peers: they may have come since the start.
-pub(super) async fn met(shown: &Shown, options: &Options, is_clustered: bool) -> StartError {
+pub(in crate::start) async fn met(shown: &Shown, options: &Options, is_clustered: bool) -> StartError {
     loop {
         // A reload may end streams and start others: none are held on to.
         if let Some(found) = shown.now().and_then(|live| found(&live, options, is_clustered)) {
@@ -68,12 +69,12 @@ fn found(live: &Live, options: &Options, is_clustered: bool) -> Option<StartErro
     let met = of(&live.store).map(|damage| damage.to_string());
     let met = met.or_else(|| live.streams.is_rolled_back().then(|| rolled_back.to_owned()));
     let what = met.filter(|_| is_clustered && has_peers(options))?;
-    let folder = super::streams::folder(options);
+    let folder = crate::start::streams::folder(options);
     Some(StartError::Damaged { what, folder })
 }
 
 /// Sets the damaged folder of a node of a cluster aside, and begins anew without it.
-pub(super) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode {
+pub(in crate::start) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode {
     tracing::error!("{} is damaged: {what}", folder.display());
     let error = match aside::set_aside(folder) {
         Ok(aside) => {
@@ -92,7 +93,7 @@ pub(super) fn begin_anew(what: &str, folder: &Path, log: &LogHandle) -> ExitCode
 }
 
 /// Begins anew with the same folder: what it holds is whole, and RocksDB takes nothing more until it is opened again.
-pub(super) fn open_again(why: &str, log: &LogHandle) -> ExitCode {
+pub(in crate::start) fn open_again(why: &str, log: &LogHandle) -> ExitCode {
     tracing::warn!("restarting the broker to reopen its store: {why}");
     log.flush();
     let error = aside::begin_anew();
@@ -129,7 +130,7 @@ mod tests {
             assert_eq!(has_peers(&options(listen, peers)), expected, "{listen} {peers:?}");
         }
         let alone = options("10.0.0.1:1", &[]);
-        let folder = super::super::streams::folder(&alone);
+        let folder = crate::start::streams::folder(&alone);
         std::fs::create_dir_all(&folder).unwrap();
         remembered::write(&folder, &[(2, "n2:1".to_owned())].into()).unwrap();
         assert!(has_peers(&alone));

@@ -5,7 +5,7 @@ use mainstem_monitoring::metrics::{Family, Histogram, MetricSource};
 use mainstem_storage::metrics::{Counts, Snapshot};
 use mainstem_streams::Streams;
 
-use super::streams::{Live, Shown};
+use crate::start::streams::{Live, Shown};
 
 /// The source of these metrics.
 impl MetricSource for Shown {
