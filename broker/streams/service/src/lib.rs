@@ -18,6 +18,7 @@ mod handle;
 mod keys;
 mod kind;
 mod letters;
+mod level;
 pub mod machine;
 pub mod matching;
 mod meta;
@@ -36,8 +37,7 @@ mod unpack;
 use async_recursion::async_recursion as boxed;
 
 pub use clock::{Clock, Sleep, SystemClock};
-pub use config::CAPTURES_KEY;
-pub use engine::OWNED_KEY;
+pub use config::{CAPTURES_KEY, OWNED_KEY};
 pub use error::Error;
 pub use handle::{ConsumerRef, StreamRef};
 pub use keys::ledger::Period;

@@ -12,11 +12,10 @@ use super::BackupError::Damaged;
 use super::framing::Decoder;
 use super::{BackupError, Header, Kind, ensure};
 use crate::command::{Command, Decoded, Step, StreamId, TakeIn};
-use crate::config::StreamConfig;
+use crate::config::{MAX_SEQ, StreamConfig};
 use crate::keys::consumer::ConsumerRow;
 use crate::keys::ledger::Ledger;
 use crate::keys::writer::WriterRow;
-use crate::machine::MAX_SEQ;
 use crate::meta::{Moves, Placed};
 
 /// Decoding a row takes several times its size.
@@ -110,7 +109,7 @@ impl Verifier {
 impl Contents {
     fn start(&mut self, record: &[u8]) -> Result<Item<'static>, BackupError> {
         let header = Header::decode(record).map_err(|_| Damaged("invalid header"))?;
-        if header.format > crate::LEVEL {
+        if header.format > crate::level::LEVEL {
             return Err(BackupError::TooNew(header.format));
         }
         ensure(

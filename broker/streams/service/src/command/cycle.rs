@@ -2,7 +2,7 @@
 
 use mainstem_record::headers;
 
-use crate::Level6;
+use crate::level::Level6;
 
 /// How a full outbox treats a copy. Format 6.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Validation of priority groups, flow control acknowledgements and direct consumers, with nats-server's errors.
 
+use super::OWNED_KEY;
 use super::{AckPolicy, ConsumerConfig, PriorityPolicy};
-use crate::OWNED_KEY;
 use crate::error::Error;
 
 const DEFAULT_PRIORITY_TIMEOUT_NS: i64 = 120_000_000_000;

@@ -33,6 +33,13 @@ pub const CAPTURES_KEY: &str = "mainstem.captures";
 /// Metadata key of a stream whose owner trims it to `max_bytes` with [`Streams::trim`](crate::Streams::trim). Format 5.
 pub const SOFT_LIMIT_KEY: &str = "mainstem.soft_limit";
 
+/// Consumers whose deliveries have owners say so by this key of their metadata. An owner waits for confirmations at subjects below its
+/// inbox, as different leaders may number their deliveries alike.
+pub const OWNED_KEY: &str = "mainstem.owned";
+
+/// The highest sequence: far beyond what is ever reached, and far enough from where numbers end that none overflows.
+pub(crate) const MAX_SEQ: u64 = 1 << 62;
+
 /// Longest name of a stream or a durable consumer, in bytes.
 pub const MAX_NAME_BYTES: usize = 255;
 /// Longest description, in bytes.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use super::MAX_SEQ;
 use super::{
     CAPTURES_KEY, Discard, MAX_DESCRIPTION_BYTES, MAX_METADATA_BYTES, MAX_NAME_BYTES, MAX_SUBJECTS,
     PersistMode, Retention, Storage, StreamConfig, is_valid_name, metadata_bytes,
 };
 use crate::error::Error;
-use crate::machine::MAX_SEQ;
 use crate::matching;
 
 const DEFAULT_DUPLICATE_WINDOW_NS: i64 = Duration::from_secs(120).as_nanos() as i64;

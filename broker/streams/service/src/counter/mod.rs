@@ -15,8 +15,9 @@ use mainstem_record::{EntryBuilder, EntryReader, Native, Record};
 
 use self::value::Value;
 use crate::command::{Conditions, Decoded, Publish, Share, StreamId, published_to};
+use crate::config::MAX_SEQ;
 use crate::error::{CounterRefusal, Error};
-use crate::machine::{GroupMachine, MAX_SEQ};
+use crate::machine::GroupMachine;
 
 /// The refusal of a total that has to be computed again.
 pub(crate) const STALE: Error = Error::NotAvailable;

@@ -46,7 +46,6 @@ use mainstem_storage::LogStore;
 pub(crate) use self::awaited::Awaited;
 use self::consumer::Consumer;
 pub(crate) use self::input::{Desk, Input, Key};
-pub use self::owners::OWNED_KEY;
 use self::progress::Proposal;
 use self::reading::Reading;
 use self::timers::Timers;

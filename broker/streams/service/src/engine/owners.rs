@@ -12,13 +12,9 @@ use super::Engine;
 use super::input::Key;
 use super::pending::Pending;
 use crate::command::ConsumerId;
-use crate::config::{ConsumerConfig, Retention};
+use crate::config::{ConsumerConfig, OWNED_KEY, Retention};
 use crate::machine::StreamState;
 use crate::types::{Ack, AckKind, Window};
-
-/// Consumers whose deliveries have owners say so by this key of their metadata. An owner waits for confirmations at subjects below its
-/// inbox, as different leaders may number their deliveries alike.
-pub const OWNED_KEY: &str = "mainstem.owned";
 
 /// Time between two looks at who listens, and what a look may cost a consumer on average.
 const LOOK_NS: u64 = 100_000_000;

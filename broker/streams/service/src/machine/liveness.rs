@@ -11,7 +11,6 @@ use super::GroupMachine;
 use super::view::View;
 use crate::command::{Conditions, Publish, Share, StreamId, record_in};
 use crate::keys::run::Run;
-use crate::outlet::Outlet;
 
 /// Where a message of a stream was looked for last: those at `place` and behind it have the sequences from `seq` on, and
 /// those before it have lower ones.
@@ -50,7 +49,14 @@ impl Liveness for GroupMachine {
 
 impl GroupMachine {
     /// An entry that is stripped, with its batches written anew without their messages that were removed; `None`: it stays as it is.
-    pub(crate) fn thin(&self, index: u64, entry: &Bytes, outlet: &dyn Outlet) -> Option<Bytes> {
+    ///
+    /// `rewrite` returns a batch's data without the messages of the given numbers, or `None` if that is no shorter.
+    pub(crate) fn thin(
+        &self,
+        index: u64,
+        entry: &Bytes,
+        rewrite: impl Fn(&Batch<'_>, &[u64]) -> Option<Vec<u8>>,
+    ) -> Option<Bytes> {
         let data = payload(entry);
         let reader = EntryReader::new(&data).ok()?;
         let thin = |ordinal: usize| {
@@ -59,7 +65,7 @@ impl GroupMachine {
             };
             let gone = self.look(|view| view.gone_of(id, (index, ordinal as u32), batch.messages));
             let gone = gone.ok().filter(|gone| !gone.is_empty())?;
-            let data = &outlet.thin(&batch, &gone)?;
+            let data = &rewrite(&batch, &gone)?;
             let (mut first_bytes, mut command) = (Vec::new(), Vec::new());
             first_bytes.put_varint(batch.first_bytes() as u64);
             let record = Record::Batch(Batch {

@@ -69,10 +69,8 @@ pub use view::View;
 pub use writers::WriterInfo;
 
 use crate::command::StreamId;
+use crate::config::MAX_SEQ;
 use context::Context;
-
-/// The highest sequence: far beyond what is ever reached, and far enough from where numbers end that none overflows.
-pub(crate) const MAX_SEQ: u64 = 1 << 62;
 
 /// Where a message is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,11 +5,10 @@ use super::inquiries::ask;
 use super::lane::Lane;
 use super::reconcile::done;
 use crate::command::{Command, StreamId};
-use crate::config::{ConsumerConfig, DeliverPolicy, check_group_name};
+use crate::config::{ConsumerConfig, DeliverPolicy, MAX_SEQ, check_group_name};
 use crate::engine::Key;
 use crate::error::Error;
 use crate::handle::ConsumerRef;
-use crate::machine::MAX_SEQ;
 use crate::outlet::ConsumerEvent;
 use crate::types::ConsumerInfo;
 

@@ -267,7 +267,7 @@ impl Hurt<'_> {
         let mut batch = Batch::default();
         batch.put(
             keys::deadline::backlog_key(self.group.0, id),
-            keys::deadline::encode_backlog(0, crate::machine::MAX_SEQ),
+            keys::deadline::encode_backlog(0, crate::config::MAX_SEQ),
         );
         self.state.write(batch)
     }

@@ -406,7 +406,7 @@ impl Liveness for Needs {
         let thinned = self
             .1
             .upgrade()
-            .and_then(|outlet| machine.thin(index, &stripped, &*outlet));
+            .and_then(|outlet| machine.thin(index, &stripped, |batch, gone| outlet.thin(batch, gone)));
         Some(thinned.unwrap_or(stripped))
     }
 }

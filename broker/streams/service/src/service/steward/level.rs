@@ -8,40 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::level::{LEVEL, Level, Level2, Level4, Level5, Level6, assume_active};
 use crate::meta::{Members, MetaCommand};
 use crate::service::Streams;
 
-/// The newest formats that this node understands. It grows with each kind of command that earlier ones would not: to them it
-/// would be an entry that stops the group.
-pub const LEVEL: u32 = 6;
-
 /// Between two tries to raise the level for those who do not wait for that.
 const AGAIN: Duration = Duration::from_secs(1);
-
-/// Proof that format version `N`, or a later one, is active.
-#[derive(Clone, Copy, Debug)]
-pub struct Level<const N: u32>(());
-
-/// Idempotent producers, transactions, compaction, and messages that streams share.
-pub type Level2 = Level<2>;
-/// Durable routing across protocols, and protobuf calls between nodes.
-pub type Level4 = Level<4>;
-/// The schema registry, HTTP sessions, stored Kafka groups and conditional stream updates.
-pub type Level5 = Level<5>;
-/// The current format. The architecture page lists its contents.
-pub type Level6 = Level<6>;
-
-impl From<Level6> for Level5 {
-    fn from(_: Level6) -> Self {
-        Self(())
-    }
-}
-
-impl From<Level5> for Level4 {
-    fn from(_: Level5) -> Self {
-        Self(())
-    }
-}
 
 #[derive(Default)]
 pub(in crate::service) struct Gate {
@@ -99,12 +71,12 @@ impl Streams {
 
     async fn level<const N: u32>(&self) -> Result<Option<Level<N>>, Error> {
         let is_active = self.gate.active.load(Ordering::Relaxed) >= N || self.activate(N).await?;
-        Ok(is_active.then_some(Level(())))
+        Ok(is_active.then_some(assume_active()))
     }
 
     fn try_level<const N: u32>(self: &Arc<Self>) -> Option<Level<N>> {
         if self.gate.active.load(Ordering::Relaxed) >= N {
-            return Some(Level(()));
+            return Some(assume_active());
         }
         let (activating, bit) = (&self.gate.activating, 1 << N);
         // The load keeps publishers in a mixed cluster from writing to a shared cache line.
