@@ -1,27 +1,15 @@
 //! JetStream semantics: streams, their consumers, and the groups that hold them.
 //!
-//! Owns what a stream and a consumer are: configuration, limits, sequences, deduplication, acknowledgements,
-//! redelivery; how commands become entries of a group's log and what applying them does; names and placement. Uses
-//! `raft` to agree on entries, `storage` to keep rows and read messages, and `core`'s trie for filters. It must never know a protocol: no JSON, no
+//! Owns the tasks and timers of streams: proposals, delivery to consumers, the controller, calls between nodes and backups. It re-exports
+//! what its users need of `mainstem-streams-model` and `mainstem-streams-state`. It must never know a protocol: no JSON, no
 //! code numbers, no header names, no sockets. A front asks through [`Streams`] and is told through [`Outlet`].
 
 mod account;
-pub mod backup;
 mod clock;
-pub mod command;
-pub mod config;
-mod counter;
 mod engine;
 mod entrance;
-pub mod error;
 mod handle;
-mod keys;
-mod kind;
 mod letters;
-mod level;
-pub mod machine;
-pub mod matching;
-mod meta;
 mod outlet;
 mod peers;
 mod proposer;
@@ -30,11 +18,11 @@ mod readers;
 mod registry;
 mod service;
 pub mod table;
-pub mod timed;
-mod types;
 mod unpack;
 
 use async_recursion::async_recursion as boxed;
+use mainstem_streams_model::{kind, level, types};
+use mainstem_streams_state::{counter, from_storage, keys, meta};
 
 pub use clock::{Clock, Sleep, SystemClock};
 pub use config::{CAPTURES_KEY, OWNED_KEY};
@@ -44,6 +32,8 @@ pub use keys::ledger::Period;
 pub use kind::{StreamKind, TOPIC_KEY};
 pub use letters::{Cause, DeadLetter, DeadLetters, QueuePolicy};
 pub use mainstem_raft::check_group;
+pub use mainstem_streams_model::{command, config, error, matching, timed};
+pub use mainstem_streams_state::machine;
 pub use meta::{NodeState, Start, ZONE_TAG};
 pub use outlet::{
     Advisory, Asked, ClusterEvent, ConsumerEvent, Delivery, FrontId, Outlet, Published, Room, Selector,
@@ -51,6 +41,7 @@ pub use outlet::{
 };
 pub use peers::{Captured, CapturesChanged, Guest};
 pub use proposer::{Pipeline, PublishBatch, Publishing, Sharing};
+pub use service::backup;
 pub use service::calls::Service;
 pub use service::enforce::ROUTE_LEASE;
 pub use service::fetch::{Ends, Fetched, Growth, Kept};

@@ -10,6 +10,7 @@ use crossbeam::channel::{Sender, bounded};
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{GroupMachine, Misses, View};
 
 /// Reads that may wait; those beyond are refused, or tried again.
@@ -144,7 +145,9 @@ impl Readers {
                 return machine.with(look);
             };
             let machine = Arc::clone(machine);
-            self.ask(move || machine.fetch(&missed, ahead_bytes)).await??;
+            self.ask(move || machine.fetch(&missed, ahead_bytes))
+                .await?
+                .map_err(from_storage)?;
         }
     }
 }

@@ -13,6 +13,7 @@ use super::planner::Planner;
 use super::{Engine, Timer};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
+use crate::from_storage;
 use crate::proposer::Door;
 use crate::readers::Readers;
 use crate::timed::SECOND_NS;
@@ -117,8 +118,9 @@ impl Engine {
 async fn round(planner: Planner, readers: &Readers, door: &Door, term: u64) -> Result<u64, Error> {
     let stream = planner.stream.clone();
     let plan = readers.ask(move || planner.plan()).await?;
-    let (expiry, firings) =
-        plan.inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))?;
+    let (expiry, firings) = plan
+        .inspect_err(|error| tracing::error!(?stream, %error, "cannot read the stream's deadlines"))
+        .map_err(from_storage)?;
     // A full disk or account delays firings, but not expiry, which frees space.
     let mut refusal = stream.is_over(0).filter(|_| !firings.commands.is_empty());
     let mut answers = Vec::new();

@@ -7,6 +7,7 @@ use super::active::restore;
 use super::consumer::Consumer;
 use super::input::Key;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::Position;
 
 impl Engine {
@@ -26,7 +27,8 @@ impl Engine {
         let restored = self
             .parts
             .machine
-            .with(|view| restore(view, &*outlet, (key, stream), times))?;
+            .with(|view| restore(view, &*outlet, (key, stream), times))
+            .map_err(from_storage)?;
         Ok(restored.ok_or(Error::NotAvailable)?.ready_among(candidates))
     }
 }

@@ -1,9 +1,8 @@
 //! Which messages a consumer gets next.
 
-use super::Engine;
 use super::consumer::Consumer;
 use super::input::Key;
-use super::ranks;
+use super::{Engine, ranks};
 use crate::machine::{Missed, Position, StreamState, View};
 use mainstem_storage::StorageError;
 

@@ -10,6 +10,7 @@ use mainstem_storage::StorageError;
 use crate::command::{Timed, TimedAction};
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::machine::{Commands, Due, GroupMachine, Position, View};
 use crate::outlet::Outlet;
@@ -139,7 +140,7 @@ impl Planner {
 
     fn fire(&mut self, proposal: &mut Proposal, seq: u64, due_ns: u64) -> Result<(), Error> {
         let id = self.stream.id();
-        let Some(loaded) = self.load(|view| view.position(id, seq))? else {
+        let Some(loaded) = self.load(|view| view.position(id, seq)).map_err(from_storage)? else {
             self.push(
                 proposal,
                 seq,
@@ -179,7 +180,9 @@ impl Planner {
             ));
         }
         let source = match header(timed::SOURCE) {
-            Some(subject) => self.load(|view| view.last_of_subject(id, subject))?,
+            Some(subject) => self
+                .load(|view| view.last_of_subject(id, subject))
+                .map_err(from_storage)?,
             None => None,
         };
         let content = source.as_ref().and_then(Loaded::native).unwrap_or(schedule);

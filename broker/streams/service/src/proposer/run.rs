@@ -23,6 +23,7 @@ use super::lead::Leads;
 use super::way::{self, Failure, Landing, Leader, Sent, Way};
 use crate::clock::Clock;
 use crate::error::Error;
+use crate::from_storage;
 use crate::outlet::Outlet;
 use crate::queue::Queue;
 
@@ -262,7 +263,7 @@ impl Proposer {
             }
             // What removes messages goes on: it makes room.
             if let Some(reason) = full.as_ref().filter(|_| chunk.is_published()) {
-                self.refuse(chunk, &Error::from(reason.clone()));
+                self.refuse(chunk, &from_storage(reason.clone()));
                 continue;
             }
             let is_full = self.gather(&mut gathered, chunk, from, |chunk, count| {

@@ -14,6 +14,7 @@ use mainstem_storage::StorageError;
 use crate::command::Outcome;
 use crate::command::share::nth;
 use crate::error::Error;
+use crate::from_storage;
 use crate::peers::{Answered, Peers, Question};
 
 /// What became of commands.
@@ -317,7 +318,7 @@ async fn superseded(replica: Option<Arc<Group>>, node: u64) {
 pub(crate) fn refusal(error: &ProposeError) -> Option<Error> {
     match error {
         ProposeError::Unknown => None,
-        ProposeError::Refused(error) => Some(Error::from(error.clone())),
+        ProposeError::Refused(error) => Some(from_storage(error.clone())),
         ProposeError::NotLeader | ProposeError::Stopped => Some(Error::NotAvailable),
     }
 }

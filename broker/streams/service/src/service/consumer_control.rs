@@ -8,6 +8,7 @@ use crate::command::{Command, StreamId};
 use crate::config::{ConsumerConfig, DeliverPolicy, MAX_SEQ, check_group_name};
 use crate::engine::Key;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::ConsumerRef;
 use crate::outlet::ConsumerEvent;
 use crate::types::ConsumerInfo;
@@ -149,7 +150,9 @@ async fn check_reset(lane: &Lane, stream: StreamId, config: &ConsumerConfig, seq
         DeliverPolicy::ByStartSequence => (seq < config.opt_start_seq).then_some("below start seq"),
         DeliverPolicy::ByStartTime => {
             let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs();
-            let first = lane.look(|view| Ok(view.seq_at_time(stream, start_ns)?)).await?;
+            let first = lane
+                .look(|view| view.seq_at_time(stream, start_ns).map_err(from_storage))
+                .await?;
             (seq < first).then_some("below start time")
         }
         DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),

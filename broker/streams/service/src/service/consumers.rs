@@ -13,6 +13,7 @@ use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{ConsumerConfig, ConsumerLimits, DeliverPolicy, StreamConfig};
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::View;
 use crate::matching::Filters;
 use crate::meta::Placed;
@@ -267,10 +268,11 @@ fn start_of(view: &mut View, id: StreamId, config: &ConsumerConfig) -> Result<u6
         DeliverPolicy::ByStartSequence => return Ok(config.opt_start_seq.max(first)),
         DeliverPolicy::ByStartTime => {
             let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0) as u64;
-            view.seq_at_time(id, start_ns)?
+            view.seq_at_time(id, start_ns).map_err(from_storage)?
         }
         DeliverPolicy::Last => view
-            .last_stable(id, &filters)?
+            .last_stable(id, &filters)
+            .map_err(from_storage)?
             .map_or(last + 1, |position| position.seq),
         // The first of the last messages is found when the consumer is taken into use.
         DeliverPolicy::LastPerSubject => first,

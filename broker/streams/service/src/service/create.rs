@@ -10,6 +10,7 @@ use super::replication::{REPLICAS, set_wanted};
 use super::{HANDED_OVER, Streams};
 use crate::config::{StreamConfig, check_stream_update};
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::meta::{MetaCommand, Placed};
 use crate::outlet::Advisory;
@@ -209,7 +210,7 @@ impl Streams {
         let group = self.group_for_new(config).await?;
         let _reservation = self.pending.reserve(group);
         if let Some(reason) = self.meta_group.is_full() {
-            return Err(reason.into());
+            return Err(from_storage(reason));
         }
         let create = MetaCommand::Create {
             account: account.into(),

@@ -9,6 +9,7 @@ use super::heights::Height;
 use super::lane::Read;
 use super::messages::LOOKS;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Span, View};
 use crate::unpack::{Found, find};
 
@@ -78,7 +79,10 @@ impl Streams {
     ) -> Result<Vec<Fetched>, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
         for _ in 0..LOOKS {
-            let look = |view: &mut View| Ok(view.records(placed.id, from, (MOST, bytes.max(1)))?);
+            let look = |view: &mut View| {
+                view.records(placed.id, from, (MOST, bytes.max(1)))
+                    .map_err(from_storage)
+            };
             let spans: Vec<Span> = lane.look(look).await?;
             if spans.is_empty() {
                 return Ok(Vec::new());
@@ -141,7 +145,8 @@ impl Streams {
     /// As [`fetch`](Streams::fetch).
     pub async fn seq_at(&self, account: &str, stream: &str, at_ns: u64) -> Result<u64, Error> {
         let (placed, lane) = self.locate_whole(account, stream)?;
-        lane.look(|view| Ok(view.seq_at_time(placed.id, at_ns)?)).await
+        lane.look(|view| view.seq_at_time(placed.id, at_ns).map_err(from_storage))
+            .await
     }
 
     /// Waits for a stream to grow. What is there already has to be looked up after this.
@@ -180,7 +185,7 @@ fn fetched(spans: Vec<Span>, entries: &[Read]) -> Result<Vec<Fetched>, Error> {
         {}
         let Some((_, entry)) = entries.peek() else { break };
         let Some(entry) = entry else { continue };
-        let kept = match find(entry, span.position.ordinal as usize)? {
+        let kept = match find(entry, span.position.ordinal as usize).map_err(from_storage)? {
             Found::Message(native) => Kept::Message {
                 subject: entry.slice_ref(native.subject),
                 headers: entry.slice_ref(native.headers),

@@ -7,6 +7,7 @@ use super::{Level5, Streams};
 use crate::command::{Command, Progress, SeqPair, StreamId};
 use crate::config::ConsumerConfig;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::Filters;
@@ -94,7 +95,7 @@ impl Streams {
     #[crate::boxed]
     pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
         let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
-        lane.look(|view| Ok(view.count_from(stream.id(), filters, seq)?))
+        lane.look(|view| view.count_from(stream.id(), filters, seq).map_err(from_storage))
             .await
     }
 }
@@ -126,7 +127,8 @@ fn next_release(
         after + 1,
         (up_to - after).min(PAGE as u64) as usize,
         &mut found,
-    )?;
+    )
+    .map_err(from_storage)?;
     found.retain(|position| position.seq <= up_to);
     let ranges = found.chunk_by(|one, next| one.seq + 1 == next.seq);
     Ok(found.last().map(|last| Progress {

@@ -5,6 +5,7 @@ use super::{Level5, Level6, Streams};
 use crate::command::{Command, Outcome, SeqPair, SourceSeq, Storable, StreamId};
 use crate::config::ConsumerConfig;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::keys::consumer::ConsumerRow;
 use crate::machine::{Commands, View};
@@ -76,7 +77,8 @@ impl Streams {
     ) -> Result<SourceSeq, Error> {
         let (_, lane) = self.caught_up(stream.account(), stream.name()).await?;
         lane.look(|view: &mut View| {
-            view.source_position(stream.id(), source)?
+            view.source_position(stream.id(), source)
+                .map_err(from_storage)?
                 .ok_or(Error::NotAvailable)
         })
         .await

@@ -12,6 +12,7 @@ use mainstem_storage::{Kept, StorageError};
 use super::heights::Heights;
 use crate::engine::Desk;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{GroupMachine, Position, View};
 use crate::outlet::Outlet;
 use crate::proposer::{Door, Leader, Way};
@@ -111,7 +112,7 @@ impl Lane {
     /// Reads the first of these entries, at least one, as [`load`](Lane::load) does.
     pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
         indexes.dedup();
-        match self.held_entries(&indexes)? {
+        match self.held_entries(&indexes).map_err(from_storage)? {
             held if held.is_empty() && !indexes.is_empty() => self.stored_entries(indexes).await,
             held => Ok(held),
         }
@@ -124,7 +125,7 @@ impl Lane {
             return self.entries(indexes).await;
         }
         indexes.dedup();
-        let mut entries = self.held_entries(&indexes)?;
+        let mut entries = self.held_entries(&indexes).map_err(from_storage)?;
         let rest = &indexes[entries.len()..];
         let Some(&first) = rest.first().filter(|_| bytes_of(&entries) < READ_BYTES) else {
             return Ok(entries);
@@ -157,7 +158,7 @@ impl Lane {
     async fn stored_entries(&self, indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
         let (group, log) = (self.group.id(), Arc::clone(&self.log));
         let read = move || read_entries(&indexes, |index| log.get(group, index));
-        Ok(self.readers.ask(read).await??)
+        self.readers.ask(read).await?.map_err(from_storage)
     }
 }
 
@@ -217,7 +218,7 @@ async fn message(
     position: &Position,
     unpacked: &mut Option<((u64, u32), Unpacked, usize)>,
 ) -> Result<Loaded, Error> {
-    let batch = match find(entry, position.ordinal as usize)? {
+    let batch = match find(entry, position.ordinal as usize).map_err(from_storage)? {
         Found::Message(native) => return Ok(Loaded::Message(stored(entry, position, &native))),
         // It was left out of the log, because nobody needs it.
         Found::Nothing => return Ok(Loaded::Gone),
@@ -248,7 +249,7 @@ async fn message(
     let Some((some, ordinal)) = place else {
         return Ok(Loaded::Unreadable);
     };
-    Ok(match find(&some.entry, ordinal as usize)? {
+    Ok(match find(&some.entry, ordinal as usize).map_err(from_storage)? {
         Found::Message(native) => Loaded::Message(stored(&some.entry, position, &native)),
         _ => Loaded::Unreadable,
     })

@@ -1,13 +1,13 @@
 //! Transactions and compaction, as far as one stream is concerned. Who decides about them is a front.
 
 use super::Streams;
-use super::steward::level::Level2;
 use crate::command::{Command, Marker, Outcome, StreamId, Writer};
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::keys::ledger::{Ledger, Period};
 use crate::machine::{View, WriterInfo};
 use crate::types::PurgeOptions;
+use crate::{Level2, from_storage};
 
 /// Records or writers that one lookup visits.
 const PAGE: usize = 1024;
@@ -78,8 +78,11 @@ impl Streams {
     /// Whether transactions have ended in the stream, judged by a sample of its writers.
     pub async fn has_transactions(&self, stream: &StreamRef) -> Result<bool, Error> {
         let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
-        lane.look(|view| Ok(view.has_transactions(id, 1)? || view.has_transactions(id, PAGE)?))
-            .await
+        lane.look(|view| {
+            Ok(view.has_transactions(id, 1).map_err(from_storage)?
+                || view.has_transactions(id, PAGE).map_err(from_storage)?)
+        })
+        .await
     }
 
     /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain.
@@ -89,7 +92,8 @@ impl Streams {
             let bytes = view.stream(id).map_or(0, |state| state.bytes);
             let mut surplus = bytes.saturating_sub(keep_bytes);
             let spans = view
-                .records(id, 1, (PAGE, surplus))?
+                .records(id, 1, (PAGE, surplus))
+                .map_err(from_storage)?
                 .into_iter()
                 .map_while(|span| {
                     let messages = span.last_seq + 1 - span.first_seq - span.gone.len() as u64;
@@ -129,7 +133,8 @@ impl Streams {
         most: usize,
     ) -> Result<Vec<WriterInfo>, Error> {
         let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
-        lane.look(|view| Ok(view.writers(stream.id(), from, most)?)).await
+        lane.look(|view| view.writers(stream.id(), from, most).map_err(from_storage))
+            .await
     }
 
     /// The writer has a transaction open in this node's replica.
@@ -138,7 +143,7 @@ impl Streams {
     /// As [`fetch`](Streams::fetch).
     pub async fn is_in_transaction(&self, stream: &StreamRef, writer: Writer) -> Result<bool, Error> {
         let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
-        lane.look(|view| Ok(view.is_in_transaction(stream.id(), writer)?))
+        lane.look(|view| view.is_in_transaction(stream.id(), writer).map_err(from_storage))
             .await
     }
 }

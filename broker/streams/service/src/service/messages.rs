@@ -6,6 +6,7 @@ use super::Streams;
 use super::lane::{Lane, Loaded};
 use crate::command::StreamId;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Position, StreamState, View};
 use crate::matching::Filters;
 use crate::meta::Placed;
@@ -84,14 +85,17 @@ async fn read_message(placed: &Placed, lane: &Lane, get: &GetMessage) -> Result<
 
 fn find(view: &mut View, id: StreamId, get: &GetMessage) -> Result<Option<Position>, Error> {
     let found = match get {
-        GetMessage::Seq(seq) => view.position(id, *seq)?,
-        GetMessage::LastBySubject(subject) => view.last_stable(id, &Filters::new([&**subject]))?,
-        GetMessage::NextBySubject { subject, seq } => {
-            view.next_match(id, &Filters::new([&**subject]), *seq)?
-        }
+        GetMessage::Seq(seq) => view.position(id, *seq).map_err(from_storage)?,
+        GetMessage::LastBySubject(subject) => view
+            .last_stable(id, &Filters::new([&**subject]))
+            .map_err(from_storage)?,
+        GetMessage::NextBySubject { subject, seq } => view
+            .next_match(id, &Filters::new([&**subject]), *seq)
+            .map_err(from_storage)?,
         GetMessage::Since { subject, start_ns } => {
-            let seq = view.seq_at_time(id, *start_ns)?;
-            view.next_match(id, &filters(subject.as_deref().into_iter()), seq)?
+            let seq = view.seq_at_time(id, *start_ns).map_err(from_storage)?;
+            view.next_match(id, &filters(subject.as_deref().into_iter()), seq)
+                .map_err(from_storage)?
         }
     };
     Ok(found.filter(|position| position.seq <= view.stable_seq(id)))
@@ -160,11 +164,13 @@ impl Batch {
             true => batch.find_last_of_each(view, get)?,
             false => {
                 batch.next = match get.start_ns {
-                    Some(start_ns) => view.seq_at_time(stream, start_ns)?,
+                    Some(start_ns) => view.seq_at_time(stream, start_ns).map_err(from_storage)?,
                     None => get.seq.max(1),
                 };
                 batch.unread = batch.next;
-                batch.pending = view.count_from(stream, &batch.filters, batch.next)?;
+                batch.pending = view
+                    .count_from(stream, &batch.filters, batch.next)
+                    .map_err(from_storage)?;
             }
         }
         Ok(batch)
@@ -180,7 +186,7 @@ impl Batch {
             (0, None) => self.end,
             (0, Some(up_to_ns)) => {
                 let first_seq = view.stream(self.stream).map_or(1, |stream| stream.first_seq);
-                match view.seq_at_time(self.stream, up_to_ns)? {
+                match view.seq_at_time(self.stream, up_to_ns).map_err(from_storage)? {
                     seq if seq > first_seq => seq - 1,
                     // Nothing was there yet.
                     _ => return Ok(()),
@@ -192,7 +198,8 @@ impl Batch {
             return Ok(());
         }
         let mut last = view
-            .last_of_few_subjects(self.stream, &self.filters, self.up_to_seq, max_subjects)?
+            .last_of_few_subjects(self.stream, &self.filters, self.up_to_seq, max_subjects)
+            .map_err(from_storage)?
             .ok_or(Error::TooManySubjects)?;
         last.retain(|position| position.seq >= get.seq);
         self.pending = last.len() as u64;
@@ -212,7 +219,8 @@ impl Batch {
         loop {
             let look = |view: &mut View| {
                 let place = (next.as_deref(), SUBJECTS_A_LOOK);
-                Ok(view.last_of_some_subjects(stream, filters, up_to, place)?)
+                view.last_of_some_subjects(stream, filters, up_to, place)
+                    .map_err(from_storage)
             };
             let (some, then): (Vec<Position>, _) = self.lane.look(look).await?;
             all.extend(some.into_iter().filter(|position| position.seq >= from_seq));
@@ -250,7 +258,7 @@ impl Batch {
                         let (stream, seq) = (self.stream, position.seq);
                         let removed = self
                             .lane
-                            .look(|view| Ok(view.not_there(stream, std::iter::once(seq))?))
+                            .look(|view| view.not_there(stream, std::iter::once(seq)).map_err(from_storage))
                             .await?;
                         self.has_gap = removed.is_empty();
                     }
@@ -289,7 +297,10 @@ impl Batch {
             let count = fitting(self.known.as_slice(), self.messages_left.min(PIECE));
             let mut piece: Vec<_> = self.known.by_ref().take(count).collect();
             let (stream, seqs) = (self.stream, || piece.iter().map(|position| position.seq));
-            let gone = self.lane.look(|view| Ok(view.not_there(stream, seqs())?)).await?;
+            let gone = self
+                .lane
+                .look(|view| view.not_there(stream, seqs()).map_err(from_storage))
+                .await?;
             piece.retain(|position| gone.binary_search(&position.seq).is_err());
             self.pending = self.pending.saturating_sub(gone.len() as u64);
             if count == 0 || !piece.is_empty() {
@@ -305,7 +316,8 @@ impl Batch {
         self.lane
             .look(|view| {
                 found.clear();
-                Ok(view.next_matches(stream, &self.filters, next, most, &mut found)?)
+                view.next_matches(stream, &self.filters, next, most, &mut found)
+                    .map_err(from_storage)
             })
             .await?;
         let is_last = found.len() < most;
@@ -333,7 +345,7 @@ impl Batch {
         if !self.multi_last {
             let count = |view: &mut View| match view.stream(stream).is_some_and(|now| now.last_seq > self.end)
             {
-                true => Ok(view.count_from(stream, &self.filters, from)?),
+                true => view.count_from(stream, &self.filters, from).map_err(from_storage),
                 false => Ok(pending),
             };
             pending = self.lane.look(count).await?;

@@ -5,6 +5,7 @@ use super::inquiries::ask;
 use super::lane::Lane;
 use crate::command::StreamId;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::types::StoredMessage;
@@ -105,7 +106,8 @@ async fn candidates(
         let look = |view: &mut View| {
             let mut found = Vec::new();
             if start <= view.stable_seq(stream) {
-                view.next_matches(stream, &filters, start, CANDIDATES, &mut found)?;
+                view.next_matches(stream, &filters, start, CANDIDATES, &mut found)
+                    .map_err(from_storage)?;
             }
             Ok(found)
         };

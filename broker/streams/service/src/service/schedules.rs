@@ -6,7 +6,7 @@ use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::timed::{NEVER, Pattern, invalid_pattern};
 use crate::types::GetMessage;
-use crate::{Level5, StoreBatch, Streams};
+use crate::{Level5, StoreBatch, Streams, from_storage};
 
 impl Streams {
     /// Sets the next firing of schedules in an importing stream, without firing them. Each is given by its sequence and the time that
@@ -24,7 +24,7 @@ impl Streams {
         let mut batch = StoreBatch::new(stream);
         for &(seq, announced_ns) in schedules {
             let due_ns = lane
-                .look(|view: &mut View| Ok(view.firing_ns(stream.id(), seq)?))
+                .look(|view: &mut View| view.firing_ns(stream.id(), seq).map_err(from_storage))
                 .await?;
             // The schedule was removed, or stopped by a later message on its subject.
             if due_ns == 0 || due_ns == NEVER {

@@ -12,6 +12,7 @@ use crate::command::{Command, StreamId};
 use crate::config::{Compression, Metadata, Storage, StreamConfig, StreamLimits, check_stream_update};
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::machine::View;
 use crate::matching::{self, Filters};
@@ -497,7 +498,7 @@ fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<Str
         cluster: None,
     };
     if options.deleted_details {
-        info.deleted = Some(view.deleted(id, MAX_DELETED)?);
+        info.deleted = Some(view.deleted(id, MAX_DELETED).map_err(from_storage)?);
     }
     if let Some(filter) = &options.subjects_filter {
         info.subjects = Some(subjects(view, id, filter, options)?);
@@ -507,7 +508,7 @@ fn described(view: &mut View, id: StreamId, options: &InfoOptions) -> Result<Str
 
 pub(super) fn summary(view: &mut View, id: StreamId) -> Result<StreamSummary, Error> {
     let first_seq = view.stream(id).ok_or(Error::StreamNotFound)?.first_seq;
-    let first = view.position(id, first_seq)?;
+    let first = view.position(id, first_seq).map_err(from_storage)?;
     let stream = view.stream(id).ok_or(Error::StreamNotFound)?;
     Ok(StreamSummary {
         msgs: stream.msgs,
@@ -530,7 +531,8 @@ fn subjects(
     options: &InfoOptions,
 ) -> Result<Page<(Box<str>, u64)>, Error> {
     let mut found = view
-        .subjects(id, &Filters::new([filter]), usize::MAX - 1)?
+        .subjects(id, &Filters::new([filter]), usize::MAX - 1)
+        .map_err(from_storage)?
         .unwrap_or_default();
     found.retain(|(subject, _)| options.reader.may_read(subject));
     let offset = options.offset;

@@ -4,6 +4,7 @@ use super::Streams;
 use super::lane::Lane;
 use crate::command::StreamId;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 
@@ -59,7 +60,8 @@ async fn walk(
     loop {
         let look = |view: &mut View| {
             let mut found = Vec::new();
-            view.next_matches(stream, filters, from, MOST, &mut found)?;
+            view.next_matches(stream, filters, from, MOST, &mut found)
+                .map_err(from_storage)?;
             Ok(found)
         };
         let found = lane.look(look).await?;

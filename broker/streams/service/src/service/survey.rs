@@ -8,6 +8,7 @@ use super::inquiries::ask;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{StreamState, View};
 use crate::matching::Filters;
 use crate::meta::{NodeState, Placed};
@@ -196,7 +197,7 @@ impl Streams {
             (subjects, next)
         };
         let (subjects, next) = self.readers.ask(step).await?;
-        Ok((subjects, next?))
+        Ok((subjects, next.map_err(from_storage)?))
     }
 
     /// Those of `seqs` that the local replica has removed, and how many messages it has below `end` at the same moment.
@@ -212,9 +213,12 @@ impl Streams {
         let look = |view: &mut View| {
             let state = view.stream(placed.id).filter(|state| state.last_seq + 1 >= end);
             let total = state.ok_or(Error::NotAvailable)?.msgs;
-            let later = view.count_from(placed.id, &Filters::all(), end)?;
+            let later = view
+                .count_from(placed.id, &Filters::all(), end)
+                .map_err(from_storage)?;
             Ok((
-                view.not_there(placed.id, seqs.iter().copied())?,
+                view.not_there(placed.id, seqs.iter().copied())
+                    .map_err(from_storage)?,
                 total.saturating_sub(later),
             ))
         };

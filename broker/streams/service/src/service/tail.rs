@@ -10,6 +10,7 @@ use super::lane::{Lane, Loaded};
 use super::messages::LOOKS;
 use crate::command::StreamId;
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Position, View};
 use crate::matching::Filters;
 use crate::meta::MetaMachine;
@@ -162,7 +163,8 @@ impl Tail {
                 return Ok(None);
             };
             let mut found = Vec::new();
-            view.next_matches(stream, filters, from, most, &mut found)?;
+            view.next_matches(stream, filters, from, most, &mut found)
+                .map_err(from_storage)?;
             let stable_seq = view.stable_seq(stream);
             found.retain(|position| position.seq <= stable_seq);
             Ok(Some((found, stable_seq, last_seq)))

@@ -11,14 +11,15 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::lock;
-use crate::backup::BackupError;
 use crate::command::{Command, Step, StreamId};
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Commands, GroupMachine, IdMark, Leaving};
 use crate::meta::OperationId;
 use crate::service::Streams;
 use crate::service::lane::Lane;
 use crate::service::streams::summary;
+use mainstem_streams_state::backup::BackupError;
 
 /// Proposals resume after this long, even if the coordinator is gone.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -172,12 +173,13 @@ impl Capture {
         let readers = self.lane.readers.clone();
         let read = move || -> Result<Response, Error> {
             let open = || {
-                Ok(GroupMachine::open(
+                GroupMachine::open(
                     self.lane.group.id(),
                     Arc::clone(&self.lane.log),
                     Arc::clone(&self.export.state),
                     || (),
-                )?)
+                )
+                .map_err(from_storage)
             };
             let machine = self.machine.get_or_init(open).clone()?;
             read(&machine)
@@ -202,10 +204,13 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
     };
     Ok(match cursor.section() {
         Section::Start => (
-            encode(machine.with(|view| view.arrival(leaving))?),
+            encode(machine.with(|view| view.arrival(leaving)).map_err(from_storage)?),
             at(Section::Messages, 0),
         ),
-        Section::Messages => match leaving.messages(machine, cursor.number, READ_BYTES)? {
+        Section::Messages => match leaving
+            .messages(machine, cursor.number, READ_BYTES)
+            .map_err(from_storage)?
+        {
             (commands, next) if !commands.is_empty() => (commands, at(Section::Messages, next)),
             _ => {
                 let up_to = machine
@@ -219,7 +224,9 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
         },
         Section::MessageIds => {
             let mut key = cursor.key.as_deref().map(<[u8]>::to_vec);
-            let commands = machine.with(|view| leaving.ids(view, IdMark::default(), &mut key, READ_BYTES))?;
+            let commands = machine
+                .with(|view| leaving.ids(view, IdMark::default(), &mut key, READ_BYTES))
+                .map_err(from_storage)?;
             match key {
                 Some(key) => (
                     commands,
@@ -250,12 +257,15 @@ fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Opt
             }
             (commands, at(Section::Producers, 0))
         }),
-        Section::Producers => match machine.with(|view| leaving.writers(view, cursor.number))? {
+        Section::Producers => match machine
+            .with(|view| leaving.writers(view, cursor.number))
+            .map_err(from_storage)?
+        {
             (commands, Some(next)) => (encode(commands), at(Section::Producers, next)),
             (commands, None) => (encode(commands), at(Section::End, 0)),
         },
         Section::End => {
-            let marks = machine.with(|view| leaving.marks(view))?;
+            let marks = machine.with(|view| leaving.marks(view)).map_err(from_storage)?;
             (
                 encode(marks.into_iter().chain(machine.with(|view| leaving.settle(view)))),
                 None,

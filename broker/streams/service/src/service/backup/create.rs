@@ -11,7 +11,6 @@ use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState}
 use tokio::time::{Instant, sleep};
 
 use super::{Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
-use crate::backup::{BackupError, Encoder, Header, Kind, may_export};
 use crate::command::{Command, Step, Summary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
@@ -19,6 +18,7 @@ use crate::meta::Placed;
 use crate::proposer::Leader;
 use crate::service::{LEVEL, Streams};
 use crate::types::StreamSummary;
+use mainstem_streams_state::backup::{BackupError, Encoder, Header, Kind, may_export};
 
 const DESCRIBED_AT_ONCE: usize = 1024;
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use mainstem_record::Record;
 
 use super::retry;
-use crate::backup::BackupError;
 use crate::command::{Command, Marker, MarkerKind, Outcome, Step, Summary, TakeIn, Writer};
 use crate::config::{ConsumerConfig, MAX_SEQ, StreamConfig};
 use crate::error::Error;
@@ -16,6 +15,7 @@ use crate::machine::Commands;
 use crate::meta::Placed;
 use crate::service::Streams;
 use crate::service::replication::is_managed;
+use mainstem_streams_state::backup::BackupError;
 
 const PROPOSAL_BYTES: usize = 256 << 10;
 /// Sequences that one proposal may skip; each 4,096 of them cost a row.

@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep};
 pub use self::create::Backup;
 pub use self::load::Permissions;
 pub use self::restore::{Restore, Restored};
-use super::replication::is_managed;
-use super::{Level5, Streams};
-use crate::backup::BackupError;
 use crate::config::StreamConfig;
 use crate::error::Error;
 use crate::meta::OperationId;
+use crate::service::replication::is_managed;
+use crate::{Level5, Streams};
+pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
 
 /// How long a step is retried: long enough for an election, and for a leader's next reconciliation.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);

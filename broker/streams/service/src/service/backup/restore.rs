@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::load::{Loader, Permissions};
 use super::{Operation, retry};
-use crate::backup::{BackupError, Header, Item, Verifier};
 use crate::command::{Command, Step};
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -20,6 +19,7 @@ use crate::service::Streams;
 use crate::service::enforce::ROUTE_STREAMS;
 use crate::service::replication::fit_replicas;
 use crate::types::StreamInfo;
+use mainstem_streams_state::backup::{BackupError, Header, Item, Verifier};
 
 /// A restore in progress. Dropping it before [`finish`](Restore::finish) discards everything.
 pub struct Restore {

@@ -11,6 +11,7 @@ use super::Streams;
 use super::reconcile::done;
 use crate::command::Command;
 use crate::error::Error;
+use crate::from_storage;
 use crate::handle::StreamRef;
 use crate::keys::outbox::OutboxRow;
 use crate::machine::View;
@@ -59,7 +60,7 @@ impl Streams {
             let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
             let look = |view: &mut View| {
                 Ok((
-                    view.outbox(id, seq)?,
+                    view.outbox(id, seq).map_err(from_storage)?,
                     view.stream(id).ok_or(Error::NotAvailable)?.last_seq,
                 ))
             };

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::{AGAIN, Streams};
 use crate::command::{Command, Outcome, Step, StreamId};
 use crate::error::Error;
+use crate::from_storage;
 use crate::machine::{Commands, IdMark, Leaving, Passage, View};
 use crate::meta::MetaCommand;
 use crate::proposer::{Answer, Door};
@@ -236,11 +237,17 @@ impl Drive {
             .await?;
         let (leaving, mut next) = (self.leaving, Some(0));
         while let Some(from) = next {
-            let (writers, then) = self.lane.look(|view| Ok(leaving.writers(view, from)?)).await?;
+            let (writers, then) = self
+                .lane
+                .look(|view| leaving.writers(view, from).map_err(from_storage))
+                .await?;
             self.give(door, writers).await?;
             next = then;
         }
-        let marks = self.lane.look(|view| Ok(leaving.marks(view)?)).await?;
+        let marks = self
+            .lane
+            .look(|view| leaving.marks(view).map_err(from_storage))
+            .await?;
         self.give(door, marks).await?;
         let settle = self
             .look(|view, leaving| leaving.settle(view))
@@ -251,7 +258,8 @@ impl Drive {
     /// The other group expects the stream. Returns the next sequence that it lacks; `None`: it has all.
     async fn arrive(&mut self, door: &Door) -> Result<Option<u64>, Error> {
         let arrival = self
-            .look(|view, leaving| view.arrival(leaving))?
+            .look(|view, leaving| view.arrival(leaving))
+            .map_err(from_storage)?
             .ok_or(Error::StreamNotFound)?;
         match door.call(&arrival).await? {
             Outcome::Stored { seq } => Ok(Some(seq + 1)),
@@ -268,7 +276,7 @@ impl Drive {
             while answers.len() < PIECES {
                 let (leaving, machine) = (self.leaving, Arc::clone(&self.lane.machine));
                 let read = move || leaving.messages(&machine, next, PIECE_BYTES);
-                let (commands, behind) = self.lane.readers.ask(read).await??;
+                let (commands, behind) = self.lane.readers.ask(read).await?.map_err(from_storage)?;
                 next = behind;
                 if commands.is_empty() {
                     break;
@@ -292,7 +300,9 @@ impl Drive {
             let (leaving, begin) = (self.leaving, from.take());
             let look = |view: &mut View| {
                 from.clone_from(&begin);
-                Ok(leaving.ids(view, mark, &mut from, PIECE_BYTES)?)
+                leaving
+                    .ids(view, mark, &mut from, PIECE_BYTES)
+                    .map_err(from_storage)
             };
             let commands = self.lane.look(look).await?;
             if !commands.is_empty() {
@@ -307,7 +317,9 @@ impl Drive {
 
     async fn copy_gone(&mut self, door: &Door) -> Result<(), Error> {
         let (known, removals) = (self.removals, self.removals_inside());
-        let gone = self.look(|view, leaving| leaving.gone(view, known))?;
+        let gone = self
+            .look(|view, leaving| leaving.gone(view, known))
+            .map_err(from_storage)?;
         self.give(door, gone).await?;
         self.removals = removals;
         Ok(())

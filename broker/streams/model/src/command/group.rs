@@ -1,0 +1,53 @@
+//! Publishes whose outcomes depend on each other. Format 5.
+
+use mainstem_record::{Reader, Writer};
+
+use super::{GROUP, InvalidCommand, Storable, StreamId, begin};
+
+/// Precedes `count` [publishes](super::Publish) to its stream, and keeps them in one entry. None is stored after a refused one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Group {
+    pub count: u32,
+    /// None is stored before a refused one either.
+    pub is_atomic: bool,
+}
+
+impl Storable for Group {
+    fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>) {
+        begin(out, GROUP, stream);
+        out.put_varint(self.count.into());
+        out.put_u8(self.is_atomic.into());
+    }
+}
+
+impl Group {
+    pub(super) fn decode(body: &[u8]) -> Result<(StreamId, Self), InvalidCommand> {
+        let mut reader = Reader::new(body);
+        let stream = StreamId(reader.varint()?);
+        let count = reader.varint()?.try_into().map_err(|_| InvalidCommand::Value)?;
+        let is_atomic = reader.u8()? != 0;
+        Ok((stream, Self { count, is_atomic }))
+    }
+
+    /// `None` for any other command.
+    #[inline]
+    pub fn of(command: &[u8]) -> Option<(StreamId, Self)> {
+        Self::decode(command.strip_prefix(&[GROUP])?).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn round_trips(stream: u64, count: u32, is_atomic: bool) {
+            let (group, mut bytes) = (Group { count, is_atomic }, Vec::new());
+            group.encode_for(StreamId(stream), &mut bytes);
+            prop_assert_eq!(Group::of(&bytes), Some((StreamId(stream), group)));
+        }
+    }
+}

@@ -1,0 +1,489 @@
+//! What an entry of a group's log can ask for, and what came of it.
+//!
+//! A command is its kind, one byte, and a body whose form the kind says.
+
+use mainstem_record::{EntryReader, InvalidRecord, Reader, Record, Truncated, Writer as _};
+
+use crate::config::{ConsumerConfig, InvalidConfig, StreamConfig, SubjectTransform};
+use crate::error::Error;
+
+mod cycle;
+mod group;
+mod import;
+mod moving;
+mod progress;
+mod publish;
+pub mod share;
+mod timed;
+mod write;
+
+pub use cycle::Cycle;
+pub use group::Group;
+pub use import::Import;
+pub use moving::{Step, Summary, TakeIn};
+pub use progress::{Pending, Progress, SeqPair};
+pub use publish::{Conditions, Link, Publish, Rollup, SourceSeq};
+pub use share::Share;
+pub use timed::{Timed, TimedAction};
+pub use write::{Marker, MarkerKind, Numbering, Write, Writer};
+
+/// A command that stores a message.
+pub trait Storable {
+    /// Like [`encode_for`](Self::encode_for), with the subject that the stream's transform gives the message.
+    fn encode_transformed(&self, stream: StreamId, _transform: &SubjectTransform, out: &mut Vec<u8>) {
+        self.encode_for(stream, out);
+    }
+
+    /// Appends the command.
+    fn encode_for(&self, stream: StreamId, out: &mut Vec<u8>);
+}
+
+/// A stream of a group. Never used again for another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub u64);
+
+/// A consumer of a stream. Never used again for another one of that stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConsumerId(pub u64);
+
+/// What an entry can ask for besides [`Publish`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    CreateStream {
+        stream: StreamId,
+        account: Box<str>,
+        config: StreamConfig,
+    },
+    UpdateStream {
+        stream: StreamId,
+        config: StreamConfig,
+    },
+    DeleteStream {
+        stream: StreamId,
+    },
+    /// Removes messages below `below_seq` (0: all) whose subject matches (empty: all), but for the newest `keep`.
+    Purge {
+        stream: StreamId,
+        filter: Box<str>,
+        below_seq: u64,
+        keep: u64,
+    },
+    DeleteMessage {
+        stream: StreamId,
+        seq: u64,
+    },
+    /// Removes messages that are older.
+    Expire {
+        stream: StreamId,
+        before_ns: u64,
+    },
+    /// `start_seq` is the first sequence that the consumer may get: its policy, worked out.
+    CreateConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        start_seq: u64,
+        config: ConsumerConfig,
+    },
+    UpdateConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        config: ConsumerConfig,
+    },
+    DeleteConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+    },
+    Progress(Progress),
+    /// Discards a consumer's delivery state and restarts it at `start_seq`. Format 5.
+    ResetConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        start_seq: u64,
+    },
+    /// Trims the stream's outbox up to `seq`. Format 5.
+    Republished {
+        stream: StreamId,
+        seq: u64,
+    },
+    /// Replaces a forwarding mark, also with a lower one. Format 6.
+    SetMark {
+        stream: StreamId,
+        source: StreamId,
+        seq: SourceSeq,
+    },
+    /// Creates or replaces a consumer of an importing stream. Format 5.
+    ImportConsumer {
+        stream: StreamId,
+        consumer: ConsumerId,
+        row: Box<[u8]>,
+    },
+    /// A step of the stream's move to another group, by the number of that move.
+    Moving {
+        stream: StreamId,
+        number: u64,
+        step: Step,
+    },
+    /// Begins or ends a transaction. Level 2.
+    Mark {
+        stream: StreamId,
+        marker: Marker,
+    },
+    /// Removes messages from the first to the last of each range, and keeps the note unless it is empty. Level 2.
+    Compact {
+        stream: StreamId,
+        ranges: Vec<(u64, u64)>,
+        note: Box<[u8]>,
+    },
+}
+
+/// What came of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// Published, with that sequence: the last of it, if it takes several.
+    Stored { seq: u64 },
+    /// Stored, and this is its counter's new total. Only the leader's proposer reports it. Format 5.
+    Counted { seq: u64, total: Box<str> },
+    /// Not stored: a message with its id is there already.
+    Duplicate { seq: u64 },
+    /// It had no effect.
+    Refused(Error),
+    /// It took effect. `removed`: messages that it removed.
+    Done { removed: u64 },
+    /// It removed so many messages, and there are more: it is to be given again.
+    Partly { removed: u64 },
+}
+
+/// Why bytes are not a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidCommand {
+    #[error("unknown command type {0}")]
+    Kind(u8),
+    #[error("unknown field value")]
+    Value,
+    #[error(transparent)]
+    Config(#[from] InvalidConfig),
+    #[error(transparent)]
+    Record(#[from] InvalidRecord),
+    #[error(transparent)]
+    Truncated(#[from] Truncated),
+}
+
+const PUBLISH: u8 = 1;
+const CREATE_STREAM: u8 = 2;
+const UPDATE_STREAM: u8 = 3;
+const DELETE_STREAM: u8 = 4;
+const PURGE: u8 = 5;
+const DELETE_MESSAGE: u8 = 6;
+const EXPIRE: u8 = 7;
+const CREATE_CONSUMER: u8 = 8;
+const UPDATE_CONSUMER: u8 = 9;
+const DELETE_CONSUMER: u8 = 10;
+const PROGRESS: u8 = 11;
+const MOVING: u8 = 12;
+const TAKE_IN: u8 = 13;
+const WRITE: u8 = 14;
+const MARK: u8 = 15;
+const COMPACT: u8 = 16;
+const SHARE: u8 = 17;
+const CONDITIONAL_SHARE: u8 = 18;
+const REPUBLISHED: u8 = 50;
+const SET_MARK: u8 = 51;
+const GROUP: u8 = 28;
+const RESET_CONSUMER: u8 = 60;
+const IMPORT: u8 = 40;
+const IMPORT_CONSUMER: u8 = 41;
+const TIMED: u8 = 70;
+
+/// A command of an entry, in place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decoded<'a> {
+    Publish(StreamId, Publish<'a>),
+    TakeIn(StreamId, TakeIn<'a>),
+    Write(StreamId, Box<Write<'a>>),
+    Share(StreamId, Share<'a>),
+    Group(StreamId, Group),
+    Import(StreamId, Box<Import<'a>>),
+    Timed(StreamId, Box<Timed<'a>>),
+    Other(Box<Command>),
+}
+
+impl<'a> Decoded<'a> {
+    #[inline]
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, InvalidCommand> {
+        match bytes.first() {
+            Some(&PUBLISH) => {
+                let (stream, publish) = Publish::decode(&bytes[1..])?;
+                Ok(Self::Publish(stream, publish))
+            }
+            Some(&TAKE_IN) => {
+                let (stream, taken) = TakeIn::decode(&bytes[1..])?;
+                Ok(Self::TakeIn(stream, taken))
+            }
+            Some(&GROUP) => Group::decode(&bytes[1..]).map(|(stream, group)| Self::Group(stream, group)),
+            Some(&WRITE) => {
+                Write::decode(&bytes[1..]).map(|(stream, write)| Self::Write(stream, Box::new(write)))
+            }
+            Some(&(SHARE | CONDITIONAL_SHARE)) => {
+                Share::decode(bytes).map(|(stream, share)| Self::Share(stream, share))
+            }
+            Some(&IMPORT) => {
+                Import::decode(&bytes[1..]).map(|(stream, import)| Self::Import(stream, Box::new(import)))
+            }
+            Some(&TIMED) => {
+                Timed::decode(&bytes[1..]).map(|(stream, timed)| Self::Timed(stream, Box::new(timed)))
+            }
+            _ => Ok(Self::Other(Box::new(Command::decode(bytes)?))),
+        }
+    }
+}
+
+/// The message that a command of an entry stores; `None`: it stores none, or was left out.
+pub fn record_in<'a>(
+    entry: &EntryReader<'a>,
+    ordinal: usize,
+) -> Result<Option<(StreamId, Record<'a>)>, InvalidCommand> {
+    let command = entry.command(ordinal).ok_or(InvalidCommand::Value)?;
+    match Share::of(command) {
+        Some((stream, share)) => Ok(Some((
+            stream,
+            share.publish(ordinal, |at| entry.command(at))?.record,
+        ))),
+        None => record_of(command),
+    }
+}
+
+/// The message of a publish without conditions; `None`: the command is anything else.
+#[inline]
+pub fn unconditional(command: &[u8]) -> Option<Record<'_>> {
+    let mut reader = Reader::new(command.strip_prefix(&[PUBLISH])?);
+    reader.varint().ok()?;
+    Record::decode(reader.rest().strip_prefix(&[0])?).ok()
+}
+
+/// The message that stands in a command.
+fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCommand> {
+    match command.first() {
+        Some(&PUBLISH) => publish::record_of(&command[1..]).map(Some),
+        Some(&TIMED) => Timed::decode(&command[1..]).map(|(stream, timed)| Some((stream, timed.record?))),
+        Some(&IMPORT) => Import::decode(&command[1..]).map(|(stream, import)| Some((stream, import.record?))),
+        Some(&TAKE_IN) => TakeIn::decode(&command[1..]).map(|(stream, taken)| Some((stream, taken.record))),
+        Some(&WRITE) => {
+            Write::decode(&command[1..]).map(|(stream, write)| Some((stream, write.publish.record)))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// The stream that a command publishes to; `None`: it publishes nothing.
+pub fn published_to(command: &[u8]) -> Option<StreamId> {
+    let [
+        PUBLISH | IMPORT | GROUP | WRITE | SHARE | CONDITIONAL_SHARE,
+        body @ ..,
+    ] = command
+    else {
+        return None;
+    };
+    Reader::new(body).varint().ok().map(StreamId)
+}
+
+impl Command {
+    /// Appends the command.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::CreateStream {
+                stream,
+                account,
+                config,
+            } => {
+                begin(out, CREATE_STREAM, *stream);
+                out.put_bytes(account.as_bytes());
+                config.encode(out);
+            }
+            Self::UpdateStream { stream, config } => {
+                begin(out, UPDATE_STREAM, *stream);
+                config.encode(out);
+            }
+            Self::DeleteStream { stream } => begin(out, DELETE_STREAM, *stream),
+            Self::Purge {
+                stream,
+                filter,
+                below_seq,
+                keep,
+            } => {
+                begin(out, PURGE, *stream);
+                out.put_bytes(filter.as_bytes());
+                out.put_varint(*below_seq);
+                out.put_varint(*keep);
+            }
+            Self::DeleteMessage { stream, seq } => {
+                begin(out, DELETE_MESSAGE, *stream);
+                out.put_varint(*seq);
+            }
+            Self::Expire { stream, before_ns } => {
+                begin(out, EXPIRE, *stream);
+                out.put_varint(*before_ns);
+            }
+            Self::CreateConsumer {
+                stream,
+                consumer,
+                start_seq,
+                config,
+            } => {
+                begin(out, CREATE_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                out.put_varint(*start_seq);
+                config.encode(out);
+            }
+            Self::UpdateConsumer {
+                stream,
+                consumer,
+                config,
+            } => {
+                begin(out, UPDATE_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                config.encode(out);
+            }
+            Self::DeleteConsumer { stream, consumer } => {
+                begin(out, DELETE_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+            }
+            Self::Progress(progress) => progress.encode(out),
+            Self::ResetConsumer {
+                stream,
+                consumer,
+                start_seq,
+            } => {
+                begin(out, RESET_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                out.put_varint(*start_seq);
+            }
+            Self::Republished { stream, seq } => {
+                begin(out, REPUBLISHED, *stream);
+                out.put_varint(*seq);
+            }
+            Self::SetMark { stream, source, seq } => {
+                begin(out, SET_MARK, *stream);
+                out.put_varint(source.0);
+                seq.encode(out);
+            }
+            Self::ImportConsumer {
+                stream,
+                consumer,
+                row,
+            } => {
+                begin(out, IMPORT_CONSUMER, *stream);
+                out.put_varint(consumer.0);
+                out.put_bytes(row);
+            }
+            Self::Mark { stream, marker } => {
+                begin(out, MARK, *stream);
+                marker.encode(out);
+            }
+            Self::Compact { stream, ranges, note } => {
+                begin(out, COMPACT, *stream);
+                moving::put_ranges(out, ranges);
+                out.put_bytes(note);
+            }
+            Self::Moving { stream, number, step } => {
+                begin(out, MOVING, *stream);
+                out.put_varint(*number);
+                step.encode(out);
+            }
+        }
+    }
+
+    /// Reads a command that goes to the end of `bytes`.
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCommand> {
+        let mut reader = Reader::new(bytes);
+        let kind = reader.u8()?;
+        let stream = StreamId(reader.varint()?);
+        let reader = &mut reader;
+        Ok(match kind {
+            CREATE_STREAM => Self::CreateStream {
+                stream,
+                account: text(reader)?,
+                config: StreamConfig::decode(reader)?,
+            },
+            UPDATE_STREAM => Self::UpdateStream {
+                stream,
+                config: StreamConfig::decode(reader)?,
+            },
+            DELETE_STREAM => Self::DeleteStream { stream },
+            PURGE => Self::Purge {
+                stream,
+                filter: text(reader)?,
+                below_seq: reader.varint()?,
+                keep: reader.varint()?,
+            },
+            DELETE_MESSAGE => Self::DeleteMessage {
+                stream,
+                seq: reader.varint()?,
+            },
+            EXPIRE => Self::Expire {
+                stream,
+                before_ns: reader.varint()?,
+            },
+            CREATE_CONSUMER => Self::CreateConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                start_seq: reader.varint()?,
+                config: ConsumerConfig::decode(reader)?,
+            },
+            UPDATE_CONSUMER => Self::UpdateConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                config: ConsumerConfig::decode(reader)?,
+            },
+            DELETE_CONSUMER => Self::DeleteConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+            },
+            IMPORT_CONSUMER => Self::ImportConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                row: reader.bytes()?.into(),
+            },
+            REPUBLISHED => Self::Republished {
+                stream,
+                seq: reader.varint()?,
+            },
+            SET_MARK => Self::SetMark {
+                stream,
+                source: StreamId(reader.varint()?),
+                seq: SourceSeq::decode(reader)?,
+            },
+            RESET_CONSUMER => Self::ResetConsumer {
+                stream,
+                consumer: ConsumerId(reader.varint()?),
+                start_seq: reader.varint()?,
+            },
+            PROGRESS => Self::Progress(Progress::decode(stream, reader)?),
+            MARK => Self::Mark {
+                stream,
+                marker: Marker::decode(reader)?,
+            },
+            COMPACT => Self::Compact {
+                stream,
+                ranges: moving::get_ranges(reader)?,
+                note: reader.bytes()?.into(),
+            },
+            MOVING => Self::Moving {
+                stream,
+                number: reader.varint()?,
+                step: Step::decode(reader)?,
+            },
+            other => return Err(InvalidCommand::Kind(other)),
+        })
+    }
+}
+
+fn begin(out: &mut Vec<u8>, kind: u8, stream: StreamId) {
+    out.put_u8(kind);
+    out.put_varint(stream.0);
+}
+
+fn text(reader: &mut Reader<'_>) -> Result<Box<str>, InvalidCommand> {
+    std::str::from_utf8(reader.bytes()?)
+        .map(Box::from)
+        .map_err(|_| InvalidCommand::Value)
+}

@@ -1,0 +1,419 @@
+//! Moving a stream from one group to another: what the two groups are told, step by step.
+//!
+//! Each step names its move by a number that no other move of the stream has, and does nothing the second time: whoever
+//! drives a move may begin anew after a crash.
+
+use mainstem_record::{Reader, Record, Writer};
+
+use super::{ConsumerId, InvalidCommand, SourceSeq, StreamId, begin, text};
+use crate::config::StreamConfig;
+
+/// What a stream holds, to be compared when all of it has arrived.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub msgs: u64,
+    pub bytes: u64,
+    pub first_seq: u64,
+    pub last_seq: u64,
+    /// When its last message came, nanoseconds since the Unix epoch.
+    pub last_ns: u64,
+    pub num_subjects: u64,
+    /// The id of its last message.
+    pub last_msg_id: Box<[u8]>,
+}
+
+/// A step of a move. All up to [`CutOver`](Step::CutOver) are for the group that takes the stream in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// The stream is to come. What is left of an earlier move is dropped.
+    Arrive {
+        account: Box<str>,
+        created_ns: u64,
+        /// Sequence of its first message.
+        first_seq: u64,
+        config: StreamConfig,
+    },
+    /// Sequences up to this one are used; what did not arrive of them is gone.
+    Skip { up_to: u64 },
+    /// Messages that were removed since they arrived: all below `first_seq`, and all of `ranges`, from the first to the last of
+    /// each.
+    Gone { first_seq: u64, ranges: Vec<(u64, u64)> },
+    /// Message ids of a bucket of time, each with its message's sequence and time.
+    Ids {
+        bucket: u64,
+        ids: Vec<(Box<[u8]>, u64, u64)>,
+    },
+    /// A consumer, as its row has it.
+    Consumer { consumer: ConsumerId, row: Box<[u8]> },
+    /// A writer, as its row has it. Level 2.
+    Writer { writer: u64, row: Box<[u8]> },
+    /// The ledger, as its row has it. Level 2.
+    Ledger { row: Box<[u8]> },
+    /// A forwarding mark. Format 4.
+    Mark { source: StreamId, seq: SourceSeq },
+    /// A record that waits to be republished. Format 5.
+    Outbox { seq: u64, row: Box<[u8]> },
+    /// When schedules fire next, and their sequences. Format 5.
+    Schedules { firings: Vec<(u64, u64)> },
+    /// All has arrived that the other group holds: the stream waits for its turn. Refused, unless that is so.
+    Settle { summary: Summary, config: StreamConfig },
+    /// `Settle` and `CutOver` for a stream from a backup, whose size may be accounted differently here. Format 5.
+    Restored { summary: Summary, config: StreamConfig },
+    /// It is in this group from now on.
+    CutOver,
+    /// The stream rests in the group that it leaves: nothing changes it there until the move has ended.
+    Freeze,
+    /// The move was given up: the stream goes on where it was.
+    Thaw,
+    /// What the group has of the stream is dropped, if it is of this move.
+    Forget,
+}
+
+const ARRIVE: u8 = 1;
+const SKIP: u8 = 2;
+const GONE: u8 = 3;
+const IDS: u8 = 4;
+const CONSUMER: u8 = 5;
+const SETTLE: u8 = 6;
+const CUT_OVER: u8 = 7;
+const FREEZE: u8 = 8;
+const THAW: u8 = 9;
+const FORGET: u8 = 10;
+const WRITER: u8 = 11;
+const LEDGER: u8 = 12;
+const MARK: u8 = 13;
+const OUTBOX: u8 = 50;
+const SCHEDULES: u8 = 60;
+const RESTORED: u8 = 30;
+
+/// A message that another group stored, to be kept with its sequence and its time. Ignored where it is there already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeIn<'a> {
+    /// The move's.
+    pub number: u64,
+    /// Of its first message, if the record covers several.
+    pub seq: u64,
+    /// Nanoseconds since the Unix epoch.
+    pub timestamp_ns: u64,
+    pub record: Record<'a>,
+}
+
+impl<'a> TakeIn<'a> {
+    pub fn is_command(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&super::TAKE_IN)
+    }
+
+    /// Appends the command.
+    pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
+        begin(out, super::TAKE_IN, stream);
+        out.put_varint(self.number);
+        out.put_varint(self.seq);
+        out.put_varint(self.timestamp_ns);
+        self.record.encode(out);
+    }
+
+    /// Reads the command's body, behind its kind.
+    pub(super) fn decode(body: &'a [u8]) -> Result<(StreamId, Self), InvalidCommand> {
+        let mut reader = Reader::new(body);
+        let stream = StreamId(reader.varint()?);
+        let taken = Self {
+            number: reader.varint()?,
+            seq: reader.varint()?,
+            timestamp_ns: reader.varint()?,
+            record: Record::decode(reader.rest())?,
+        };
+        Ok((stream, taken))
+    }
+}
+
+impl Step {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Arrive {
+                account,
+                created_ns,
+                first_seq,
+                config,
+            } => {
+                out.put_u8(ARRIVE);
+                out.put_bytes(account.as_bytes());
+                out.put_varint(*created_ns);
+                out.put_varint(*first_seq);
+                config.encode(out);
+            }
+            Self::Skip { up_to } => {
+                out.put_u8(SKIP);
+                out.put_varint(*up_to);
+            }
+            Self::Gone { first_seq, ranges } => {
+                out.put_u8(GONE);
+                out.put_varint(*first_seq);
+                put_ranges(out, ranges);
+            }
+            Self::Ids { bucket, ids } => {
+                out.put_u8(IDS);
+                out.put_varint(*bucket);
+                out.put_varint(ids.len() as u64);
+                for (id, seq, timestamp_ns) in ids {
+                    out.put_bytes(id);
+                    out.put_varint(*seq);
+                    out.put_varint(*timestamp_ns);
+                }
+            }
+            Self::Consumer { consumer, row } => {
+                out.put_u8(CONSUMER);
+                out.put_varint(consumer.0);
+                out.put_bytes(row);
+            }
+            Self::Settle { summary, config } | Self::Restored { summary, config } => {
+                out.put_u8(if matches!(self, Self::Settle { .. }) {
+                    SETTLE
+                } else {
+                    RESTORED
+                });
+                summary.encode(out);
+                config.encode(out);
+            }
+            Self::Writer { writer, row } => {
+                out.put_u8(WRITER);
+                out.put_u64(*writer);
+                out.put_bytes(row);
+            }
+            Self::Ledger { row } => {
+                out.put_u8(LEDGER);
+                out.put_bytes(row);
+            }
+            Self::Mark { source, seq } => {
+                out.put_u8(MARK);
+                out.put_varint(source.0);
+                seq.encode(out);
+            }
+            Self::Schedules { firings } => {
+                out.put_u8(SCHEDULES);
+                put_ranges(out, firings);
+            }
+            Self::Outbox { seq, row } => {
+                out.put_u8(OUTBOX);
+                out.put_varint(*seq);
+                out.put_bytes(row);
+            }
+            Self::CutOver => out.put_u8(CUT_OVER),
+            Self::Freeze => out.put_u8(FREEZE),
+            Self::Thaw => out.put_u8(THAW),
+            Self::Forget => out.put_u8(FORGET),
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
+        Ok(match reader.u8()? {
+            ARRIVE => Self::Arrive {
+                account: text(reader)?,
+                created_ns: reader.varint()?,
+                first_seq: reader.varint()?,
+                config: StreamConfig::decode(reader)?,
+            },
+            SKIP => Self::Skip {
+                up_to: reader.varint()?,
+            },
+            GONE => Self::Gone {
+                first_seq: reader.varint()?,
+                ranges: get_ranges(reader)?,
+            },
+            IDS => Self::Ids {
+                bucket: reader.varint()?,
+                ids: {
+                    let count = reader.varint()?;
+                    let id = |_| Ok((reader.bytes()?.into(), reader.varint()?, reader.varint()?));
+                    (0..count).map(id).collect::<Result<_, InvalidCommand>>()?
+                },
+            },
+            CONSUMER => Self::Consumer {
+                consumer: ConsumerId(reader.varint()?),
+                row: reader.bytes()?.into(),
+            },
+            SETTLE => Self::Settle {
+                summary: Summary::decode(reader)?,
+                config: StreamConfig::decode(reader)?,
+            },
+            WRITER => Self::Writer {
+                writer: reader.u64()?,
+                row: reader.bytes()?.into(),
+            },
+            LEDGER => Self::Ledger {
+                row: reader.bytes()?.into(),
+            },
+            MARK => Self::Mark {
+                source: StreamId(reader.varint()?),
+                seq: SourceSeq::decode(reader)?,
+            },
+            RESTORED => Self::Restored {
+                summary: Summary::decode(reader)?,
+                config: StreamConfig::decode(reader)?,
+            },
+            SCHEDULES => Self::Schedules {
+                firings: get_ranges(reader)?,
+            },
+            OUTBOX => Self::Outbox {
+                seq: reader.varint()?,
+                row: reader.bytes()?.into(),
+            },
+            CUT_OVER => Self::CutOver,
+            FREEZE => Self::Freeze,
+            THAW => Self::Thaw,
+            FORGET => Self::Forget,
+            other => return Err(InvalidCommand::Kind(other)),
+        })
+    }
+}
+
+impl Summary {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for number in [
+            self.msgs,
+            self.bytes,
+            self.first_seq,
+            self.last_seq,
+            self.last_ns,
+            self.num_subjects,
+        ] {
+            out.put_varint(number);
+        }
+        out.put_bytes(&self.last_msg_id);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
+        Ok(Self {
+            msgs: reader.varint()?,
+            bytes: reader.varint()?,
+            first_seq: reader.varint()?,
+            last_seq: reader.varint()?,
+            last_ns: reader.varint()?,
+            num_subjects: reader.varint()?,
+            last_msg_id: reader.bytes()?.into(),
+        })
+    }
+}
+
+/// Each range by its distance from the one before, and its length: they stand in order.
+pub(super) fn put_ranges(out: &mut Vec<u8>, ranges: &[(u64, u64)]) {
+    out.put_varint(ranges.len() as u64);
+    let mut end = 0;
+    for (first, last) in ranges {
+        out.put_varint(first.wrapping_sub(end));
+        out.put_varint(last.wrapping_sub(*first));
+        end = *last;
+    }
+}
+
+pub(super) fn get_ranges(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, InvalidCommand> {
+    let count = reader.varint()?;
+    let mut end = 0_u64;
+    let range = |_| {
+        let first = end.wrapping_add(reader.varint()?);
+        end = first.wrapping_add(reader.varint()?);
+        Ok((first, end))
+    };
+    (0..count).map(range).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use mainstem_record::{Native, Origin};
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::command::{Command, Decoded, record_of};
+
+    fn config() -> StreamConfig {
+        StreamConfig {
+            name: "S".into(),
+            subjects: vec!["a.>".into()],
+            ..StreamConfig::default()
+        }
+    }
+
+    fn steps() -> impl Strategy<Value = Step> {
+        let bytes = || proptest::collection::vec(any::<u8>(), 0..9).prop_map(Vec::into_boxed_slice);
+        prop_oneof![
+            (".{0,5}", any::<u64>(), any::<u64>()).prop_map(|(account, created_ns, first_seq)| {
+                Step::Arrive {
+                    account: account.into(),
+                    created_ns,
+                    first_seq,
+                    config: config(),
+                }
+            }),
+            any::<u64>().prop_map(|up_to| Step::Skip { up_to }),
+            (any::<u64>(), any::<Vec<(u64, u64)>>())
+                .prop_map(|(first_seq, ranges)| Step::Gone { first_seq, ranges }),
+            (
+                any::<u64>(),
+                proptest::collection::vec((bytes(), any::<u64>(), any::<u64>()), 0..5)
+            )
+                .prop_map(|(bucket, ids)| Step::Ids { bucket, ids }),
+            (any::<u64>(), bytes()).prop_map(|(consumer, row)| Step::Consumer {
+                consumer: ConsumerId(consumer),
+                row
+            }),
+            (any::<[u64; 6]>(), bytes()).prop_map(|(numbers, last_msg_id)| {
+                let [msgs, bytes, first_seq, last_seq, last_ns, num_subjects] = numbers;
+                let summary = Summary {
+                    msgs,
+                    bytes,
+                    first_seq,
+                    last_seq,
+                    last_ns,
+                    num_subjects,
+                    last_msg_id,
+                };
+                Step::Settle {
+                    summary,
+                    config: config(),
+                }
+            }),
+            Just(Step::CutOver),
+            Just(Step::Freeze),
+            Just(Step::Thaw),
+            Just(Step::Forget),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn steps_are_read_as_they_were_written(stream: u64, number: u64, step in steps()) {
+            let command = Command::Moving { stream: StreamId(stream), number, step };
+            let mut bytes = Vec::new();
+            command.encode(&mut bytes);
+            prop_assert_eq!(Command::decode(&bytes), Ok(command));
+            prop_assert_eq!(record_of(&bytes), Ok(None));
+        }
+
+        #[test]
+        fn messages_are_read_as_they_were_written(
+            numbers: [u64; 4], origin: u8, subject: Vec<u8>, headers: Vec<u8>, payload: Vec<u8>,
+        ) {
+            let [stream, number, seq, timestamp_ns] = numbers;
+            let (stream, record) = (StreamId(stream), Record::Native(Native {
+                origin: Origin(origin),
+                subject: &subject,
+                headers: &headers,
+                properties: b"",
+                payload: &payload,
+            }));
+            let taken = TakeIn { number, seq, timestamp_ns, record };
+            let mut bytes = Vec::new();
+            taken.encode(stream, &mut bytes);
+            prop_assert_eq!(Decoded::decode(&bytes), Ok(Decoded::TakeIn(stream, taken)));
+            prop_assert_eq!(record_of(&bytes), Ok(Some((stream, record))));
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_a_panic(mut bytes: Vec<u8>) {
+            for kind in [super::super::MOVING, super::super::TAKE_IN] {
+                bytes.insert(0, kind);
+                let _ = Decoded::decode(&bytes);
+                bytes.remove(0);
+            }
+        }
+    }
+}

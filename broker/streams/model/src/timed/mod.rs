@@ -1,0 +1,177 @@
+//! The headers of per-message TTLs, subject delete markers and message schedules. Format 5.
+//!
+//! Patterns and time zones are evaluated by the publisher's node and by the leader. `apply` sees only the resulting times.
+
+mod admit;
+mod cron;
+pub mod duration;
+mod generated;
+mod pattern;
+
+use mainstem_core::auth::{Principal, Reach};
+use mainstem_record::{Reader, Writer as _, headers};
+
+pub use self::admit::{Prepared, prepare};
+pub use self::admit::{invalid_scheduler, is_subject};
+pub use self::generated::{fired_headers, is_marker, marker_headers};
+pub use self::pattern::{Pattern, invalid_pattern};
+use crate::config::StreamConfig;
+
+pub const SCHEDULE: &str = "Nats-Schedule";
+/// Names the publisher of a message that another node has forwarded.
+pub const USER: &str = "Mainstem-User";
+pub const SCHEDULER: &str = "Nats-Scheduler";
+pub const TARGET: &str = "Nats-Schedule-Target";
+pub const SOURCE: &str = "Nats-Schedule-Source";
+pub const SCHEDULE_ROLLUP: &str = "Nats-Schedule-Rollup";
+const SCHEDULE_TTL: &str = "Nats-Schedule-TTL";
+const TIME_ZONE: &str = "Nats-Schedule-Time-Zone";
+pub const NEXT: &str = "Nats-Schedule-Next";
+const TTL: &str = "Nats-TTL";
+pub const ROLLUP: &str = "Nats-Rollup";
+
+pub const SECOND_NS: u64 = 1_000_000_000;
+/// A TTL or a deadline that is never reached.
+pub const NEVER: u64 = u64::MAX;
+
+/// Whole seconds, 0 for no TTL, or [`NEVER`]. `None` if the value is invalid.
+fn parse_ttl(value: &[u8]) -> Option<u64> {
+    match duration::parse(std::str::from_utf8(value).ok()?) {
+        Some(ttl_ns) => Some(ttl_ns / SECOND_NS).filter(|seconds| *seconds > 0),
+        None if value.eq_ignore_ascii_case(b"never") => Some(NEVER),
+        None => Some(headers::number(value)).filter(|seconds| *seconds != u64::MAX),
+    }
+}
+
+impl StreamConfig {
+    /// Whether single messages can have deadlines.
+    #[inline]
+    pub fn is_timed(&self) -> bool {
+        self.allow_msg_ttl || self.allow_msg_schedules
+    }
+
+    pub fn marker_ttl_s(&self) -> u64 {
+        self.subject_delete_marker_ttl_ns.unsigned_abs() / SECOND_NS
+    }
+
+    /// A message that expired before an older marker of its subject would leave no marker of its own.
+    fn min_ttl_s(&self) -> u64 {
+        if self.max_msgs_per_subject == 1 {
+            0
+        } else {
+            self.marker_ttl_s()
+        }
+    }
+
+    /// When a message expires by its own TTL. An invalid TTL, which only JetStream publishes are refused for, is ignored.
+    pub fn expiry_ns(&self, block: &[u8], stored_ns: u64) -> Option<u64> {
+        match parse_ttl(headers::value(block, TTL).filter(|_| self.allow_msg_ttl)?)? {
+            0 => None,
+            NEVER => Some(NEVER),
+            seconds => Some(
+                seconds
+                    .max(self.min_ttl_s())
+                    .saturating_mul(SECOND_NS)
+                    .saturating_add(stored_ns)
+                    .min(NEVER - 1),
+            ),
+        }
+    }
+}
+
+/// The properties of a record whose scheduling headers were validated and authorized. In any other record they are plain text.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Directive<'a> {
+    /// The first firing, or 0 if the message is not a schedule.
+    pub due_ns: u64,
+    /// It cancels the schedule named by [`SCHEDULER`].
+    pub cancels: bool,
+    /// Empty if the publisher has no user name.
+    pub owner: &'a str,
+}
+
+impl<'a> Directive<'a> {
+    /// 1 is [`mainstem_record::Native::LONG_HEADERS`].
+    const TAG: u8 = 2;
+
+    fn encode(self) -> Vec<u8> {
+        let mut out = vec![Self::TAG, self.cancels.into()];
+        out.put_varint(self.due_ns);
+        out.extend_from_slice(self.owner.as_bytes());
+        out
+    }
+
+    pub fn decode(properties: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(properties.strip_prefix(&[Self::TAG])?);
+        Some(Self {
+            cancels: reader.u8().ok()? != 0,
+            due_ns: reader.varint().ok()?,
+            owner: std::str::from_utf8(reader.rest()).ok()?,
+        })
+    }
+}
+
+/// The record properties that keep a migrated schedule active; empty for other messages.
+pub fn imported_properties(config: &StreamConfig, block: &[u8], now_ns: u64) -> Vec<u8> {
+    if !config.allow_msg_schedules || headers::value(block, SCHEDULE).is_none() {
+        return Vec::new();
+    }
+    // The leader reports and retries a schedule whose time zone is missing.
+    let due_ns = Pattern::of(block)
+        .ok()
+        .flatten()
+        .and_then(|pattern| pattern.after(now_ns))
+        .unwrap_or(now_ns);
+    Directive {
+        due_ns,
+        ..Directive::default()
+    }
+    .encode()
+}
+
+/// Whether the user may write the target, read the source and cancel the schedule that these headers name.
+pub fn permits(principal: &Principal, block: &[u8]) -> bool {
+    let (mut cancels, mut may_cancel) = (false, true);
+    // Every line counts, however it ends: a malformed block may be normalized before it is stored.
+    for line in block
+        .split(|byte| *byte == b'\n')
+        .filter(|line| line.starts_with(SCHEDULE.as_bytes()))
+    {
+        let value = |name: &str| {
+            Some(
+                line.strip_prefix(name.as_bytes())?
+                    .strip_prefix(b":")?
+                    .trim_ascii(),
+            )
+            .filter(|value| !value.is_empty())
+        };
+        if value(TARGET).is_some_and(|target| !principal.may_publish(target))
+            || value(SOURCE).is_some_and(|source| !may_read(principal, source))
+        {
+            return false;
+        }
+        cancels |= value(NEXT) == Some(b"purge");
+        may_cancel &= value(SCHEDULER).is_none_or(|schedule| principal.may_publish(schedule));
+    }
+    may_cancel || !cancels
+}
+
+fn may_read(principal: &Principal, subject: &[u8]) -> bool {
+    principal.may_read_stored(subject)
+        && (principal.may_receive(subject)
+            || principal.may_publish_all(b"$JS.API.STREAM.MSG.GET.*", Reach::All))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn directives_round_trip(due_ns: u64, cancels: bool, owner: String) {
+            let directive = Directive { due_ns, cancels, owner: &owner };
+            let bytes = directive.encode();
+            assert_eq!(Directive::decode(&bytes), Some(directive));
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Which commands of an archive a user with deny rules may receive.
+
+use mainstem_core::auth::Reader;
+use mainstem_record::Record;
+
+use crate::command::{Command, Decoded, Step};
+use crate::keys::outbox::OutboxRow;
+
+/// False also if the subject of a message cannot be determined.
+pub fn may_export(reader: &Reader, command: &[u8]) -> bool {
+    let may_read = |record: Record<'_>| match record {
+        Record::Native(native) => reader.may_read(native.subject),
+        Record::Batch(batch) => reader.may_read(batch.subject),
+        Record::Reference(_) => false,
+    };
+    match Decoded::decode(command) {
+        Ok(Decoded::TakeIn(_, taken)) => may_read(taken.record),
+        Ok(Decoded::Other(command)) => match *command {
+            // A copy that waits to be republished can outlive its message. Sequence 0 holds only totals.
+            Command::Moving {
+                step: Step::Outbox { seq: 1.., row },
+                ..
+            } => OutboxRow::decode(&row).is_ok_and(|row| may_read(row.record)),
+            _ => true,
+        },
+        _ => false,
+    }
+}

@@ -1,0 +1,237 @@
+//! Reads an archive, and refuses what the state machine must never apply. Checksums do not make it trustworthy: anybody can compute them.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::Record;
+use mainstem_rpc::Message as _;
+use mainstem_rpc::backup::ManifestEntry;
+
+use super::BackupError::Damaged;
+use super::framing::Decoder;
+use super::{BackupError, Header, Kind, ensure};
+use crate::command::{Command, Decoded, Step, StreamId, TakeIn};
+use crate::config::{MAX_SEQ, StreamConfig};
+use crate::keys::consumer::ConsumerRow;
+use crate::keys::ledger::Ledger;
+use crate::keys::writer::WriterRow;
+use crate::meta::{Moves, Placed};
+
+/// Decoding a row takes several times its size.
+const MAX_ROW_BYTES: usize = 32 << 20;
+
+pub enum Item<'a> {
+    Header(Header),
+    /// A manifest entry; it has no group yet.
+    Stream(Placed),
+    Message {
+        taken: TakeIn<'a>,
+        subject: &'a [u8],
+        headers: &'a [u8],
+    },
+    Step(Box<Step>),
+}
+
+/// Checks an archive as its bytes arrive.
+#[derive(Default)]
+pub struct Verifier {
+    decoder: Decoder,
+    record: Bytes,
+    contents: Contents,
+    digest: Option<Bytes>,
+}
+
+#[derive(Default)]
+struct Contents {
+    header: Option<Header>,
+    names: HashSet<(String, Box<str>)>,
+    /// Streams whose data has not ended.
+    expected: VecDeque<StreamId>,
+    /// Set within a stream.
+    last_seq: Option<u64>,
+    messages: u64,
+}
+
+impl Verifier {
+    /// Checks the next bytes.
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+        self.feed(bytes);
+        while self.next_item()?.is_some() {}
+        Ok(())
+    }
+
+    /// The header and the SHA-256 of the contents, if the archive is complete.
+    pub fn finish(&self) -> Result<(Header, &[u8]), BackupError> {
+        self.contents
+            .header
+            .zip(self.digest.as_deref())
+            .ok_or(Damaged("it is truncated"))
+    }
+
+    /// The number of messages read, and their total.
+    pub fn progress(&self) -> (u64, u64) {
+        let total = self.contents.header.map_or(0, |header| header.messages);
+        (self.contents.messages.min(total), total)
+    }
+
+    pub fn feed(&mut self, bytes: &[u8]) {
+        self.decoder.feed(bytes);
+    }
+
+    /// `None`: the input is used up.
+    pub fn next_item(&mut self) -> Result<Option<Item<'_>>, BackupError> {
+        if self.digest.is_none() {
+            let Some((kind, body)) = self.decoder.next()? else {
+                return Ok(None);
+            };
+            self.record = body;
+            let contents = &mut self.contents;
+            let has_manifest = contents
+                .header
+                .is_some_and(|header| header.streams == contents.names.len() as u64);
+            match (kind, contents.header) {
+                (Kind::Header, None) => return contents.start(&self.record).map(Some),
+                (Kind::Manifest, Some(header)) if !has_manifest => {
+                    return contents.list(&header, &self.record).map(Some);
+                }
+                (Kind::Command, _) if has_manifest => return contents.command(&self.record).map(Some),
+                (Kind::Digest, _) if has_manifest && contents.expected.is_empty() => {
+                    self.digest = Some(self.record.clone())
+                }
+                _ => return Err(Damaged("records are out of order")),
+            }
+        }
+        ensure(self.decoder.is_empty(), "data follows its end").map(|()| None)
+    }
+}
+
+impl Contents {
+    fn start(&mut self, record: &[u8]) -> Result<Item<'static>, BackupError> {
+        let header = Header::decode(record).map_err(|_| Damaged("invalid header"))?;
+        if header.format > crate::level::LEVEL {
+            return Err(BackupError::TooNew(header.format));
+        }
+        ensure(
+            header.next_stream_id.max(header.moves) < MAX_SEQ && (header.is_cluster || header.streams == 1),
+            "invalid header",
+        )?;
+        self.header = Some(header);
+        Ok(Item::Header(header))
+    }
+
+    fn list(&mut self, header: &Header, record: &[u8]) -> Result<Item<'static>, BackupError> {
+        const INVALID: &str = "invalid manifest";
+        ensure(record.len() <= MAX_ROW_BYTES, INVALID)?;
+        let entry = ManifestEntry::decode(record).map_err(|_| Damaged(INVALID))?;
+        let config = StreamConfig::decode(&mut mainstem_record::Reader::new(&entry.config))
+            .map_err(|_| Damaged(INVALID))?;
+        let previous = self.expected.back().map_or(0, |id| id.0);
+        ensure(
+            previous < entry.id && entry.id < header.next_stream_id && is_subject(config.name.as_bytes()),
+            INVALID,
+        )?;
+        ensure(
+            self.names.insert((entry.account.clone(), config.name.clone())),
+            INVALID,
+        )?;
+        self.expected.push_back(StreamId(entry.id));
+        Ok(Item::Stream(Placed {
+            id: StreamId(entry.id),
+            account: entry.account.into(),
+            group: 0,
+            created_ns: entry.created_ns,
+            config: Arc::new(config),
+            moves: Moves::default(),
+        }))
+    }
+
+    fn command<'a>(&mut self, record: &'a [u8]) -> Result<Item<'a>, BackupError> {
+        ensure(
+            record.len() <= MAX_ROW_BYTES || TakeIn::is_command(record),
+            "a record is too large",
+        )?;
+        let expected = self.expected.front().copied();
+        match Decoded::decode(record) {
+            Ok(Decoded::TakeIn(stream, taken)) if Some(stream) == expected => self.message(taken),
+            Ok(Decoded::Other(command)) => match *command {
+                Command::Moving { stream, step, .. } if Some(stream) == expected => {
+                    ensure(self.accepts(&step), "invalid stream state")?;
+                    Ok(Item::Step(Box::new(step)))
+                }
+                _ => Err(Damaged("unexpected command")),
+            },
+            _ => Err(Damaged("unexpected command")),
+        }
+    }
+
+    fn message<'a>(&mut self, taken: TakeIn<'a>) -> Result<Item<'a>, BackupError> {
+        let (subject, headers) = match taken.record {
+            Record::Native(native) => (native.subject, native.headers),
+            Record::Batch(batch) if batch.first_bytes() <= i32::MAX as usize => (batch.subject, &[][..]),
+            _ => return Err(Damaged("invalid message")),
+        };
+        let count = u64::from(taken.record.messages());
+        ensure(
+            self.last_seq.is_some_and(|last| last < taken.seq) && taken.seq <= MAX_SEQ - count,
+            "messages are out of order",
+        )?;
+        ensure(is_subject(subject), "invalid subject")?;
+        self.last_seq = Some(taken.seq + count - 1);
+        self.messages = self.messages.saturating_add(count);
+        Ok(Item::Message {
+            taken,
+            subject,
+            headers,
+        })
+    }
+
+    fn accepts(&mut self, step: &Step) -> bool {
+        match (step, self.last_seq) {
+            (Step::Arrive { first_seq, .. }, None) => {
+                self.last_seq = first_seq.checked_sub(1);
+                (1..=MAX_SEQ + 1).contains(first_seq)
+            }
+            (Step::Skip { up_to }, Some(last)) => {
+                self.last_seq = Some(*up_to);
+                (last..=MAX_SEQ).contains(up_to)
+            }
+            (Step::Gone { first_seq: 0, ranges }, Some(last)) => {
+                ranges.iter().all(|(from, to)| from <= to && *to <= last)
+            }
+            (
+                Step::Ids { .. } | Step::Mark { .. } | Step::Outbox { .. } | Step::Schedules { .. },
+                Some(_),
+            ) => true,
+            (Step::Consumer { consumer, row }, Some(_)) => {
+                consumer.0 <= MAX_SEQ && ConsumerRow::decode(row).is_ok()
+            }
+            (Step::Writer { row, .. }, Some(_)) => WriterRow::decode(row).is_ok(),
+            (Step::Ledger { row }, Some(last)) => {
+                Ledger::decode(row).is_ok_and(|ledger| is_within(&ledger, last))
+            }
+            (Step::Settle { summary, .. }, Some(last)) => {
+                self.last_seq = None;
+                self.expected.pop_front();
+                summary.last_seq == last
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Subjects are written into protocol lines unescaped.
+fn is_subject(subject: &[u8]) -> bool {
+    !subject.is_empty() && !subject.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n'))
+}
+
+fn is_within(ledger: &Ledger, last_seq: u64) -> bool {
+    let mut ranges = ledger.open.values().flat_map(|open| &open.ranges);
+    (1..=last_seq + 1).contains(&ledger.start_seq)
+        && ranges.all(|(from, to)| (1..=*to).contains(from) && *to <= last_seq)
+        && ledger.periods.is_sorted_by_key(|period| period.first_seq)
+        && ledger
+            .periods
+            .last()
+            .is_none_or(|period| period.first_seq <= last_seq + 1)
+}

@@ -1,0 +1,136 @@
+//! What a stream knows besides its messages, once writers or compaction have come to it. Level 2.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use mainstem_record::{Reader, Writer};
+
+use super::{InvalidRow, Kind, of_stream, read_value, value};
+use crate::command::StreamId;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ledger {
+    /// Who reads from here on has missed nothing: between this and the first message stood only what was aborted or compacted.
+    pub start_seq: u64,
+    /// Transactions, by their writers.
+    pub open: BTreeMap<u64, Open>,
+    /// In order. Each ends where the next one begins.
+    pub periods: Vec<Period>,
+    /// How far compaction has come, in the words of who does it.
+    pub note: Box<[u8]>,
+    /// Leader epochs with the first sequence written in each, ascending. Format 5.
+    pub epochs: Vec<(u32, u64)>,
+}
+
+/// A transaction that has not ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Open {
+    pub number: u64,
+    /// Its messages are being removed.
+    pub(crate) is_aborted: bool,
+    /// Its messages: the first and the last sequence of each range.
+    pub ranges: VecDeque<(u64, u64)>,
+}
+
+/// What is known of the times that writers gave to a stretch of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Period {
+    pub first_seq: u64,
+    /// None is later.
+    pub made_ms: i64,
+    /// None is further ahead of the time at which its message was stored.
+    pub ahead_ms: i64,
+}
+
+pub fn key(group: u32, stream: StreamId) -> Vec<u8> {
+    of_stream(group, Kind::Ledger, stream)
+}
+
+/// Reads a number, and so many items.
+pub(super) fn list<'a, T, C: FromIterator<T>>(
+    reader: &mut Reader<'a>,
+    item: impl Fn(&mut Reader<'a>) -> Result<T, InvalidRow>,
+) -> Result<C, InvalidRow> {
+    (0..reader.varint()?).map(|_| item(reader)).collect()
+}
+
+impl Ledger {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = value();
+        out.put_varint(self.start_seq);
+        out.put_varint(self.open.len() as u64);
+        for (writer, open) in &self.open {
+            out.put_u64(*writer);
+            out.put_varint(open.number);
+            out.put_u8(open.is_aborted.into());
+            out.put_varint(open.ranges.len() as u64);
+            for (first, last) in &open.ranges {
+                out.put_varint(*first);
+                out.put_varint(*last);
+            }
+        }
+        out.put_varint(self.periods.len() as u64);
+        for period in &self.periods {
+            out.put_varint(period.first_seq);
+            out.put_signed(period.made_ms);
+            out.put_signed(period.ahead_ms);
+        }
+        out.put_bytes(&self.note);
+        if !self.epochs.is_empty() {
+            out.put_varint(self.epochs.len() as u64);
+        }
+        for (epoch, first_seq) in &self.epochs {
+            out.put_u32(*epoch);
+            out.put_varint(*first_seq);
+        }
+        out
+    }
+
+    pub fn decode(value: &[u8]) -> Result<Self, InvalidRow> {
+        let reader = &mut read_value(value)?;
+        Ok(Self {
+            start_seq: reader.varint()?,
+            open: list(reader, |reader| {
+                let writer = reader.u64()?;
+                let open = Open {
+                    number: reader.varint()?,
+                    is_aborted: reader.u8()? != 0,
+                    ranges: list(reader, |reader| Ok((reader.varint()?, reader.varint()?)))?,
+                };
+                Ok((writer, open))
+            })?,
+            periods: list(reader, |reader| {
+                Ok(Period {
+                    first_seq: reader.varint()?,
+                    made_ms: reader.signed()?,
+                    ahead_ms: reader.signed()?,
+                })
+            })?,
+            note: reader.bytes()?.into(),
+            epochs: match reader.is_empty() {
+                true => Vec::new(),
+                false => list(reader, |reader| Ok((reader.u32()?, reader.varint()?)))?,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn round_trip(start_seq: u64, open: Vec<(u64, u64, bool)>, ranges: VecDeque<(u64, u64)>, periods: Vec<(u64, i64, i64)>, note: Vec<u8>, epochs: Vec<(u32, u64)>) {
+            let one = |(writer, number, is_aborted)| (writer, Open { number, is_aborted, ranges: ranges.clone() });
+            let ledger = Ledger {
+                start_seq,
+                open: open.into_iter().map(one).collect(),
+                periods: periods.into_iter().map(|(first_seq, made_ms, ahead_ms)| Period { first_seq, made_ms, ahead_ms }).collect(),
+                note: note.into(),
+                epochs,
+            };
+            prop_assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
+        }
+    }
+}

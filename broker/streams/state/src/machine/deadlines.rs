@@ -1,0 +1,267 @@
+//! The index of a stream's deadlines. It is in the rows: memory holds only where to look next.
+
+use std::ops::ControlFlow;
+
+use mainstem_storage::StorageError;
+
+use super::depart::Leaving;
+use super::remove::STEP;
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{Command, Step, StreamId};
+use crate::keys::deadline::{self, BLOCK_SEQS, Block, Index};
+use crate::keys::{Kind, of_stream};
+use crate::timed::NEVER;
+
+/// Lower bounds, which the leader raises as it looks. They differ between replicas, and never affect `apply`.
+#[derive(Default)]
+pub(super) struct Cursors {
+    /// The first queue row of each [`Index`]. Scans start here, to avoid tombstones.
+    queues: [(u64, u64); 3],
+    /// The first message to which `max_age` applies, and its timestamp.
+    aging_seq: u64,
+    pub(super) aging_ns: u64,
+}
+
+/// Some of what is due in a stream.
+#[derive(Default)]
+pub struct Due {
+    /// The first message that is not indexed. Nothing else is due until all are.
+    pub backlog: Option<u64>,
+    /// In ascending order.
+    pub expired: Vec<u64>,
+    pub expires_more: bool,
+    /// Deadlines and sequences, in ascending order.
+    pub schedules: Vec<(u64, u64)>,
+}
+
+fn decode(rows: &Rows, row: &[u8]) -> Result<Block, StorageError> {
+    Block::decode(row).map_err(|error| rows.damaged("message deadlines", error))
+}
+
+impl StreamState {
+    fn block(&self, rows: &Rows, index: Index, number: u64) -> Result<Block, StorageError> {
+        rows.get(&index.block_key(rows.group(), self.id, number))?
+            .map_or_else(|| Ok(Block::default()), |row| decode(rows, &row))
+    }
+
+    /// 0 if the message has none.
+    fn deadline(&self, rows: &Rows, index: Index, seq: u64) -> Result<u64, StorageError> {
+        Ok(self.block(rows, index, seq / BLOCK_SEQS)?.0[(seq % BLOCK_SEQS) as usize])
+    }
+
+    /// 0 removes the deadline.
+    pub(super) fn set_deadline(
+        &mut self,
+        rows: &mut Rows,
+        index: Index,
+        seq: u64,
+        due_ns: u64,
+    ) -> Result<(), StorageError> {
+        let (group, number) = (rows.group(), seq / BLOCK_SEQS);
+        let mut block = self.block(rows, index, number)?;
+        let before = block.earliest();
+        if std::mem::replace(&mut block.0[(seq % BLOCK_SEQS) as usize], due_ns) == due_ns {
+            return Ok(());
+        }
+        let (key, after) = (index.block_key(group, self.id, number), block.earliest());
+        match after {
+            Some(_) => rows.put(key, block.encode()),
+            None => rows.delete(key),
+        }
+        if let Some(before_ns) = before.filter(|_| before != after) {
+            rows.delete(index.queue_key(group, self.id, (before_ns, number)));
+        }
+        if let Some(after_ns) = after.filter(|_| before != after) {
+            rows.put(
+                index.queue_key(group, self.id, (after_ns, number)),
+                deadline::queue_value(),
+            );
+            let cursor = &mut self.cursors().queues[index as usize];
+            *cursor = (after_ns, number).min(*cursor);
+        }
+        Ok(())
+    }
+
+    pub(super) fn cursors(&mut self) -> &mut Cursors {
+        self.cursors.get_or_insert_default()
+    }
+
+    /// When a schedule fires next, or 0 if the message is none.
+    pub(super) fn firing_ns(&self, rows: &Rows, seq: u64) -> Result<u64, StorageError> {
+        match self.deadline(rows, Index::NextFiring, seq)? {
+            0 => self.deadline(rows, Index::FirstFiring, seq),
+            due_ns => Ok(due_ns),
+        }
+    }
+
+    pub(super) fn reschedule(&mut self, rows: &mut Rows, seq: u64, due_ns: u64) -> Result<(), StorageError> {
+        self.set_deadline(rows, Index::FirstFiring, seq, 0)?;
+        self.set_deadline(rows, Index::NextFiring, seq, due_ns)
+    }
+
+    #[inline]
+    pub(super) fn remove_deadlines(&mut self, rows: &mut Rows, seq: u64) -> Result<(), StorageError> {
+        if self.config.allow_msg_ttl {
+            self.set_deadline(rows, Index::Expiry, seq, 0)?;
+        }
+        if self.config.allow_msg_schedules {
+            self.reschedule(rows, seq, 0)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn clear_deadlines(&self, rows: &mut Rows) {
+        if self.config.is_timed() {
+            rows.delete_prefix(&of_stream(rows.group(), Kind::Deadline, self.id));
+        }
+    }
+
+    pub(super) fn backlog(&self, rows: &Rows) -> Result<Option<(u64, u64)>, StorageError> {
+        let row = rows.get(&deadline::backlog_key(rows.group(), self.id))?;
+        row.map(|row| {
+            deadline::decode_backlog(&row).map_err(|error| rows.damaged("message deadlines", error))
+        })
+        .transpose()
+    }
+
+    /// Has the leader index the messages in `from..end`.
+    pub(super) fn set_backlog(&mut self, rows: &mut Rows, from: u64, end: u64) {
+        let key = deadline::backlog_key(rows.group(), self.id);
+        match from < end {
+            true => rows.put(key, deadline::encode_backlog(from, end)),
+            false => rows.delete(key),
+        }
+        self.cursors = None;
+    }
+
+    /// Nothing is due before this time. `None` if nothing will be until the stream changes.
+    pub fn next_deadline_ns(&self) -> Option<u64> {
+        let config = &self.config;
+        if !config.is_timed() || self.msgs == 0 || config.sealed || !self.is_here() || config.is_importing() {
+            return None;
+        }
+        let Some(cursors) = &self.cursors else {
+            return Some(0);
+        };
+        let aged_ns = (config.max_age_ns > 0)
+            .then(|| cursors.aging_ns.saturating_add(config.max_age_ns.unsigned_abs()));
+        cursors
+            .queues
+            .iter()
+            .map(|(due_ns, _)| *due_ns)
+            .chain(aged_ns)
+            .min()
+            .filter(|due_ns| *due_ns != NEVER)
+    }
+
+    fn due_in(&mut self, rows: &Rows, index: Index, now_ns: u64) -> Result<Vec<(u64, u64)>, StorageError> {
+        let (cursor, mut first, mut due) = (self.cursors().queues[index as usize], (NEVER, 0), Vec::new());
+        if cursor.0 > now_ns {
+            return Ok(due);
+        }
+        let [from, to] = [cursor, first].map(|at| index.queue_key(rows.group(), self.id, at));
+        rows.scan(&from, &to, |key, _| {
+            let (earliest_ns, number) = deadline::queued(key);
+            first = first.min((earliest_ns, number));
+            if earliest_ns > now_ns || due.len() as u64 >= STEP {
+                return Ok(ControlFlow::Break(()));
+            }
+            due.extend(
+                self.block(rows, index, number)?
+                    .entries(number)
+                    .filter(|(due_ns, _)| *due_ns <= now_ns),
+            );
+            Ok(ControlFlow::Continue(()))
+        })?;
+        self.cursors().queues[index as usize] = first;
+        Ok(due)
+    }
+
+    /// Messages that have reached `max_age`, except those that never expire, and whether there may be more.
+    fn aged(&mut self, rows: &Rows, now_ns: u64) -> Result<(Vec<u64>, bool), StorageError> {
+        let (mut aged, mut from) = (Vec::new(), self.cursors().aging_seq);
+        for _ in 0..STEP {
+            let seq = self.next_live(rows, from)?.unwrap_or(self.last_seq + 1);
+            let stored_ns = self
+                .position(rows, seq)?
+                .map_or(NEVER, |position| position.timestamp_ns);
+            if aged.is_empty() {
+                let cursors = self.cursors();
+                (cursors.aging_seq, cursors.aging_ns) = (seq, stored_ns);
+            }
+            if stored_ns.saturating_add(self.config.max_age_ns.unsigned_abs()) > now_ns {
+                return Ok((aged, false));
+            }
+            if self.deadline(rows, Index::Expiry, seq)? != NEVER {
+                aged.push(seq);
+            }
+            from = seq + 1;
+        }
+        Ok((aged, true))
+    }
+}
+
+impl View {
+    /// When a schedule fires next, or 0 if the message is none.
+    pub fn firing_ns(&self, id: StreamId, seq: u64) -> Result<u64, StorageError> {
+        self.stream(id)
+            .map_or(Ok(0), |stream| stream.firing_ns(&self.cx.rows, seq))
+    }
+
+    pub fn due(&mut self, id: StreamId, now_ns: u64) -> Result<Due, StorageError> {
+        let Some((stream, cx)) = self
+            .parts(id)
+            .filter(|(stream, _)| stream.next_deadline_ns().is_some())
+        else {
+            return Ok(Due::default());
+        };
+        let mut due = Due {
+            backlog: stream.backlog(&cx.rows)?.map(|(from, _)| from),
+            ..Due::default()
+        };
+        if due.backlog.is_some() {
+            return Ok(Due {
+                expires_more: true,
+                ..due
+            });
+        }
+        if stream.config.max_age_ns > 0 {
+            (due.expired, due.expires_more) = stream.aged(&cx.rows, now_ns)?;
+        }
+        due.expired.extend(
+            stream
+                .due_in(&cx.rows, Index::Expiry, now_ns)?
+                .into_iter()
+                .map(|(_, seq)| seq),
+        );
+        due.expired.sort_unstable();
+        due.expired.dedup();
+        due.expires_more |= due.expired.len() as u64 >= STEP;
+        for index in [Index::FirstFiring, Index::NextFiring] {
+            if !stream.config.allow_msg_schedules {
+                // A stream can be restored without the setting.
+                stream.cursors().queues[index as usize] = (NEVER, 0);
+            }
+            due.schedules.extend(stream.due_in(&cx.rows, index, now_ns)?);
+        }
+        due.schedules.sort_unstable();
+        Ok(due)
+    }
+}
+
+impl Leaving {
+    /// The progress of the stream's schedules.
+    pub(super) fn schedules(&self, view: &View) -> Result<Vec<Command>, StorageError> {
+        let (rows, mut commands) = (&view.cx.rows, Vec::new());
+        let [from, to] =
+            [0, u64::MAX].map(|number| Index::NextFiring.block_key(rows.group(), self.stream, number));
+        rows.scan(&from, &to, |key, row| {
+            let firings = decode(rows, row)?.entries(deadline::block_of(key)).collect();
+            commands.push(self.step(Step::Schedules { firings }));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(commands)
+    }
+}

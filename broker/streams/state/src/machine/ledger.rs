@@ -1,0 +1,156 @@
+//! Where a stream begins and is stable, when its messages were made, and removals that leave its beginning where it is.
+
+use std::collections::VecDeque;
+
+use mainstem_storage::StorageError;
+
+use super::context::Context;
+use super::remove::{Removal, STEP};
+use super::stream::StreamState;
+use super::{Position, View};
+use crate::command::{Outcome, StreamId};
+use crate::error::Error;
+use crate::keys::ledger::{Ledger, Period};
+use crate::matching::Filters;
+
+/// Periods of a stream, and sequences that each has at least. Few in tests.
+const MAX_PERIODS: usize = if cfg!(test) { 4 } else { 64 };
+const PERIOD_SEQS: u64 = if cfg!(test) { 2 } else { 1024 };
+/// Leader epochs that a stream remembers.
+const MAX_EPOCHS: usize = 256;
+
+impl StreamState {
+    /// Who reads from here on has missed nothing.
+    pub fn start_seq(&self) -> u64 {
+        self.ledger
+            .as_ref()
+            .map_or(self.first_seq, |ledger| ledger.start_seq)
+    }
+
+    /// The last sequence before any message of an open transaction. Readers go no further, unless they ask for that.
+    pub fn stable_seq(&self) -> u64 {
+        let open = self.ledger.iter().flat_map(|ledger| ledger.open.values());
+        let first = open
+            .filter_map(|open| open.ranges.front())
+            .map(|(first, _)| *first)
+            .min();
+        first.map_or(self.last_seq, |first| first.max(self.start_seq()) - 1)
+    }
+
+    /// The ledger, which is about to change.
+    pub(super) fn ledger_mut(&mut self, cx: &mut Context) -> &mut Ledger {
+        self.note_state(cx);
+        let start_seq = self.first_seq;
+        self.ledger.get_or_insert_with(|| {
+            Box::new(Ledger {
+                start_seq,
+                ..Ledger::default()
+            })
+        })
+    }
+
+    /// All before this sequence is removed, and who has not read it has missed it.
+    pub(super) fn start_at(&mut self, seq: u64) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.start_seq = ledger.start_seq.max(seq);
+            self.state_changed = true;
+        }
+    }
+
+    /// Removes messages that nobody misses, a step at most. What is left of them stays in `ranges`.
+    pub(super) fn remove_unmissed(
+        &mut self,
+        cx: &mut Context,
+        ranges: &mut VecDeque<(u64, u64)>,
+    ) -> Result<Removal, StorageError> {
+        let start_seq = self.start_seq();
+        let mut removed = 0;
+        while let Some((first, last)) = ranges.front_mut() {
+            match self.next_live(&cx.rows, *first)?.filter(|seq| seq <= last) {
+                None => drop(ranges.pop_front()),
+                Some(_) if removed == STEP => break,
+                Some(seq) => {
+                    self.remove(cx, seq)?;
+                    *first = seq;
+                    removed += 1;
+                }
+            }
+        }
+        self.ledger_mut(cx).start_seq = start_seq;
+        Ok(Removal {
+            removed,
+            is_all: ranges.is_empty(),
+        })
+    }
+
+    pub(super) fn compact(
+        &mut self,
+        cx: &mut Context,
+        ranges: Vec<(u64, u64)>,
+        note: Box<[u8]>,
+    ) -> Result<Outcome, StorageError> {
+        if self.config.sealed || self.config.deny_delete {
+            return Ok(Outcome::Refused(Error::DeleteFailed(
+                "message delete not permitted".into(),
+            )));
+        }
+        let removal = self.remove_unmissed(cx, &mut ranges.into())?;
+        if removal.is_all && !note.is_empty() {
+            self.ledger_mut(cx).note = note;
+        }
+        Ok(removal.outcome())
+    }
+}
+
+impl Ledger {
+    pub(super) fn note_epoch(&mut self, epoch: u32, first_seq: u64) {
+        if epoch > self.epochs.last().map_or(0, |(last, _)| *last) {
+            self.epochs.push((epoch, first_seq));
+            self.epochs.drain(..self.epochs.len().saturating_sub(MAX_EPOCHS));
+        }
+    }
+
+    /// Takes in the time of a record that was stored just now.
+    pub(super) fn note_made(&mut self, new: Period) {
+        let width = new.first_seq.saturating_sub(self.start_seq) / MAX_PERIODS as u64;
+        let periods = &mut self.periods;
+        match periods.last_mut() {
+            Some(last) if new.first_seq - last.first_seq < width.max(PERIOD_SEQS) => return last.join(new),
+            _ => periods.push(new),
+        }
+        let begun = periods.partition_point(|period| period.first_seq <= self.start_seq);
+        periods.drain(..begun.saturating_sub(1));
+        let joined_seqs = |at: &usize| periods[at + 1].first_seq - periods[at - 1].first_seq;
+        if periods.len() > MAX_PERIODS
+            && let Some(at) = (1..MAX_PERIODS).min_by_key(joined_seqs)
+        {
+            let later = periods.remove(at);
+            periods[at - 1].join(later);
+        }
+    }
+}
+
+impl Period {
+    fn join(&mut self, later: Self) {
+        self.made_ms = self.made_ms.max(later.made_ms);
+        self.ahead_ms = self.ahead_ms.max(later.ahead_ms);
+    }
+}
+
+impl View {
+    /// As [`StreamState::stable_seq`]; 0: there is no such stream.
+    pub fn stable_seq(&self, id: StreamId) -> u64 {
+        self.stream(id).map_or(0, StreamState::stable_seq)
+    }
+
+    /// The last message that matches and is stable.
+    pub fn last_stable(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
+        match (self.last_match(id, filters)?, self.stable_seq(id)) {
+            (_, 0) => Ok(None),
+            (Some(last), stable) if last.seq > stable => {
+                Ok(self.last_per_subject(id, filters, stable)?.pop())
+            }
+            (last, _) => Ok(last),
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Length limits of queues, which count only the bodies of messages that no client holds (format 5).
+//!
+//! A position records one size. So that the body's follows from it, a queue with a byte limit accounts for each message as
+//! its body plus [`OVERHEAD_BYTES`], or as its real size if that is larger.
+
+use mainstem_storage::StorageError;
+
+use super::rows::Rows;
+use super::stream::StreamState;
+use crate::config::{Retention, StreamConfig};
+use crate::error::StoreRefusal;
+
+/// Stream metadata: the first sequence with a padded size. It must never change.
+pub const PADDED_FROM_KEY: &str = "mainstem.queue.padded_from";
+/// Stream metadata: with `Discard::New`, the limits on ready messages and their bodies.
+pub const MAX_READY_KEY: &str = "mainstem.queue.max_ready";
+pub const MAX_READY_BYTES_KEY: &str = "mainstem.queue.max_ready_bytes";
+
+const OVERHEAD_BYTES: u64 = 1024;
+/// Pending messages that a publish to a full queue examines. Any others count as held, and of average size.
+const MAX_EXAMINED: usize = 64;
+
+fn setting(config: &StreamConfig, key: &str) -> Option<u64> {
+    if config.retention != Retention::WorkQueue {
+        return None;
+    }
+    config.metadata.get(key)?.parse().ok()
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Padding {
+    from: Option<u64>,
+}
+
+impl Padding {
+    pub fn of(config: &StreamConfig) -> Self {
+        Self {
+            from: setting(config, PADDED_FROM_KEY),
+        }
+    }
+
+    pub(super) fn bytes(self, seq: u64) -> u64 {
+        if self.from.is_some_and(|from| seq >= from) {
+            OVERHEAD_BYTES
+        } else {
+            0
+        }
+    }
+
+    /// What a stored message counts towards the byte limit.
+    pub fn weight(self, seq: u64, size: u32) -> u32 {
+        size.saturating_sub(self.bytes(seq) as u32)
+    }
+}
+
+impl StreamState {
+    /// The sum of the [weights](Padding::weight) of all messages.
+    pub(super) fn weight(&self, rows: &Rows) -> Result<u64, StorageError> {
+        let padded = Padding::of(&self.config)
+            .from
+            .map_or(Ok(0), |from| self.count_from(rows, from))?;
+        Ok(self.bytes.saturating_sub(padded * OVERHEAD_BYTES))
+    }
+
+    fn next_weight(&self, size: u64) -> u64 {
+        size.saturating_sub(Padding::of(&self.config).bytes(self.last_seq + 1))
+    }
+
+    /// Whether even an empty queue would refuse a message of this size.
+    pub(super) fn exceeds_ready_bytes(&self, size: u64) -> bool {
+        setting(&self.config, MAX_READY_BYTES_KEY).is_some_and(|max| self.next_weight(size) > max)
+    }
+
+    /// Whether a message of this size would exceed the limits on ready messages.
+    pub(super) fn check_ready(
+        &mut self,
+        rows: &Rows,
+        size: u64,
+        now_ns: u64,
+    ) -> Result<Option<StoreRefusal>, StorageError> {
+        let [max_msgs, max_bytes] =
+            [MAX_READY_KEY, MAX_READY_BYTES_KEY].map(|key| setting(&self.config, key).unwrap_or(u64::MAX));
+        let weight = self.weight(rows)?;
+        let (mut msgs, mut bytes) = (self.msgs, weight + self.next_weight(size));
+        if (msgs >= max_msgs || bytes > max_bytes)
+            && let Some(consumer) = self.consumers.values().next()
+        {
+            // A requeued message is recorded as one whose acknowledgement timeout has passed.
+            let since_ns = now_ns.saturating_sub(consumer.config.ack_wait_ns.unsigned_abs() / 2);
+            let examined = consumer.pending.values().take(MAX_EXAMINED);
+            let held: Vec<u64> = examined
+                .filter(|of| of.delivered_ns > since_ns)
+                .map(|of| of.stream_seq)
+                .collect();
+            let others = consumer.pending.len().saturating_sub(MAX_EXAMINED) as u64;
+            msgs = msgs.saturating_sub(held.len() as u64 + others);
+            bytes = bytes.saturating_sub(others * (weight / self.msgs.max(1)));
+            let padding = Padding::of(&self.config);
+            for seq in held {
+                if bytes > max_bytes
+                    && let Some(position) = self.position(rows, seq)?
+                {
+                    bytes = bytes.saturating_sub(padding.weight(seq, position.size).into());
+                }
+            }
+        }
+        Ok(match msgs >= max_msgs {
+            true => Some(StoreRefusal::MaxMsgs),
+            false => (bytes > max_bytes).then_some(StoreRefusal::MaxBytes),
+        })
+    }
+}

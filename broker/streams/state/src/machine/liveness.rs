@@ -1,0 +1,180 @@
+//! What of the log is still needed.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use mainstem_raft::{payload, replace_payload};
+use mainstem_record::{Batch, EntryBuilder, EntryReader, Record, Writer as _};
+use mainstem_storage::{Liveness, StorageError};
+
+use super::GroupMachine;
+use super::view::View;
+use crate::command::{Conditions, Publish, Share, StreamId, record_in};
+use crate::keys::run::Run;
+
+/// Where a message of a stream was looked for last: those at `place` and behind it have the sequences from `seq` on, and
+/// those before it have lower ones.
+#[derive(Default)]
+pub(super) struct Look {
+    /// The entry, and the place in it.
+    place: (u64, u32),
+    seq: u64,
+}
+
+impl Liveness for GroupMachine {
+    fn live_bytes(&self, range: Range<u64>) -> u64 {
+        let end = self.log.bounds(self.group).next;
+        let bytes = self.look(|view| view.cx.live.bytes(&view.cx.rows, range.clone(), end));
+        bytes.unwrap_or_else(|error| {
+            tracing::error!(group = self.group().0, %error, "cannot determine the live bytes in the log");
+            u64::MAX
+        })
+    }
+
+    fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
+        let data = payload(entry);
+        if data.is_empty() {
+            return None;
+        }
+        let stripped = self.look(|view| view.strip(index, &data));
+        match stripped {
+            Ok(stripped) => stripped.and_then(|stripped| replace_payload(entry, &stripped)),
+            Err(error) => {
+                tracing::error!(group = self.group().0, index, %error, "cannot compact log entry: keeping it unchanged");
+                Some(entry.clone())
+            }
+        }
+    }
+}
+
+impl GroupMachine {
+    /// An entry that is stripped, with its batches written anew without their messages that were removed; `None`: it stays as it is.
+    ///
+    /// `rewrite` returns a batch's data without the messages of the given numbers, or `None` if that is no shorter.
+    pub fn thin(
+        &self,
+        index: u64,
+        entry: &Bytes,
+        rewrite: impl Fn(&Batch<'_>, &[u64]) -> Option<Vec<u8>>,
+    ) -> Option<Bytes> {
+        let data = payload(entry);
+        let reader = EntryReader::new(&data).ok()?;
+        let thin = |ordinal: usize| {
+            let (id, Record::Batch(batch)) = record_in(&reader, ordinal).ok()?? else {
+                return None;
+            };
+            let gone = self.look(|view| view.gone_of(id, (index, ordinal as u32), batch.messages));
+            let gone = gone.ok().filter(|gone| !gone.is_empty())?;
+            let data = &rewrite(&batch, &gone)?;
+            let (mut first_bytes, mut command) = (Vec::new(), Vec::new());
+            first_bytes.put_varint(batch.first_bytes() as u64);
+            let record = Record::Batch(Batch {
+                properties: &first_bytes,
+                data,
+                ..batch
+            });
+            Publish {
+                conditions: Conditions::default(),
+                record,
+            }
+            .encode(id, &mut command);
+            (command.len() < reader.command(ordinal)?.len()).then_some((ordinal, command))
+        };
+        let mut thinned = (0..reader.count()).filter_map(thin).peekable();
+        thinned.peek()?;
+        let mut builder = EntryBuilder::new(reader.timestamp_ns());
+        for ordinal in 0..reader.count() {
+            match thinned.next_if(|(at, _)| *at == ordinal) {
+                Some((_, command)) => builder.push(&command),
+                None => builder.push(reader.command(ordinal)?),
+            }
+        }
+        replace_payload(entry, &builder.finish())
+    }
+}
+
+impl View {
+    /// The numbers of those messages of a batch that were removed. None, unless a ledger shows that all nodes read what is thinned.
+    fn gone_of(
+        &mut self,
+        id: StreamId,
+        (index, ordinal): (u64, u32),
+        messages: u32,
+    ) -> Result<Vec<u64>, StorageError> {
+        let has_ledger = self.stream(id).is_some_and(|stream| stream.ledger.is_some());
+        let Some(first) = self.seq_at(id, index, ordinal)?.filter(|_| has_ledger) else {
+            return Ok(Vec::new());
+        };
+        let gone = self.not_there(id, first..first + u64::from(messages))?;
+        Ok(gone.into_iter().map(|seq| seq - first).collect())
+    }
+
+    /// The entry with the messages that are still there; `None`: none is.
+    fn strip(&mut self, index: u64, data: &Bytes) -> Result<Option<Bytes>, StorageError> {
+        let entry = EntryReader::new(data).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let mut needed = vec![false; entry.count()];
+        for ordinal in 0..entry.count() {
+            if self.is_needed(index, ordinal as u32, &entry)? {
+                needed[ordinal] = true;
+                if let Some((_, share)) = entry.command(ordinal).and_then(Share::of) {
+                    needed[ordinal.saturating_sub(share.distance)] = true;
+                }
+            }
+        }
+        mainstem_record::strip(data, |ordinal, _| needed[ordinal])
+            .map_err(|error| self.cx.bad_entry(index, &error))
+    }
+
+    fn is_needed(&mut self, index: u64, ordinal: u32, entry: &EntryReader<'_>) -> Result<bool, StorageError> {
+        let record = record_in(entry, ordinal as usize).map_err(|error| self.cx.bad_entry(index, &error))?;
+        let Some((id, record)) = record else {
+            return Ok(false);
+        };
+        let Some(first) = self.seq_at(id, index, ordinal)? else {
+            return Ok(false);
+        };
+        let last = first + u64::from(record.messages()) - 1;
+        let Some(stream) = self.streams.get(&id) else {
+            return Ok(false);
+        };
+        Ok(stream
+            .next_live(&self.cx.rows, first)?
+            .is_some_and(|seq| seq <= last))
+    }
+
+    /// The sequence of the message at a place of the log; `None`: it is gone, or was never stored.
+    fn seq_at(&mut self, id: StreamId, index: u64, ordinal: u32) -> Result<Option<u64>, StorageError> {
+        let View {
+            streams, cx, looks, ..
+        } = self;
+        let Some(stream) = streams.get_mut(&id) else {
+            return Ok(None);
+        };
+        let look = looks.entry(id).or_default();
+        if look.place > (index, ordinal) {
+            *look = Look::default();
+        }
+        let is_behind = |run: &Run| (run.index, run.last_ordinal()) < (index, ordinal);
+        let (mut low, mut high) = (look.seq.max(stream.first_seq), stream.last_seq + 1);
+        let (mut next, mut found) = (high, None);
+        // Entries are stripped in order: mostly the message is the next one of its stream, or not far behind.
+        let mut step = 0;
+        while low < high && found.is_none() {
+            let middle = low + step.min((high - low) / 2);
+            step = 2 * step + 1;
+            match stream.runs.run_from(&cx.rows, id, middle)? {
+                Some(run) if is_behind(&run) => low = run.last_seq() + 1,
+                run => {
+                    high = middle;
+                    next = run.map_or(next, |run| run.first_seq);
+                    found = run.and_then(|run| run.seq_at(index, ordinal));
+                }
+            }
+        }
+        *look = Look {
+            place: (index, ordinal + 1),
+            seq: found.map_or(low.max(next), |seq| seq + 1),
+        };
+        Ok(found)
+    }
+}

@@ -1,0 +1,104 @@
+//! Forwarding marks: a stream stores each message of a source once, and never one whose predecessor it lacks.
+
+use std::ops::ControlFlow;
+
+use mainstem_storage::StorageError;
+
+use super::context::Context;
+use super::depart::Leaving;
+use super::publish::{Message, Place};
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{Command, Link, Outcome, Publish, SourceSeq, Step, StreamId};
+use crate::error::Error;
+use crate::keys::{Kind, mark, of_stream};
+
+impl StreamState {
+    pub(super) fn publish_linked(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        mut publish: Publish<'_>,
+        link: Link,
+    ) -> Result<Outcome, StorageError> {
+        let last = self.mark_of(&cx.rows, link.source)?;
+        if last.covers(link.seq) {
+            return Ok(Outcome::Duplicate { seq: self.last_seq });
+        }
+        if self.config.sealed {
+            return Ok(Outcome::Refused(Error::StreamSealed));
+        }
+        if !last.covers(link.previous) {
+            return Ok(Outcome::Refused(Error::WrongLastSequence { last: last.seq }));
+        }
+        publish.conditions.link = None;
+        let size = Message::of(&publish.record).map_or(0, |message| self.size_of(&message));
+        let outcome = match size > self.byte_limit() || self.exceeds_ready_bytes(size) {
+            true => Outcome::Refused(Error::MessageTooLarge),
+            false => self.publish(cx, place, &publish)?,
+        };
+        // A message that can never fit must not block those behind it.
+        if !matches!(&outcome, Outcome::Refused(error) if !error.is_skipped_by_links()) {
+            let stored_ns = link.seq.stored_ns.max(last.stored_ns);
+            self.set_mark(
+                cx,
+                link.source,
+                SourceSeq {
+                    stored_ns,
+                    ..link.seq
+                },
+            );
+        }
+        Ok(outcome)
+    }
+
+    pub(super) fn mark_of(&self, rows: &Rows, source: StreamId) -> Result<SourceSeq, StorageError> {
+        let row = rows.get(&mark::key(rows.group(), self.id, source))?;
+        row.map_or(Ok(SourceSeq::default()), |row| decode(rows, &row))
+    }
+
+    pub(super) fn set_mark(&self, cx: &mut Context, source: StreamId, seq: SourceSeq) {
+        cx.rows
+            .put(mark::key(cx.rows.group(), self.id, source), mark::encode(seq));
+    }
+}
+
+impl View {
+    /// See `Streams::source_position`.
+    pub fn source_position(
+        &self,
+        id: StreamId,
+        source: Option<StreamId>,
+    ) -> Result<Option<SourceSeq>, StorageError> {
+        let position = |stream: &StreamState| match source {
+            Some(source) => stream.mark_of(&self.cx.rows, source),
+            None => Ok(SourceSeq {
+                seq: stream.last_seq,
+                stored_ns: stream.last_ns,
+            }),
+        };
+        self.stream(id).map(position).transpose()
+    }
+}
+
+impl Leaving {
+    /// The stream's marks, outbox and schedules, for the group that it moves to.
+    pub fn marks(&self, view: &View) -> Result<Vec<Command>, StorageError> {
+        let (rows, mut commands) = (&view.cx.rows, self.outbox(view)?);
+        commands.extend(self.schedules(view)?);
+        let prefix = of_stream(rows.group(), Kind::Mark, self.stream);
+        rows.scan_prefix_from(&prefix, &prefix, |key, value| {
+            commands.push(self.step(Step::Mark {
+                source: mark::source_of(key),
+                seq: decode(rows, value)?,
+            }));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(commands)
+    }
+}
+
+fn decode(rows: &Rows, value: &[u8]) -> Result<SourceSeq, StorageError> {
+    mark::decode(value).map_err(|error| rows.damaged("forwarding mark", error))
+}

@@ -1,0 +1,210 @@
+//! The outbox of a stream with `republish`: a copy of each matching record, kept until the leader has published it.
+//!
+//! The stream itself cannot serve as the queue, because limits, rollups and acknowledgements may remove a message at once.
+
+use std::ops::{ControlFlow, RangeInclusive};
+
+use bytes::Bytes;
+use mainstem_record::{Batch, Native, Record};
+use mainstem_storage::StorageError;
+
+use super::MAX_SEQ;
+use super::context::Context;
+use super::depart::Leaving;
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::view::View;
+use crate::command::{Command, Cycle, Outcome, Step, StreamId};
+use crate::error::Error;
+use crate::keys::outbox::{OutboxRow, Totals, key, seq_of};
+use crate::keys::{Kind, of_stream};
+
+/// Above this, the stream refuses messages that it would republish.
+const MAX_BYTES: u64 = 32 << 20;
+
+/// The limit for copies that [pass](Cycle::Passing) through a cycle. The messages that entered its streams below [`MAX_BYTES`]
+/// must fit, with the headers that republishing adds.
+const MAX_CYCLE_BYTES: u64 = 8 * MAX_BYTES;
+
+/// What a row costs in memory besides its value.
+const ROW_OVERHEAD_BYTES: u64 = 64;
+
+/// The size of one read by the leader.
+const READ_BYTES: u64 = 512 << 10;
+
+const DONE: Outcome = Outcome::Done { removed: 0 };
+
+fn cost(row: &[u8]) -> u64 {
+    row.len() as u64 + ROW_OVERHEAD_BYTES
+}
+
+fn totals(rows: &Rows, id: StreamId) -> Result<Totals, StorageError> {
+    let Some(row) = rows.get(&key(rows.group(), id, 0))? else {
+        return Ok(Totals::default());
+    };
+    Totals::decode(&row).map_err(|error| rows.damaged("republish outbox", error))
+}
+
+/// The rows in a range of sequences, up to and including the one that reaches `max_bytes`.
+fn read(
+    rows: &Rows,
+    id: StreamId,
+    seqs: RangeInclusive<u64>,
+    max_bytes: u64,
+) -> Result<Vec<(u64, Bytes)>, StorageError> {
+    let from = key(rows.group(), id, (totals(rows, id)?.floor + 1).max(*seqs.start()));
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    rows.scan(
+        &from,
+        &key(rows.group(), id, seqs.end().saturating_add(1)),
+        |key, row| {
+            found.push((seq_of(key), row.clone()));
+            bytes += cost(row);
+            Ok(if bytes < max_bytes {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
+        },
+    )?;
+    Ok(found)
+}
+
+impl StreamState {
+    /// Backpressure from a destination that is full or unavailable. It spares subjects that are not republished, or two streams
+    /// that republish into each other would deadlock.
+    #[inline]
+    pub(super) fn check_outbox(
+        &self,
+        cx: &Context,
+        subject: &[u8],
+        cycle: Cycle,
+    ) -> Result<Option<Error>, StorageError> {
+        let Some(republish) = &self.config.republish else {
+            return Ok(None);
+        };
+        let (max_bytes, refusal) = match cycle {
+            Cycle::None => (MAX_BYTES, Error::TooManyRequests),
+            Cycle::Passing => (MAX_CYCLE_BYTES, Error::TooManyRequests),
+            Cycle::Returning => (MAX_BYTES, Error::IN_CYCLE),
+        };
+        let is_full = totals(&cx.rows, self.id)?.bytes >= max_bytes
+            && republish.transform.apply_seeded(subject, || 0).is_some();
+        Ok(is_full.then_some(refusal))
+    }
+
+    /// Call it just before the record is stored from `seq` on, and before its rollup.
+    #[inline]
+    pub(super) fn enqueue_republish(
+        &mut self,
+        cx: &mut Context,
+        seq: u64,
+        timestamp_ns: u64,
+        record: &Record<'_>,
+    ) -> Result<(), StorageError> {
+        let Some(republish) = self.config.active_republish() else {
+            return Ok(());
+        };
+        let (Record::Native(Native { subject, .. }) | Record::Batch(Batch { subject, .. })) = *record else {
+            return Ok(());
+        };
+        let Some(destination) = republish.transform.apply_seeded(subject, || seq ^ timestamp_ns) else {
+            return Ok(());
+        };
+        let previous = self.subjects.summary(&cx.rows, self.id, subject)?;
+        let row = OutboxRow {
+            timestamp_ns,
+            previous_seq: previous.map_or(0, |(_, _, last)| last.seq),
+            headers_only: republish.headers_only,
+            destination: &destination,
+            record: *record,
+        };
+        self.put_outbox(
+            cx,
+            seq + u64::from(record.messages().saturating_sub(1)),
+            row.encode(),
+        )
+    }
+
+    /// Takes in a row from a move or an archive.
+    pub(super) fn take_outbox(
+        &self,
+        cx: &mut Context,
+        seq: u64,
+        row: &[u8],
+    ) -> Result<Outcome, StorageError> {
+        if !OutboxRow::decode(row)
+            .is_ok_and(|row| (u64::from(row.record.messages().max(1))..=MAX_SEQ).contains(&seq))
+        {
+            return Ok(Outcome::Refused(Error::BadRequest));
+        }
+        if cx.rows.get(&key(cx.rows.group(), self.id, seq))?.is_none() {
+            self.put_outbox(cx, seq, row.to_vec())?;
+        }
+        Ok(DONE)
+    }
+
+    fn put_outbox(&self, cx: &mut Context, seq: u64, row: Vec<u8>) -> Result<(), StorageError> {
+        let Totals { floor, bytes } = totals(&cx.rows, self.id)?;
+        let totals = Totals {
+            floor: floor.min(seq - 1),
+            bytes: bytes + cost(&row),
+        };
+        cx.rows.put(key(cx.rows.group(), self.id, seq), row);
+        cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());
+        Ok(())
+    }
+
+    /// Removes records that were republished, or whose transaction was aborted.
+    pub(super) fn trim_outbox(
+        &self,
+        cx: &mut Context,
+        first: u64,
+        last: u64,
+    ) -> Result<Outcome, StorageError> {
+        if self.config.republish.is_none() {
+            return Ok(DONE);
+        }
+        let (mut totals, last) = (totals(&cx.rows, self.id)?, last.min(self.last_seq));
+        for (seq, row) in read(&cx.rows, self.id, first..=last, u64::MAX)? {
+            totals.bytes = totals.bytes.saturating_sub(cost(&row));
+            cx.rows.delete(key(cx.rows.group(), self.id, seq));
+        }
+        if first <= totals.floor {
+            totals.floor = totals.floor.max(last);
+        }
+        if totals.floor == self.last_seq {
+            // Corrects the count after a repair that lost rows.
+            totals.bytes = 0;
+        }
+        cx.rows.put(key(cx.rows.group(), self.id, 0), totals.encode());
+        Ok(DONE)
+    }
+
+    pub(super) fn clear_outbox(&self, cx: &mut Context) {
+        cx.rows
+            .delete_prefix(&of_stream(cx.rows.group(), Kind::Outbox, self.id));
+    }
+}
+
+impl View {
+    /// The next rows after `seq`, up to the first open transaction.
+    pub fn outbox(&self, id: StreamId, seq: u64) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        read(&self.cx.rows, id, seq + 1..=self.stable_seq(id), READ_BYTES)
+    }
+}
+
+impl Leaving {
+    pub(super) fn outbox(&self, view: &View) -> Result<Vec<Command>, StorageError> {
+        let rows = read(&view.cx.rows, self.stream, 1..=MAX_SEQ, u64::MAX)?;
+        Ok(rows
+            .into_iter()
+            .map(|(seq, row)| {
+                self.step(Step::Outbox {
+                    seq,
+                    row: row[..].into(),
+                })
+            })
+            .collect())
+    }
+}

@@ -1,0 +1,69 @@
+//! Records as they stand in the log: one message each, or many that are kept whole.
+
+use std::ops::ControlFlow;
+
+use mainstem_storage::StorageError;
+
+use super::Position;
+use super::view::View;
+use crate::command::StreamId;
+
+/// A record of which something is left.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// Where the first message stands that is asked for.
+    pub position: Position,
+    /// Sequences that the record takes.
+    pub first_seq: u64,
+    pub last_seq: u64,
+    /// One record holds them all.
+    pub is_whole: bool,
+    /// Those of them whose messages were removed.
+    pub gone: Vec<u64>,
+}
+
+impl View {
+    /// Records from the one on that holds `from`, or the first behind it: as many as `most`, and up to the one that makes it
+    /// `bytes`.
+    pub fn records(
+        &mut self,
+        id: StreamId,
+        from: u64,
+        (most, bytes): (usize, u64),
+    ) -> Result<Vec<Span>, StorageError> {
+        let (mut found, mut found_bytes, mut seq) = (Vec::new(), 0, from);
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(found);
+        };
+        while found.len() < most && found_bytes < bytes {
+            let Some(live) = stream.next_live(&cx.rows, seq)? else {
+                break;
+            };
+            let run = stream.runs.run_from(&cx.rows, id, live)?;
+            let run = run.filter(|run| run.first_seq <= live);
+            let run = run.ok_or_else(|| cx.lost(id, live))?;
+            let (first_seq, last_seq) = match run.whole {
+                true => (run.first_seq, run.last_seq()),
+                false => (live, live),
+            };
+            let mut gone: Vec<u64> = (first_seq..stream.first_seq.clamp(first_seq, last_seq + 1)).collect();
+            if run.whole && stream.num_deleted() > 0 {
+                let from = first_seq.max(stream.first_seq);
+                stream.deleted.each(&cx.rows, id, from, last_seq, |seq| {
+                    gone.push(seq);
+                    ControlFlow::Continue(())
+                })?;
+            }
+            found.push(Span {
+                position: Position::of(&run, live),
+                first_seq,
+                last_seq,
+                is_whole: run.whole,
+                gone,
+            });
+            found_bytes += u64::from(run.size) * (last_seq - first_seq + 1);
+            seq = last_seq + 1;
+        }
+        Ok(found)
+    }
+}

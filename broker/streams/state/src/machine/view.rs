@@ -1,0 +1,506 @@
+//! Questions to the state.
+
+use std::collections::HashMap;
+use std::ops::{ControlFlow, RangeInclusive};
+
+use mainstem_storage::StorageError;
+
+use super::consumer::Activity;
+use super::context::{Change, Context};
+use super::held::Grown;
+use super::liveness::Look;
+use super::matcher::Matcher;
+use super::rows::Rows;
+use super::stream::StreamState;
+use super::{Position, Streams, postings};
+use crate::command::{ConsumerId, StreamId};
+use crate::keys::subject::SubjectRow;
+use crate::matching::Filters;
+
+/// Messages at the end that are looked at one by one to be counted. Low in tests.
+const NEAR: u64 = if cfg!(test) { 4 } else { 256 };
+
+/// The state of a group between two entries.
+pub struct View {
+    pub(super) streams: Streams,
+    pub(super) cx: Context,
+    /// Time of the last entry.
+    pub(super) last_ns: u64,
+    /// Why nothing more is applied.
+    pub(super) broken: Option<StorageError>,
+    pub(super) matcher: Matcher,
+    pub(super) commands_since_sweep: usize,
+    /// Where messages were looked for last while the log was stripped.
+    pub(super) looks: HashMap<StreamId, Look>,
+}
+
+/// A subject, and how many messages it has.
+type SubjectCount = (Box<[u8]>, u64);
+
+impl View {
+    /// All streams, in no order that means something.
+    pub fn streams(&self) -> impl ExactSizeIterator<Item = &StreamState> {
+        self.streams.values().map(|stream| &**stream)
+    }
+
+    pub fn stream(&self, id: StreamId) -> Option<&StreamState> {
+        self.streams.get(&id).map(|stream| &**stream)
+    }
+
+    /// Notes when a consumer was last at work.
+    pub fn note_activity(&mut self, stream: StreamId, consumer: ConsumerId, activity: Activity) {
+        let stream = self.streams.get_mut(&stream);
+        if let Some(consumer) = stream.and_then(|stream| stream.consumers.get_mut(&consumer)) {
+            consumer.activity = activity;
+        }
+    }
+
+    /// Time of the last entry, nanoseconds since the Unix epoch: the next one's is not before it.
+    pub fn last_timestamp_ns(&self) -> u64 {
+        self.last_ns
+    }
+
+    /// Why nothing more is applied.
+    pub fn broken(&self) -> Option<&StorageError> {
+        self.broken.as_ref()
+    }
+
+    /// Shows which streams changed since the last call, and how, as far as consumers or ages of messages are concerned;
+    /// `None`: it is gone. Returns what `look` makes of them.
+    pub fn take_changes<T>(
+        &mut self,
+        mut look: impl FnMut(StreamId, Option<(&StreamState, Change)>) -> T,
+    ) -> Vec<T> {
+        let changed = std::mem::take(&mut self.cx.changed);
+        let changed = changed.into_iter().map(|id| {
+            let stream = self.streams.get_mut(&id).map(|stream| {
+                let change = std::mem::take(&mut stream.change);
+                (&**stream, change)
+            });
+            look(id, stream)
+        });
+        changed.collect()
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        !self.cx.changed.is_empty() || self.cx.held.is_changed()
+    }
+
+    /// By how much accounts hold more or less than at the last call.
+    pub fn take_grown(&mut self) -> Vec<Grown> {
+        self.cx.held.take()
+    }
+
+    /// The state is about to go: nothing of it counts any more. Returns what [`take_grown`](View::take_grown) told in vain.
+    pub fn give_up_held(&mut self) -> Vec<Grown> {
+        let held = std::mem::take(&mut self.cx.held);
+        self.cx.held.replace(&held);
+        self.cx.held.take()
+    }
+
+    /// A stream and what it shares with the others.
+    pub(super) fn parts(&mut self, id: StreamId) -> Option<(&mut StreamState, &mut Context)> {
+        let stream = self.streams.get_mut(&id)?;
+        Some((stream, &mut self.cx))
+    }
+
+    /// Where a message is; `None`: there is none with that sequence.
+    pub fn position(&mut self, id: StreamId, seq: u64) -> Result<Option<Position>, StorageError> {
+        match self.parts(id) {
+            Some((stream, cx)) => stream.position(&cx.rows, seq),
+            None => Ok(None),
+        }
+    }
+
+    /// Those of some sequences that have no message.
+    pub fn not_there(
+        &mut self,
+        id: StreamId,
+        seqs: impl Iterator<Item = u64>,
+    ) -> Result<Vec<u64>, StorageError> {
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(Vec::new());
+        };
+        let mut gone = Vec::new();
+        for seq in seqs {
+            let is_inside = (stream.first_seq..=stream.last_seq).contains(&seq);
+            if is_inside && stream.num_deleted() > 0 {
+                // Its neighbours are asked for next.
+                stream.deleted.hold_range(&cx.rows, id, seq, seq)?;
+            }
+            if !stream.is_live(&cx.rows, seq)? {
+                gone.push(seq);
+            }
+        }
+        Ok(gone)
+    }
+
+    /// There is a message with that sequence, and it matches.
+    pub fn is_match(&mut self, id: StreamId, filters: &Filters, seq: u64) -> Result<bool, StorageError> {
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(false);
+        };
+        match stream.position(&cx.rows, seq)? {
+            Some(position) => Ok(filters.is_all() || filters.matches(&stream.subject_at(cx, &position)?)),
+            None => Ok(false),
+        }
+    }
+
+    /// The first message at or after `from` that matches. For whoever asks once: one that goes on asks for
+    /// [several](View::next_matches), and what was worked out for it is remembered.
+    pub fn next_match(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<Option<Position>, StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(None);
+        };
+        match self.matcher.next_once(&mut self.cx, stream, filters, from)? {
+            Some(seq) => stream.runs.position(&self.cx.rows, id, seq),
+            None => Ok(None),
+        }
+    }
+
+    /// The first messages at or after `from` that match, up to `limit`, behind what is in `into`.
+    pub fn next_matches(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+        limit: usize,
+        into: &mut Vec<Position>,
+    ) -> Result<(), StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(());
+        };
+        let cx = &mut self.cx;
+        if stream.is_covered(filters) {
+            return stream.next_positions(cx, from, limit, into);
+        }
+        let end = into.len() + limit;
+        let mut from = from;
+        while into.len() < end
+            && let Some(seq) = self.matcher.next(cx, stream, filters, from)?
+        {
+            let position = stream.runs.position(&cx.rows, id, seq)?;
+            into.push(position.ok_or_else(|| cx.lost(id, seq))?);
+            from = seq + 1;
+        }
+        Ok(())
+    }
+
+    /// The last message of a subject.
+    pub fn last_of_subject(
+        &mut self,
+        id: StreamId,
+        subject: &[u8],
+    ) -> Result<Option<Position>, StorageError> {
+        let Some(stream) = self.streams.get(&id) else {
+            return Ok(None);
+        };
+        let row = stream.subjects.get(&self.cx.rows, id, subject)?;
+        Ok(row.map(|row| row.last))
+    }
+
+    /// The last message that matches.
+    pub fn last_match(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
+        match self.parts(id) {
+            Some((stream, cx)) => stream.last_match(cx, filters),
+            None => Ok(None),
+        }
+    }
+
+    /// What a queue's messages count towards its byte limit.
+    pub fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
+        self.parts(id)
+            .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
+    }
+
+    /// Messages at or after `from` that match, exactly.
+    pub fn count_from(&mut self, id: StreamId, filters: &Filters, from: u64) -> Result<u64, StorageError> {
+        if let Some(count) = self.count_near(id, filters, from)? {
+            return Ok(count);
+        }
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(0);
+        };
+        let rows = &cx.rows;
+        let (mut count, mut subjects) = (0, 0);
+        stream.subjects.scan(rows, id, filters, |subject, row| {
+            let prefix = postings::blocks_of(rows, id, subject);
+            count += postings::count_postings(rows, &prefix, row, from)?;
+            subjects += 1;
+            Ok(ControlFlow::Continue(()))
+        })?;
+        if subjects == stream.num_subjects {
+            stream.note_covering(filters);
+        }
+        Ok(count)
+    }
+
+    /// The same where that takes no look at all subjects that match, nor at many messages. `None`: it does.
+    pub fn count_near(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        from: u64,
+    ) -> Result<Option<u64>, StorageError> {
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(Some(0));
+        };
+        let from = from.max(stream.first_seq);
+        if from > stream.last_seq {
+            return Ok(Some(0));
+        }
+        if stream.is_covered(filters) {
+            return stream.count_from(&cx.rows, from).map(Some);
+        }
+        if let Some(subject) = filters.literal() {
+            let Some(row) = stream.subjects.get(&cx.rows, id, subject)? else {
+                return Ok(Some(0));
+            };
+            let prefix = postings::blocks_of(&cx.rows, id, subject);
+            return postings::count_postings(&cx.rows, &prefix, &row, from).map(Some);
+        }
+        if stream.last_seq - from >= NEAR {
+            return Ok(None);
+        }
+        let (mut count, mut seq) = (0, from);
+        while let Some(live) = stream.next_live(&cx.rows, seq)? {
+            let Some(position) = stream.runs.position(&cx.rows, id, live)? else {
+                return Err(cx.lost(id, live));
+            };
+            let subject = stream.subject_at(cx, &position)?;
+            count += u64::from(filters.matches(&subject));
+            seq = live + 1;
+        }
+        Ok(Some(count))
+    }
+
+    /// Subjects that match, with how many messages each has, in order; `None`: more than `limit`.
+    pub fn subjects(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        limit: usize,
+    ) -> Result<Option<Vec<SubjectCount>>, StorageError> {
+        let Some(stream) = self.streams.get(&id) else {
+            return Ok(Some(Vec::new()));
+        };
+        let mut found = Vec::new();
+        stream.subjects.scan(&self.cx.rows, id, filters, |subject, row| {
+            found.push((subject.into(), row.count));
+            Ok(match found.len() > limit {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            })
+        })?;
+        found.sort_unstable();
+        Ok(Some(found).filter(|found| found.len() <= limit))
+    }
+
+    /// The last message of each subject that matches, in order. With `up_to`, as it was when that sequence was the last,
+    /// of those messages that are still there; 0: now.
+    pub fn last_per_subject(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        up_to: u64,
+    ) -> Result<Vec<Position>, StorageError> {
+        let last = self.last_of_few_subjects(id, filters, up_to, usize::MAX)?;
+        Ok(last.unwrap_or_default())
+    }
+
+    /// The same; `None`: of more than `limit` subjects.
+    pub fn last_of_few_subjects(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        up_to: u64,
+        limit: usize,
+    ) -> Result<Option<Vec<Position>>, StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok(Some(Vec::new()));
+        };
+        let rows = &self.cx.rows;
+        let mut last = LastOfEach::new(up_to);
+        stream.subjects.scan(rows, id, filters, |subject, row| {
+            last.note(rows, id, subject, row)?;
+            Ok(match last.len() > limit {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            })
+        })?;
+        if last.len() > limit {
+            return Ok(None);
+        }
+        let mut last = last.positions(rows, stream)?;
+        last.sort_unstable();
+        Ok(Some(last))
+    }
+
+    /// The same for any number of subjects, in steps between which others have their turn: what `most` of them have, from a subject
+    /// on, and which one is next. `from`: none at first. The positions are in no order, and some come twice.
+    pub fn last_of_some_subjects(
+        &mut self,
+        id: StreamId,
+        filters: &Filters,
+        up_to: u64,
+        (from, most): (Option<&[u8]>, usize),
+    ) -> Result<(Vec<Position>, Option<Vec<u8>>), StorageError> {
+        let Some(stream) = self.streams.get_mut(&id) else {
+            return Ok((Vec::new(), None));
+        };
+        let rows = &self.cx.rows;
+        let mut last = LastOfEach::new(up_to);
+        let next = stream
+            .subjects
+            .scan_some(rows, id, filters, (from, most), |subject, row| {
+                last.note(rows, id, subject, row)
+            })?;
+        Ok((last.positions(rows, stream)?, next))
+    }
+
+    /// The subjects with their first and last sequences, in the same steps.
+    pub fn some_subjects(
+        &self,
+        id: StreamId,
+        filters: &Filters,
+        step: (Option<&[u8]>, usize),
+        found: &mut Vec<(Box<[u8]>, RangeInclusive<u64>)>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let Some(stream) = self.streams.get(&id) else {
+            return Ok(None);
+        };
+        stream
+            .subjects
+            .scan_some(&self.cx.rows, id, filters, step, |subject, row| {
+                found.push((subject.into(), row.first..=row.last.seq));
+                Ok(())
+            })
+    }
+
+    /// The first message that came at or after a time; behind the last one, if there is none.
+    pub fn seq_at_time(&mut self, id: StreamId, at_ns: u64) -> Result<u64, StorageError> {
+        let Some((stream, cx)) = self.parts(id) else {
+            return Ok(1);
+        };
+        let (mut low, mut high) = (stream.first_seq, stream.last_seq + 1);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match stream.runs.run_from(&cx.rows, id, middle)? {
+                Some(run) if run.timestamp_ns < at_ns => low = run.last_seq() + 1,
+                _ => high = middle,
+            }
+        }
+        let end = stream.last_seq + 1;
+        Ok(stream.next_live(&cx.rows, low)?.unwrap_or(end))
+    }
+
+    /// Time of the first message, nanoseconds since the Unix epoch; `None`: there is none.
+    pub fn first_timestamp_ns(&mut self, id: StreamId) -> Result<Option<u64>, StorageError> {
+        let Some(seq) = self.stream(id).map(|stream| stream.first_seq) else {
+            return Ok(None);
+        };
+        Ok(self.position(id, seq)?.map(|position| position.timestamp_ns))
+    }
+
+    /// Sequences between the first and the last whose messages are gone, up to `limit`.
+    pub fn deleted(&mut self, id: StreamId, limit: usize) -> Result<Vec<u64>, StorageError> {
+        let mut deleted = Vec::new();
+        let Some(stream) = self.streams.get(&id).filter(|stream| stream.num_deleted() > 0) else {
+            return Ok(deleted);
+        };
+        let (first, last) = (stream.first_seq, stream.last_seq);
+        stream.deleted.each(&self.cx.rows, id, first, last, |seq| {
+            if deleted.len() >= limit {
+                return ControlFlow::Break(());
+            }
+            deleted.push(seq);
+            ControlFlow::Continue(())
+        })?;
+        Ok(deleted)
+    }
+}
+
+/// The last messages of subjects, as they were when a sequence was the stream's last.
+struct LastOfEach {
+    up_to: u64,
+    last: Vec<Position>,
+    /// Sequences of those that are not the last of their subjects any more.
+    earlier: Vec<u64>,
+}
+
+impl LastOfEach {
+    /// 0: now.
+    fn new(up_to: u64) -> Self {
+        Self {
+            up_to: if up_to == 0 { u64::MAX } else { up_to },
+            last: Vec::new(),
+            earlier: Vec::new(),
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.last.len() + self.earlier.len()
+    }
+
+    fn note(
+        &mut self,
+        rows: &Rows,
+        id: StreamId,
+        subject: &[u8],
+        row: &SubjectRow,
+    ) -> Result<(), StorageError> {
+        if row.last.seq <= self.up_to {
+            self.last.push(row.last);
+        } else if row.first <= self.up_to {
+            let prefix = postings::blocks_of(rows, id, subject);
+            let earlier = postings::last_posting_to(rows, &prefix, row, self.up_to)?;
+            self.earlier.extend(earlier);
+        }
+        Ok(())
+    }
+
+    fn positions(self, rows: &Rows, stream: &mut StreamState) -> Result<Vec<Position>, StorageError> {
+        let mut last = self.last;
+        for seq in self.earlier {
+            last.extend(stream.runs.position(rows, stream.id, seq)?);
+        }
+        Ok(last)
+    }
+}
+
+impl StreamState {
+    /// Positions of messages one after the other: run by run.
+    fn next_positions(
+        &mut self,
+        cx: &Context,
+        from: u64,
+        limit: usize,
+        into: &mut Vec<Position>,
+    ) -> Result<(), StorageError> {
+        let end = into.len() + limit;
+        let mut seq = from;
+        while into.len() < end {
+            let Some(live) = self.next_live(&cx.rows, seq)? else {
+                break;
+            };
+            let Some(run) = self.runs.run_from(&cx.rows, self.id, live)? else {
+                return Err(cx.lost(self.id, live));
+            };
+            let is_whole = self.num_deleted() == 0;
+            seq = live;
+            while seq <= run.last_seq() && into.len() < end {
+                if !is_whole && !self.is_live(&cx.rows, seq)? {
+                    break;
+                }
+                into.push(Position::of(&run, seq));
+                seq += 1;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,362 @@
+//! Entries of the meta group: one command each, `[version u8][kind u8]` and a body.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::{Reader, Writer};
+
+use super::RestoreCommand;
+use super::members::{GroupRecord, NodeRecord, NodeState, Start};
+use super::names::Placed;
+use super::rows::{self, Invalid, name};
+use crate::command::StreamId;
+use crate::config::StreamConfig;
+use crate::error::Error;
+
+const VERSION: u8 = 1;
+const CREATE: u8 = 1;
+const UPDATE: u8 = 2;
+const DELETE: u8 = 3;
+const PUT_NODE: u8 = 4;
+const ADD_GROUP: u8 = 5;
+const BEGIN_MOVE: u8 = 6;
+const END_MOVE: u8 = 7;
+const SET_STATE: u8 = 32;
+const CHANGE_GROUP: u8 = 33;
+const REMOVE_GROUP: u8 = 34;
+const STARTED: u8 = 35;
+const USE_LEVEL: u8 = 36;
+const UPDATE_IF: u8 = 37;
+const DELETE_IF: u8 = 38;
+const RESTORE: u8 = 40;
+
+/// What changes names. Time and limits stand in it, put there by the leader.
+#[derive(Clone, Debug, PartialEq)]
+pub enum MetaCommand {
+    Create {
+        account: Box<str>,
+        group: u32,
+        created_ns: u64,
+        /// Streams that the account may have; -1: no limit.
+        max_streams: i64,
+        config: StreamConfig,
+    },
+    Update {
+        id: StreamId,
+        config: StreamConfig,
+    },
+    /// An update that is refused unless the configuration is still `expected`. Requires format 5.
+    UpdateIf {
+        id: StreamId,
+        expected: Box<StreamConfig>,
+        config: StreamConfig,
+    },
+    Delete {
+        id: StreamId,
+    },
+    /// A deletion that is refused unless the configuration is still `expected`. Requires format 5.
+    DeleteIf {
+        id: StreamId,
+        expected: StreamConfig,
+    },
+    /// A node is there, or says something else of itself than before.
+    PutNode(NodeRecord),
+    /// Nothing, unless the group's number is the next one, or that of a group of a node that was alone. Its members begin it.
+    AddGroup(GroupRecord),
+    /// The stream is to be moved to another group. Refused, while it is moved already.
+    BeginMove {
+        id: StreamId,
+        to: u32,
+    },
+    /// The move of that number has ended: the stream is in the other group, or stays where it is. What is said first counts.
+    EndMove {
+        id: StreamId,
+        number: u64,
+        moved: bool,
+    },
+    /// What is to become of a node. One that is gone stays so.
+    SetState {
+        node: u64,
+        state: NodeState,
+    },
+    /// Nothing, unless the group is as it was thought to be: two that look after the cluster never undo each other's work.
+    ChangeGroup {
+        from: GroupRecord,
+        to: GroupRecord,
+    },
+    /// Nothing, unless the group holds no stream.
+    RemoveGroup {
+        group: u32,
+    },
+    /// A node was started. Nothing, if it has been started later already: its folder was rolled back.
+    Started {
+        node: u64,
+        start: Start,
+    },
+    /// Formats of this level are written from now on. Nothing, if those of a later one are.
+    UseLevel(u32),
+    /// Requires format 5.
+    Restore(RestoreCommand),
+}
+
+/// What changed, or why nothing did.
+pub type MetaOutcome = Result<Changed, Error>;
+
+/// What a command changed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Changed {
+    /// The stream as it is now; for a deletion, as it was.
+    Stream(Arc<Placed>),
+    Members,
+}
+
+impl Changed {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Members => out.put_u8(0),
+            Self::Stream(placed) => {
+                out.put_u8(1);
+                out.put_varint(placed.id.0);
+                out.extend_from_slice(&rows::encode(placed));
+            }
+        }
+    }
+
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        match bytes.u8()? {
+            0 => Ok(Self::Members),
+            1 => {
+                let id = StreamId(bytes.varint()?);
+                Ok(Self::Stream(Arc::new(rows::decode_placed(id, bytes)?)))
+            }
+            other => Err(Invalid::Kind(other)),
+        }
+    }
+}
+
+impl MetaCommand {
+    pub fn encode(&self) -> Bytes {
+        let mut out = vec![VERSION];
+        match self {
+            Self::Create {
+                account,
+                group,
+                created_ns,
+                max_streams,
+                config,
+            } => {
+                out.put_u8(CREATE);
+                out.put_bytes(account.as_bytes());
+                out.put_varint(u64::from(*group));
+                out.put_varint(*created_ns);
+                out.put_signed(*max_streams);
+                config.encode(&mut out);
+            }
+            Self::Update { id, config } => {
+                out.put_u8(UPDATE);
+                out.put_varint(id.0);
+                config.encode(&mut out);
+            }
+            Self::UpdateIf { id, expected, config } => {
+                out.put_u8(UPDATE_IF);
+                out.put_varint(id.0);
+                let mut encoded = Vec::new();
+                expected.encode(&mut encoded);
+                out.put_bytes(&encoded);
+                config.encode(&mut out);
+            }
+            Self::Delete { id } => {
+                out.put_u8(DELETE);
+                out.put_varint(id.0);
+            }
+            Self::DeleteIf { id, expected } => {
+                out.put_u8(DELETE_IF);
+                out.put_varint(id.0);
+                expected.encode(&mut out);
+            }
+            Self::PutNode(node) => {
+                out.put_u8(PUT_NODE);
+                node.encode(&mut out);
+            }
+            Self::AddGroup(group) => {
+                out.put_u8(ADD_GROUP);
+                group.encode_new(&mut out);
+            }
+            Self::SetState { node, state } => {
+                out.put_u8(SET_STATE);
+                out.put_varint(*node);
+                state.encode(&mut out);
+            }
+            Self::ChangeGroup { from, to } => {
+                out.put_u8(CHANGE_GROUP);
+                from.encode(&mut out);
+                to.encode(&mut out);
+            }
+            Self::Started { node, start } => {
+                out.put_u8(STARTED);
+                out.put_varint(*node);
+                start.encode(&mut out);
+            }
+            Self::Restore(command) => {
+                out.put_u8(RESTORE);
+                command.encode(&mut out);
+            }
+            Self::UseLevel(level) => {
+                out.put_u8(USE_LEVEL);
+                out.put_u32(*level);
+            }
+            Self::RemoveGroup { group } => {
+                out.put_u8(REMOVE_GROUP);
+                out.put_varint(u64::from(*group));
+            }
+            Self::BeginMove { id, to } => {
+                out.put_u8(BEGIN_MOVE);
+                out.put_varint(id.0);
+                out.put_varint(u64::from(*to));
+            }
+            Self::EndMove { id, number, moved } => {
+                out.put_u8(END_MOVE);
+                out.put_varint(id.0);
+                out.put_varint(*number);
+                out.put_u8(u8::from(*moved));
+            }
+        }
+        out.into()
+    }
+
+    /// The bytes are a command.
+    pub fn is_valid(bytes: &[u8]) -> bool {
+        Self::decode(bytes).is_ok()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
+        let mut bytes = Reader::new(bytes);
+        match bytes.u8()? {
+            VERSION => {}
+            other => return Err(Invalid::Version(other)),
+        }
+        match bytes.u8()? {
+            CREATE => Ok(Self::Create {
+                account: Box::from(name(&mut bytes)?),
+                group: bytes.varint()? as u32,
+                created_ns: bytes.varint()?,
+                max_streams: bytes.signed()?,
+                config: StreamConfig::decode(&mut bytes)?,
+            }),
+            UPDATE => Ok(Self::Update {
+                id: StreamId(bytes.varint()?),
+                config: StreamConfig::decode(&mut bytes)?,
+            }),
+            UPDATE_IF => Ok(Self::UpdateIf {
+                id: StreamId(bytes.varint()?),
+                expected: Box::new(StreamConfig::decode(&mut Reader::new(bytes.bytes()?))?),
+                config: StreamConfig::decode(&mut bytes)?,
+            }),
+            DELETE => Ok(Self::Delete {
+                id: StreamId(bytes.varint()?),
+            }),
+            DELETE_IF => Ok(Self::DeleteIf {
+                id: StreamId(bytes.varint()?),
+                expected: StreamConfig::decode(&mut bytes)?,
+            }),
+            PUT_NODE => Ok(Self::PutNode(NodeRecord::decode(&mut bytes)?)),
+            ADD_GROUP => Ok(Self::AddGroup(GroupRecord::decode_new(&mut bytes)?)),
+            SET_STATE => Ok(Self::SetState {
+                node: bytes.varint()?,
+                state: NodeState::decode(&mut bytes)?,
+            }),
+            CHANGE_GROUP => Ok(Self::ChangeGroup {
+                from: GroupRecord::decode(&mut bytes)?,
+                to: GroupRecord::decode(&mut bytes)?,
+            }),
+            STARTED => Ok(Self::Started {
+                node: bytes.varint()?,
+                start: Start::decode(&mut bytes)?,
+            }),
+            RESTORE => RestoreCommand::decode(&mut bytes).map(Self::Restore),
+            USE_LEVEL => Ok(Self::UseLevel(bytes.u32()?)),
+            REMOVE_GROUP => Ok(Self::RemoveGroup {
+                group: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,
+            }),
+            BEGIN_MOVE => Ok(Self::BeginMove {
+                id: StreamId(bytes.varint()?),
+                to: u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?,
+            }),
+            END_MOVE => Ok(Self::EndMove {
+                id: StreamId(bytes.varint()?),
+                number: bytes.varint()?,
+                moved: bytes.u8()? != 0,
+            }),
+            other => Err(Invalid::Kind(other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read() {
+        let config = StreamConfig {
+            name: "S".into(),
+            ..StreamConfig::default()
+        };
+        let group = GroupRecord::new(16, mainstem_storage::Kept::Synced, [1, 2, 3].into());
+        for command in [
+            MetaCommand::Create {
+                account: "A".into(),
+                group: 3,
+                created_ns: 1 << 60,
+                max_streams: -1,
+                config: config.clone(),
+            },
+            MetaCommand::DeleteIf {
+                id: StreamId(8),
+                expected: config.clone(),
+            },
+            MetaCommand::Update {
+                id: StreamId(300),
+                config,
+            },
+            MetaCommand::Delete { id: StreamId(7) },
+            MetaCommand::PutNode(NodeRecord {
+                id: 1 << 63,
+                name: "n1".into(),
+                ..NodeRecord::default()
+            }),
+            MetaCommand::AddGroup(group.clone()),
+            MetaCommand::SetState {
+                node: 1 << 63,
+                state: NodeState::Leaving,
+            },
+            MetaCommand::ChangeGroup {
+                from: group.clone(),
+                to: GroupRecord {
+                    members: [1, 2, 4].into(),
+                    ..group
+                },
+            },
+            MetaCommand::RemoveGroup { group: 300 },
+            MetaCommand::UseLevel(2),
+            MetaCommand::Started {
+                node: 7,
+                start: Start {
+                    number: 3,
+                    word: u64::MAX,
+                },
+            },
+            MetaCommand::BeginMove {
+                id: StreamId(9),
+                to: 300,
+            },
+            MetaCommand::EndMove {
+                id: StreamId(9),
+                number: 1 << 40,
+                moved: true,
+            },
+        ] {
+            assert_eq!(MetaCommand::decode(&command.encode()).unwrap(), command);
+        }
+    }
+}

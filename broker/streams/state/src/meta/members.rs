@@ -1,0 +1,356 @@
+//! Which nodes there are, and which groups they hold together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use mainstem_record::{Reader, Writer};
+use mainstem_storage::Kept;
+
+use super::rows::{Invalid, name};
+
+/// Groups below this are those of a node that is alone; they have no record, unless it has grown into a cluster.
+pub const FIRST_GROUP: u32 = 16;
+
+/// Nodes of a group, and tags of a node, at most.
+const MAX_LIST: u64 = 1024;
+
+/// A node of the cluster, as it says of itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeRecord {
+    pub id: u64,
+    pub name: Box<str>,
+    /// Where the other nodes reach it: `host:port`.
+    pub address: Box<str>,
+    pub tags: Vec<Box<str>>,
+}
+
+/// What is to become of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum NodeState {
+    /// It takes its part.
+    #[default]
+    Active,
+    /// Its replicas go elsewhere, and no new ones come.
+    Draining,
+    /// The same, and then it is gone.
+    Leaving,
+    /// It is no part of the cluster any more, and never will be: its number is not used again.
+    Gone,
+}
+
+/// One start of a node. The number grows from start to start, and the word is made anew each time: a node whose folder was
+/// rolled back has a number that was there already, with another word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Start {
+    pub number: u64,
+    pub word: u64,
+}
+
+/// A data group, and who has replicas of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupRecord {
+    pub id: u32,
+    pub kept: Kept,
+    /// Who should have a replica: whoever leads the group sees to it.
+    pub members: BTreeSet<u64>,
+    /// Who may begin the group where nobody has. Of a memory group these are its voters as of its last change: it begins
+    /// anew when all of them have started again.
+    pub founders: BTreeSet<u64>,
+    /// So many members it should have; it has fewer where there are too few nodes.
+    pub replicas: usize,
+}
+
+/// All nodes and data groups.
+#[derive(Debug)]
+pub struct Members {
+    nodes: BTreeMap<u64, Arc<NodeRecord>>,
+    /// Of those that are not active.
+    states: BTreeMap<u64, NodeState>,
+    starts: BTreeMap<u64, Start>,
+    groups: BTreeMap<u32, Arc<GroupRecord>>,
+    next_group: u32,
+    /// The newest formats that may have been written. It never falls.
+    pub level: u32,
+}
+
+impl Default for Members {
+    fn default() -> Self {
+        Self {
+            nodes: BTreeMap::new(),
+            states: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            groups: BTreeMap::new(),
+            next_group: FIRST_GROUP,
+            level: 1,
+        }
+    }
+}
+
+impl Members {
+    /// A node that is part of the cluster, or was.
+    pub fn node(&self, id: u64) -> Option<&Arc<NodeRecord>> {
+        self.nodes.get(&id)
+    }
+
+    /// All that are, or were, in the order of their numbers.
+    pub fn known(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        self.nodes.values()
+    }
+
+    /// Those that are part of the cluster, in the order of their numbers.
+    pub fn nodes(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        let is_there = |node: &&Arc<NodeRecord>| self.state(node.id) != NodeState::Gone;
+        self.nodes.values().filter(is_there)
+    }
+
+    /// Those that take replicas, in the order of their numbers.
+    pub fn active(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        self.nodes.values().filter(|node| self.is_active(node.id))
+    }
+
+    /// What is to become of a node; of one that is not known, nothing.
+    /// Those that were part of the cluster.
+    pub fn gone(&self) -> BTreeSet<u64> {
+        let gone = self.states.iter().filter(|(_, state)| **state == NodeState::Gone);
+        gone.map(|(id, _)| *id).collect()
+    }
+
+    pub fn state(&self, id: u64) -> NodeState {
+        self.states.get(&id).copied().unwrap_or_default()
+    }
+
+    /// The node is known, and takes replicas.
+    pub fn is_active(&self, id: u64) -> bool {
+        self.nodes.contains_key(&id) && self.state(id) == NodeState::Active
+    }
+
+    /// The node is known, and part of the cluster.
+    pub fn is_there(&self, id: u64) -> bool {
+        self.nodes.contains_key(&id) && self.state(id) != NodeState::Gone
+    }
+
+    pub fn group(&self, id: u32) -> Option<&Arc<GroupRecord>> {
+        self.groups.get(&id)
+    }
+
+    /// In the order of their numbers.
+    pub fn groups(&self) -> impl Iterator<Item = &Arc<GroupRecord>> {
+        self.groups.values()
+    }
+
+    /// The number that the next group gets.
+    pub fn next_group(&self) -> u32 {
+        self.next_group
+    }
+
+    pub fn put_node(&mut self, node: NodeRecord) {
+        self.nodes.insert(node.id, Arc::new(node));
+    }
+
+    pub fn set_state(&mut self, id: u64, state: NodeState) {
+        match state {
+            NodeState::Active => drop(self.states.remove(&id)),
+            state => drop(self.states.insert(id, state)),
+        }
+    }
+
+    /// The last start of a node that is known.
+    pub fn start(&self, id: u64) -> Start {
+        self.starts.get(&id).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn set_start(&mut self, id: u64, start: Start) {
+        self.starts.insert(id, start);
+    }
+
+    pub fn remove_group(&mut self, id: u32) {
+        self.groups.remove(&id);
+    }
+
+    /// Numbers below this were given to groups, also if those are gone.
+    pub(crate) fn set_next_group(&mut self, next: u32) {
+        self.next_group = self.next_group.max(next);
+    }
+
+    pub fn put_group(&mut self, group: GroupRecord) {
+        self.next_group = self.next_group.max(group.id + 1);
+        self.groups.insert(group.id, Arc::new(group));
+    }
+}
+
+impl NodeRecord {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_varint(self.id);
+        out.put_bytes(self.name.as_bytes());
+        out.put_bytes(self.address.as_bytes());
+        out.put_varint(self.tags.len() as u64);
+        for tag in &self.tags {
+            out.put_bytes(tag.as_bytes());
+        }
+    }
+
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        Ok(Self {
+            id: bytes.varint()?,
+            name: name(bytes)?.into(),
+            address: name(bytes)?.into(),
+            tags: (0..count(bytes)?)
+                .map(|_| name(bytes).map(Box::from))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl Start {
+    /// This start comes behind another one, or is the same.
+    pub(super) fn is_behind_or_is(self, other: Self) -> bool {
+        self.number > other.number || self == other
+    }
+
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.put_varint(self.number);
+        out.put_varint(self.word);
+    }
+
+    pub fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        Ok(Self {
+            number: bytes.varint()?,
+            word: bytes.varint()?,
+        })
+    }
+}
+
+impl NodeState {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
+        out.put_u8(match self {
+            Self::Active => 0,
+            Self::Draining => 1,
+            Self::Leaving => 2,
+            Self::Gone => 3,
+        });
+    }
+
+    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        match bytes.u8()? {
+            0 => Ok(Self::Active),
+            1 => Ok(Self::Draining),
+            2 => Ok(Self::Leaving),
+            3 => Ok(Self::Gone),
+            other => Err(Invalid::Kind(other)),
+        }
+    }
+}
+
+impl GroupRecord {
+    /// A group that these nodes begin.
+    pub fn new(id: u32, kept: Kept, members: BTreeSet<u64>) -> Self {
+        Self {
+            id,
+            kept,
+            founders: members.clone(),
+            replicas: members.len(),
+            members,
+        }
+    }
+
+    /// Behind [`encode_new`](Self::encode_new), what differs from a group that is new.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_new(out);
+        put_set(out, &self.founders);
+        out.put_varint(self.replicas as u64);
+    }
+
+    pub(super) fn decode(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        let new = Self::decode_new(bytes)?;
+        Ok(Self {
+            founders: set(bytes)?,
+            replicas: count(bytes)? as usize,
+            ..new
+        })
+    }
+
+    /// A group that its members begin, all of them.
+    pub(super) fn encode_new(&self, out: &mut Vec<u8>) {
+        out.put_varint(u64::from(self.id));
+        out.put_u8(match self.kept {
+            Kept::Synced => 0,
+            Kept::Async => 1,
+            Kept::Memory => 2,
+        });
+        put_set(out, &self.members);
+    }
+
+    pub(super) fn decode_new(bytes: &mut Reader<'_>) -> Result<Self, Invalid> {
+        let id = u32::try_from(bytes.varint()?).map_err(|_| Invalid::Key)?;
+        let kept = match bytes.u8()? {
+            0 => Kept::Synced,
+            1 => Kept::Async,
+            2 => Kept::Memory,
+            other => return Err(Invalid::Kind(other)),
+        };
+        Ok(Self::new(id, kept, set(bytes)?))
+    }
+}
+
+fn put_set(out: &mut Vec<u8>, nodes: &BTreeSet<u64>) {
+    out.put_varint(nodes.len() as u64);
+    for node in nodes {
+        out.put_varint(*node);
+    }
+}
+
+fn set(bytes: &mut Reader<'_>) -> Result<BTreeSet<u64>, Invalid> {
+    let nodes = (0..count(bytes)?).map(|_| bytes.varint());
+    Ok(nodes.collect::<Result<_, _>>()?)
+}
+
+fn count(bytes: &mut Reader<'_>) -> Result<u64, Invalid> {
+    match bytes.varint()? {
+        count @ ..=MAX_LIST => Ok(count),
+        _ => Err(Invalid::Key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_is_written_is_read(
+            id: u64,
+            texts in ("[a-z0-9.:-]{0,20}", "[a-z0-9.:-]{0,20}"),
+            tags in proptest::collection::vec("[a-z:]{1,9}", 0..4),
+            group: u32,
+            kept in prop_oneof![Just(Kept::Synced), Just(Kept::Async), Just(Kept::Memory)],
+            members in proptest::collection::btree_set(any::<u64>(), 0..6),
+            founders in proptest::collection::btree_set(any::<u64>(), 0..6),
+        ) {
+            let node = NodeRecord {
+                id,
+                name: texts.0.into(),
+                address: texts.1.into(),
+                tags: tags.into_iter().map(Box::from).collect(),
+            };
+            let mut bytes = Vec::new();
+            node.encode(&mut bytes);
+            prop_assert_eq!(NodeRecord::decode(&mut Reader::new(&bytes)).unwrap(), node);
+            let new = GroupRecord::new(group, kept, members);
+            bytes.clear();
+            new.encode_new(&mut bytes);
+            prop_assert_eq!(&GroupRecord::decode_new(&mut Reader::new(&bytes)).unwrap(), &new);
+            let group = GroupRecord { founders: founders.clone(), replicas: founders.len(), ..new };
+            bytes.clear();
+            group.encode(&mut bytes);
+            prop_assert_eq!(GroupRecord::decode(&mut Reader::new(&bytes)).unwrap(), group);
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_a_panic(bytes: Vec<u8>) {
+            let _ = NodeRecord::decode(&mut Reader::new(&bytes));
+            let _ = GroupRecord::decode(&mut Reader::new(&bytes));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! The meta group: names of streams, their subjects, and which group holds them.
+//!
+//! A name is taken here first; the stream itself begins, changes and ends by entries of its data group. What a crash
+//! leaves between the two is put right at start (`Streams::start`).
+
+mod command;
+mod machine;
+mod members;
+mod mend;
+mod names;
+mod rows;
+pub mod totals;
+mod zones;
+
+pub use command::{Changed, MetaCommand, MetaOutcome};
+pub use machine::MetaMachine;
+pub use machine::restore::{OperationId, RestoreCommand, Staged};
+pub use members::{FIRST_GROUP, GroupRecord, Members, NodeRecord};
+pub use members::{NodeState, Start};
+pub use mend::mend;
+pub use names::{Moves, Names, Placed};
+pub use rows::Invalid;
+pub use zones::ZONE_TAG;

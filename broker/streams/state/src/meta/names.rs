@@ -1,0 +1,314 @@
+//! Which streams there are, by account and name, and which subjects they capture.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Staged;
+use super::totals::Totals;
+use crate::command::StreamId;
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::matching;
+
+/// A stream's place.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Placed {
+    pub id: StreamId,
+    pub account: Arc<str>,
+    /// The group that holds its data.
+    pub group: u32,
+    pub created_ns: u64,
+    pub config: Arc<StreamConfig>,
+    pub moves: Moves,
+}
+
+/// A stream's moves between groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Moves {
+    /// How many were begun: the number of the last one.
+    pub begun: u64,
+    /// The group that it is moved to now.
+    pub to: Option<u32>,
+    /// The number of the move that brought it where it is; 0: it was created there.
+    pub came_by: u64,
+}
+
+impl Moves {
+    /// The number of the move that goes on now, and where it goes to.
+    pub fn current(&self) -> Option<(u64, u32)> {
+        Some((self.begun, self.to?))
+    }
+}
+
+/// All streams.
+#[derive(Debug, Default)]
+pub struct Names {
+    by_id: BTreeMap<u64, Arc<Placed>>,
+    /// Those that move.
+    moving: BTreeSet<u64>,
+    accounts: HashMap<Arc<str>, Account>,
+    totals: Totals,
+    groups: BTreeMap<u32, Totals>,
+    /// Streams being restored. They count only toward the load of their groups.
+    staged: BTreeMap<StreamId, Staged>,
+    /// The move number of the last cluster restore that began.
+    pub last_restore: u64,
+    /// Changes with any stream. Not replicated, and never repeats in a process, even after a snapshot replaces all names.
+    pub version: u64,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    names: BTreeMap<Box<str>, StreamId>,
+    /// Subjects without wildcards.
+    literals: HashMap<Box<str>, StreamId>,
+    wildcards: Vec<(Box<str>, StreamId)>,
+    totals: Totals,
+}
+
+impl Names {
+    pub fn get(&self, id: StreamId) -> Option<Arc<Placed>> {
+        self.by_id.get(&id.0).cloned()
+    }
+
+    pub fn find(&self, account: &str, name: &str) -> Option<Arc<Placed>> {
+        let id = self.accounts.get(account)?.names.get(name)?;
+        self.get(*id)
+    }
+
+    pub fn count(&self, account: &str) -> usize {
+        self.accounts
+            .get(account)
+            .map_or(0, |account| account.names.len())
+    }
+
+    /// Of an account, or of all.
+    pub fn totals(&self, account: Option<&str>) -> Totals {
+        let of = |account| self.accounts.get(account).map(|account| account.totals);
+        account.map_or(Some(self.totals), of).unwrap_or_default()
+    }
+
+    /// What a group holds or is about to.
+    pub fn load(&self, group: u32) -> Totals {
+        self.groups.get(&group).copied().unwrap_or_default()
+    }
+
+    fn add_up(&mut self, placed: &Placed, sign: i64) {
+        static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
+        self.version = NEXT_VERSION.fetch_add(1, Ordering::Relaxed);
+        let account = self.accounts.entry(Arc::clone(&placed.account)).or_default();
+        let group = self
+            .groups
+            .entry(placed.moves.to.unwrap_or(placed.group))
+            .or_default();
+        for totals in [&mut self.totals, &mut account.totals, group] {
+            totals.count(&placed.config, sign);
+        }
+    }
+
+    pub fn accounts(&self) -> Vec<Arc<str>> {
+        self.accounts.keys().cloned().collect()
+    }
+
+    /// All streams, in the order of their numbers.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Placed>> {
+        self.by_id.values()
+    }
+
+    /// Those with higher numbers than this, in the same order.
+    pub fn behind(&self, id: StreamId) -> impl Iterator<Item = &Arc<Placed>> {
+        let behind = (Bound::Excluded(id.0), Bound::Unbounded);
+        self.by_id.range(behind).map(|(_, placed)| placed)
+    }
+
+    /// Those that are moved now, in the same order.
+    pub fn moving(&self) -> impl Iterator<Item = &Arc<Placed>> {
+        self.moving.iter().filter_map(|id| self.by_id.get(id))
+    }
+
+    /// The streams of an account, in the order of their names.
+    pub fn of_account<'a>(&'a self, account: &str) -> impl Iterator<Item = &'a Arc<Placed>> {
+        self.accounts
+            .get(account)
+            .into_iter()
+            .flat_map(|account| account.names.values())
+            .filter_map(|id| self.by_id.get(&id.0))
+    }
+
+    /// Another stream than `but` captures something of `subjects`.
+    pub fn overlaps(&self, account: &str, subjects: &[Box<str>], but: Option<StreamId>) -> bool {
+        let Some(account) = self.accounts.get(account) else {
+            return false;
+        };
+        subjects.iter().any(|subject| account.overlaps(subject, but))
+    }
+
+    /// Whether a stream can be added. A negative `max_streams` is no limit.
+    pub fn check_new(&self, account: &str, config: &StreamConfig, max_streams: i64) -> Result<(), Error> {
+        if self.staged().any(|staged| staged.keeps_id) {
+            // The cluster stays empty until its restore ends.
+            Err(Error::NotAvailable)
+        } else if self.find(account, &config.name).is_some() {
+            Err(Error::StreamNameInUse)
+        } else if max_streams >= 0 && self.count(account) as i64 >= max_streams {
+            Err(Error::MaximumStreams)
+        } else if self.overlaps(account, &config.subjects, None) {
+            Err(Error::SubjectsOverlap)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn staged(&self) -> impl Iterator<Item = &Staged> {
+        self.staged.values()
+    }
+
+    pub fn get_staged(&self, id: StreamId) -> Option<&Staged> {
+        self.staged.get(&id)
+    }
+
+    pub(super) fn stage(&mut self, staged: Staged) {
+        self.groups
+            .entry(staged.placed.group)
+            .or_default()
+            .count(&staged.placed.config, 1);
+        self.staged.insert(staged.placed.id, staged);
+    }
+
+    pub(super) fn unstage(&mut self, id: StreamId) {
+        if let Some(Staged { placed, .. }) = self.staged.remove(&id) {
+            self.groups
+                .entry(placed.group)
+                .or_default()
+                .count(&placed.config, -1);
+        }
+    }
+
+    pub fn insert(&mut self, placed: Arc<Placed>) {
+        self.remove(placed.id);
+        self.add_up(&placed, 1);
+        let account = self.accounts.entry(Arc::clone(&placed.account)).or_default();
+        account.names.insert(Box::from(&*placed.config.name), placed.id);
+        for subject in &placed.config.subjects {
+            match matching::has_wildcard(subject) {
+                true => account.wildcards.push((subject.clone(), placed.id)),
+                false => drop(account.literals.insert(subject.clone(), placed.id)),
+            }
+        }
+        if placed.moves.to.is_some() {
+            self.moving.insert(placed.id.0);
+        }
+        self.by_id.insert(placed.id.0, placed);
+    }
+
+    pub fn remove(&mut self, id: StreamId) -> Option<Arc<Placed>> {
+        let placed = self.by_id.remove(&id.0)?;
+        self.moving.remove(&id.0);
+        self.add_up(&placed, -1);
+        if let Some(account) = self.accounts.get_mut(&placed.account) {
+            account.names.remove(&*placed.config.name);
+            for subject in &placed.config.subjects {
+                if account.literals.get(subject) == Some(&id) {
+                    account.literals.remove(subject);
+                }
+            }
+            account.wildcards.retain(|(_, of)| *of != id);
+            if account.names.is_empty() {
+                self.accounts.remove(&placed.account);
+            }
+        }
+        Some(placed)
+    }
+}
+
+impl Account {
+    fn overlaps(&self, subject: &str, but: Option<StreamId>) -> bool {
+        let other = |id: &StreamId| but != Some(*id);
+        if self
+            .wildcards
+            .iter()
+            .any(|(wildcard, id)| other(id) && matching::overlap(wildcard, subject))
+        {
+            return true;
+        }
+        match matching::has_wildcard(subject) {
+            false => self.literals.get(subject).is_some_and(other),
+            true => self
+                .literals
+                .iter()
+                .any(|(literal, id)| other(id) && matching::overlap(subject, literal)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn placed(id: u64, name: &str, subjects: &[&str]) -> Arc<Placed> {
+        Arc::new(Placed {
+            id: StreamId(id),
+            account: Arc::from("A"),
+            group: 1,
+            created_ns: 0,
+            config: Arc::new(StreamConfig {
+                name: name.into(),
+                subjects: subjects.iter().map(|subject| Box::from(*subject)).collect(),
+                ..StreamConfig::default()
+            }),
+            moves: Moves::default(),
+        })
+    }
+
+    fn overlaps(names: &Names, subject: &str, but: Option<u64>) -> bool {
+        names.overlaps("A", &[subject.into()], but.map(StreamId))
+    }
+
+    #[test]
+    fn totals_follow_streams_that_change_move_and_go() {
+        use crate::config::Storage::{File, Memory};
+        let mut names = Names::default();
+        for (id, max_bytes, to) in [(1, 7, None), (2, i64::MAX, None), (1, 10, Some(2))] {
+            let mut one = Arc::unwrap_or_clone(placed(id, &id.to_string(), &[]));
+            let config = Arc::make_mut(&mut one.config);
+            (config.max_bytes, config.num_replicas, one.moves.to) = (max_bytes, 3, to);
+            names.insert(one.into());
+        }
+        assert_eq!(names.totals(None).reserved_bytes(File), i64::MAX);
+        names.remove(StreamId(2));
+        let asked = [(None, File), (Some("A"), File), (Some("B"), File), (None, Memory)];
+        assert_eq!(
+            asked.map(|(of, storage)| names.totals(of).reserved_bytes(storage)),
+            [30, 30, 0, 0]
+        );
+        assert_eq!([1, 2].map(|group| names.load(group).streams), [0, 1]);
+    }
+
+    #[test]
+    fn subjects_of_other_streams_overlap() {
+        let mut names = Names::default();
+        names.insert(placed(1, "one", &["a.b", "c.*"]));
+        assert!(overlaps(&names, "a.b", None));
+        assert!(overlaps(&names, "a.*", None));
+        assert!(overlaps(&names, "c.d", None));
+        assert!(overlaps(&names, "c.>", None));
+        assert!(!overlaps(&names, "a.c", None));
+        assert!(!overlaps(&names, "a.b", Some(1)));
+        assert!(!names.overlaps("B", &["a.b".into()], None));
+    }
+
+    #[test]
+    fn what_a_stream_no_longer_captures_is_free() {
+        let mut names = Names::default();
+        names.insert(placed(1, "one", &["a", "b.>"]));
+        names.insert(placed(1, "one", &["c"]));
+        assert!(!overlaps(&names, "a", None) && !overlaps(&names, "b.c", None));
+        assert!(overlaps(&names, "c", None));
+        names.remove(StreamId(1));
+        assert!(!overlaps(&names, "c", None));
+        assert_eq!(names.count("A"), 0);
+        assert!(names.accounts().is_empty());
+    }
+}

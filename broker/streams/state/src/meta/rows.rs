@@ -1,0 +1,307 @@
+//! Rows of the meta group: `[group u32][1][stream id u64]` for a stream, `[group u32][2]` for the next id,
+//! `[group u32][3][node id u64]` for a node, `[group u32][4][group u32]` for a data group, `[group u32][5]` for the level
+//! in use, unless that is the first, `[group u32][6][stream id u64]` for a staged stream, `[group u32][7]` for the
+//! number of the last cluster restore. Keys are big-endian; values begin with their version.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use mainstem_record::{Reader, Truncated, Writer};
+use mainstem_storage::{GroupId, StorageError};
+
+use super::Staged;
+use super::members::{FIRST_GROUP, GroupRecord, NodeRecord, NodeState, Start};
+use super::names::{Moves, Placed};
+use crate::command::StreamId;
+use crate::config::{InvalidConfig, StreamConfig};
+
+const VERSION: u8 = 1;
+/// Of streams that were moved, or are: it added their moves. Of other streams it is not written.
+const MOVED_VERSION: u8 = 2;
+/// Nodes have a state, groups have founders, and a group's number is not used again. Rows of version 1 are those of nodes
+/// that are active, and of groups as they were begun.
+const CHANGING: u8 = 2;
+
+const STREAM: u8 = 1;
+const NEXT_ID: u8 = 2;
+const NODE: u8 = 3;
+const GROUP: u8 = 4;
+const LEVEL: u8 = 5;
+const STAGED: u8 = 6;
+const LAST_RESTORE: u8 = 7;
+
+/// A row as it is read.
+#[derive(Debug, PartialEq)]
+pub(super) enum Row {
+    Stream(Placed),
+    /// The numbers that the next stream and the next group get.
+    Next(u64, u32),
+    Node(NodeRecord, NodeState, Start),
+    Group(GroupRecord),
+    Level(u32),
+    Staged(Staged),
+    LastRestore(u64),
+}
+
+/// Why something of the meta group can not be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Invalid {
+    #[error("unknown version {0}")]
+    Version(u8),
+    #[error("unknown record type {0}")]
+    Kind(u8),
+    #[error("invalid key length")]
+    Key,
+    #[error("name is not valid UTF-8")]
+    Name,
+    #[error(transparent)]
+    Truncated(#[from] Truncated),
+    #[error(transparent)]
+    Config(#[from] InvalidConfig),
+}
+
+impl From<Invalid> for StorageError {
+    fn from(invalid: Invalid) -> Self {
+        Self::Damaged {
+            file: PathBuf::from("metadata group"),
+            offset: 0,
+            what: invalid.to_string(),
+        }
+    }
+}
+
+/// Where the group's rows begin.
+pub(super) fn first(group: GroupId) -> Vec<u8> {
+    key(group, STREAM)
+}
+
+pub(super) fn stream_key(group: GroupId, id: StreamId) -> Vec<u8> {
+    let mut key = key(group, STREAM);
+    key.extend_from_slice(&id.0.to_be_bytes());
+    key
+}
+
+pub(super) fn next_id_key(group: GroupId) -> Vec<u8> {
+    key(group, NEXT_ID)
+}
+
+pub(super) fn node_key(group: GroupId, id: u64) -> Vec<u8> {
+    let mut key = key(group, NODE);
+    key.extend_from_slice(&id.to_be_bytes());
+    key
+}
+
+pub(super) fn group_key(group: GroupId, id: u32) -> Vec<u8> {
+    let mut key = key(group, GROUP);
+    key.extend_from_slice(&id.to_be_bytes());
+    key
+}
+
+fn key(group: GroupId, kind: u8) -> Vec<u8> {
+    let mut key = group.0.to_be_bytes().to_vec();
+    key.push(kind);
+    key
+}
+
+pub(super) fn level_row(group: GroupId, level: u32) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_u32(level);
+    (key(group, LEVEL), value)
+}
+
+pub(super) fn staged_key(group: GroupId, id: StreamId) -> Vec<u8> {
+    [&key(group, STAGED)[..], &id.0.to_be_bytes()[..]].concat()
+}
+
+pub(super) fn encode_staged(staged: &Staged) -> Vec<u8> {
+    let mut value = vec![VERSION];
+    staged.encode(&mut value);
+    value
+}
+
+pub(super) fn last_restore_row(group: GroupId, number: u64) -> (Vec<u8>, Vec<u8>) {
+    let mut value = vec![VERSION];
+    value.put_varint(number);
+    (key(group, LAST_RESTORE), value)
+}
+
+pub(super) fn encode_next(stream: u64, group: u32) -> Vec<u8> {
+    let mut value = vec![CHANGING];
+    value.put_varint(stream);
+    value.put_varint(u64::from(group));
+    value
+}
+
+pub(super) fn encode(placed: &Placed) -> Vec<u8> {
+    let is_moved = placed.moves != Moves::default();
+    let mut value = vec![if is_moved { MOVED_VERSION } else { VERSION }];
+    value.put_bytes(placed.account.as_bytes());
+    value.put_varint(u64::from(placed.group));
+    value.put_varint(placed.created_ns);
+    placed.config.encode(&mut value);
+    if is_moved {
+        encode_moves(&placed.moves, &mut value);
+    }
+    value
+}
+
+fn encode_moves(moves: &Moves, value: &mut Vec<u8>) {
+    value.put_varint(moves.begun);
+    value.put_varint(moves.came_by);
+    value.put_u8(moves.to.is_some().into());
+    value.put_varint(u64::from(moves.to.unwrap_or_default()));
+}
+
+fn decode_moves(value: &mut Reader<'_>) -> Result<Moves, Invalid> {
+    Ok(Moves {
+        begun: value.varint()?,
+        came_by: value.varint()?,
+        to: {
+            let is_set = value.u8()? != 0;
+            let to = u32::try_from(value.varint()?).map_err(|_| Invalid::Key)?;
+            Some(to).filter(|_| is_set)
+        },
+    })
+}
+
+pub(super) fn encode_node(node: &NodeRecord, state: NodeState, start: Start) -> Vec<u8> {
+    let mut value = vec![CHANGING];
+    node.encode(&mut value);
+    state.encode(&mut value);
+    start.encode(&mut value);
+    value
+}
+
+pub(super) fn encode_group(group: &GroupRecord) -> Vec<u8> {
+    let mut value = vec![CHANGING];
+    group.encode(&mut value);
+    value
+}
+
+/// A stream's row, of which the number is known.
+pub(super) fn decode_placed(id: StreamId, value: &mut Reader<'_>) -> Result<Placed, Invalid> {
+    let is_moved = match value.u8()? {
+        VERSION => false,
+        MOVED_VERSION => true,
+        other => return Err(Invalid::Version(other)),
+    };
+    Ok(Placed {
+        id,
+        account: Arc::from(name(value)?),
+        group: value.varint()? as u32,
+        created_ns: value.varint()?,
+        config: Arc::new(StreamConfig::decode(value)?),
+        moves: match is_moved {
+            true => decode_moves(value)?,
+            false => Moves::default(),
+        },
+    })
+}
+
+pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Row, Invalid> {
+    let (kind, rest) = key.get(4..).and_then(<[u8]>::split_first).ok_or(Invalid::Key)?;
+    let mut value = Reader::new(value);
+    if *kind == STREAM {
+        let id: [u8; 8] = rest.try_into().map_err(|_| Invalid::Key)?;
+        return decode_placed(StreamId(u64::from_be_bytes(id)), &mut value).map(Row::Stream);
+    }
+    let is_new = match value.u8()? {
+        VERSION => false,
+        CHANGING => true,
+        other => return Err(Invalid::Version(other)),
+    };
+    match *kind {
+        NEXT_ID => {
+            let stream = value.varint()?;
+            let group = match is_new {
+                true => u32::try_from(value.varint()?).map_err(|_| Invalid::Key)?,
+                false => FIRST_GROUP,
+            };
+            Ok(Row::Next(stream, group))
+        }
+        NODE => {
+            let node = NodeRecord::decode(&mut value)?;
+            Ok(match is_new {
+                true => Row::Node(node, NodeState::decode(&mut value)?, Start::decode(&mut value)?),
+                false => Row::Node(node, NodeState::Active, Start::default()),
+            })
+        }
+        LEVEL => Ok(Row::Level(value.u32()?)),
+        STAGED => Staged::decode(&mut value).map(Row::Staged),
+        LAST_RESTORE => Ok(Row::LastRestore(value.varint()?)),
+        GROUP if is_new => GroupRecord::decode(&mut value).map(Row::Group),
+        GROUP => GroupRecord::decode_new(&mut value).map(Row::Group),
+        other => Err(Invalid::Kind(other)),
+    }
+}
+
+pub(super) fn name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Invalid> {
+    std::str::from_utf8(reader.bytes()?).map_err(|_| Invalid::Name)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_is_written_is_read(
+            id: u64,
+            group: u32,
+            created_ns: u64,
+            account in "[a-zA-Z$_-]{1,20}",
+            subjects in proptest::collection::vec("[a-z.*>]{1,20}", 0..4),
+            moves: (u64, u64, Option<u32>),
+        ) {
+            let (begun, came_by, to) = moves;
+            let subjects = subjects.into_iter().map(Box::from).collect();
+            let config = StreamConfig { name: "S".into(), subjects, ..StreamConfig::default() };
+            let placed = Placed {
+                id: StreamId(id),
+                account: Arc::from(account),
+                group,
+                created_ns,
+                config: Arc::new(config),
+                moves: Moves { begun, to, came_by },
+            };
+            let key = stream_key(GroupId(0), placed.id);
+            let owner = crate::meta::OperationId { node: 1, token: id };
+            let staged = Staged { owner, keeps_id: true, placed: Arc::new(placed.clone()) };
+            let row = decode(&staged_key(GroupId(0), placed.id), &encode_staged(&staged)).unwrap();
+            prop_assert_eq!(row, Row::Staged(staged));
+            let last = last_restore_row(GroupId(0), id);
+            prop_assert_eq!(decode(&last.0, &last.1).unwrap(), Row::LastRestore(id));
+            prop_assert_eq!(decode(&key, &encode(&placed)).unwrap(), Row::Stream(placed));
+            let next = decode(&next_id_key(GroupId(0)), &encode_next(id, group)).unwrap();
+            prop_assert_eq!(next, Row::Next(id, group));
+        }
+
+        #[test]
+        fn rows_of_the_first_version_are_read(id: u64, group: u32) {
+            let node = NodeRecord { id, name: "n".into(), ..NodeRecord::default() };
+            let (mut old, mut bytes) = (vec![VERSION], Vec::new());
+            let start = Start { number: id, word: 7 };
+            node.encode(&mut old);
+            let key = node_key(GroupId(0), id);
+            prop_assert_eq!(decode(&key, &old).unwrap(), Row::Node(node.clone(), NodeState::Active, Start::default()));
+            bytes.extend(encode_node(&node, NodeState::Gone, start));
+            prop_assert_eq!(decode(&key, &bytes).unwrap(), Row::Node(node, NodeState::Gone, start));
+            let record = GroupRecord::new(group, mainstem_storage::Kept::Memory, [id, 7].into());
+            old.truncate(1);
+            record.encode_new(&mut old);
+            let key = group_key(GroupId(0), group);
+            prop_assert_eq!(decode(&key, &old).unwrap(), Row::Group(record.clone()));
+            prop_assert_eq!(decode(&key, &encode_group(&record)).unwrap(), Row::Group(record));
+            let mut old = vec![VERSION];
+            old.put_varint(id);
+            prop_assert_eq!(decode(&next_id_key(GroupId(0)), &old).unwrap(), Row::Next(id, FIRST_GROUP));
+        }
+
+        #[test]
+        fn any_bytes_are_read_without_a_panic(key: Vec<u8>, value: Vec<u8>) {
+            let _ = decode(&key, &value);
+        }
+    }
+}
