@@ -13,7 +13,7 @@ use crate::engine::Awaited;
 use crate::entrance::Gate;
 use crate::handle::StreamRef;
 use crate::machine::{Grown, View};
-use crate::service::Options;
+use crate::options::Options;
 use crate::types::AccountLimits;
 
 /// Shards of each table: a change copies one of them, which has a hundred of 100,000 streams.

@@ -16,9 +16,8 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout;
 
 use super::codec::{Answered, Question, encode_answered};
-use super::{ask, serve};
+use super::{Led, ask, calls, serve};
 use crate::command::StreamId;
-use crate::service::{Led, calls};
 use crate::{Error, ROUTE_LEASE};
 
 /// Streams of one answer.

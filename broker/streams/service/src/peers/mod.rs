@@ -1,11 +1,12 @@
 //! What nodes ask of each other's streams: proposals for groups that another node leads, changes of names, what streams
 //! hold, and what a front wants of itself elsewhere.
 
+pub(crate) mod calls;
 mod codec;
 mod guest;
 mod serve;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,6 +28,18 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Time between two rounds of asking who leads.
 const LEADER_PAUSE: Duration = Duration::from_millis(100);
+
+/// A group as whoever leads it says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Led {
+    pub(crate) group: u32,
+    /// 0: a node of an older version does not say it.
+    pub(crate) term: u64,
+    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) learners: BTreeSet<u64>,
+    /// Nothing of that is changing.
+    pub(crate) is_settled: bool,
+}
 
 /// The other nodes, as the streams of this one see them.
 pub(crate) struct Peers {

@@ -5,14 +5,15 @@ use std::sync::Weak;
 use bytes::Bytes;
 use mainstem_transport::{Answer, Handler, NodeId};
 
+use super::Led;
 use super::codec::{Answered, Body, Question, encode_answered};
 use super::guest::Captures;
+use crate::Streams;
 use crate::command::share::{nth, select};
 use crate::command::{self, Decoded, Outcome, StreamId};
 use crate::error::Error;
 use crate::meta::{Changed, MetaCommand};
 use crate::proposer::Leader;
-use crate::service::{Led, Streams};
 use crate::types::StreamInfo;
 
 /// Takes the questions of other nodes.

@@ -11,9 +11,9 @@ use super::tickets::{Publishers, Tickets};
 use crate::command::{Outcome, StreamId};
 use crate::error::Error;
 use crate::handle::ConsumerRef;
+use crate::options::Options;
 use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
 use crate::registry::Registry;
-use crate::service::Options;
 use crate::types::Said;
 
 /// A front, a ticket, and what became of it.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use mainstem_record::EntryReader;
 use mainstem_storage::{Batch, GroupId, Kept, LogStore, LostRows, Note, StateStore, Storage, StorageError};
 
-use super::{lane, standalone};
 use crate::command::{Decoded, StreamId};
 use crate::keys::stream::{self, StreamRow};
 use crate::keys::{self, Kind, behind, of_kind, of_stream};
 use crate::machine::GroupMachine;
 use crate::meta::{self, MetaCommand, MetaMachine};
+use crate::replicas::{lane, standalone};
 
 /// Kinds of rows that say which messages a stream has.
 const OF_MESSAGES: [Kind; 4] = [Kind::Runs, Kind::Subject, Kind::Posting, Kind::Deleted];

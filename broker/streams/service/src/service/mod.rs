@@ -1,45 +1,11 @@
 //! The service: what fronts call, and what they are told.
 
-mod again;
-mod availability;
-pub mod backup;
-pub mod calls;
-mod cleaner;
-mod cluster;
-mod consumer_control;
-mod consumers;
-mod create;
-mod deletion;
-pub mod enforce;
-mod epoch;
-pub mod fetch;
-mod follow;
-mod heights;
-mod holds;
-pub mod import;
-mod inquiries;
-mod lane;
-mod lanes;
-mod ledger;
-mod loss;
-pub mod messages;
-mod onward;
-pub(crate) mod outbox;
-mod own;
-pub mod peek;
-mod reconcile;
-pub mod replication;
-mod schedules;
-pub mod standalone;
-mod start;
-mod steward;
-mod streams;
-mod surplus;
-pub mod survey;
-pub mod tail;
+mod before;
+pub(crate) mod loss;
+mod recover;
+pub(crate) mod start;
 #[cfg(test)]
 mod tests;
-mod turns;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -52,32 +18,29 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::cleaner::Cleaner;
-use self::cluster::LEADER_PATIENCE;
-pub use self::cluster::Place;
-use self::lane::Lane;
-use self::lanes::Lanes;
-pub use self::loss::accept_loss;
-pub use self::own::{Chain, Lead};
-pub use self::start::{Cluster, MembersChanged, Options, Parts, StartError};
-pub(crate) use self::steward::balance::Led;
-pub use self::steward::groups::{GroupInfo, GroupUse, Member, Placement, StepDownError};
-pub use self::steward::nodes::{Evened, NodeError, NodeInfo, NodeOrder};
-use self::turns::Turns;
+use crate::api::turns::Turns;
+use crate::backup;
 use crate::clock::Clock;
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
-pub use crate::level::{LEVEL, Level2, Level4, Level5, Level6};
 use crate::meta::{Changed, MetaCommand, MetaMachine, MetaOutcome, Placed};
+use crate::metadata::cluster::{LEADER_PATIENCE, Place};
+use crate::metadata::level::Gate;
+use crate::options::Options;
 use crate::outlet::Outlet;
+use crate::peers::calls::Handlers;
 use crate::peers::{Answered, Peers, Question};
 use crate::proposer::{Door, Leader, Way};
 use crate::readers::Readers;
 use crate::registry::Registry;
+use crate::replicas::cleaner::Cleaner;
+use crate::replicas::lane::Lane;
+use crate::replicas::lanes::Lanes;
+use crate::replicas::standalone::Standalone;
 use crate::types::{AccountLimits, Ack, PullRequest, Said};
 
 /// Until it is tried again what failed because the lead is being handed over.
-const HANDED_OVER: Duration = Duration::from_millis(20);
+pub(crate) const HANDED_OVER: Duration = Duration::from_millis(20);
 
 /// For this long after its start a node counts as new. Joining takes less than a second, unless machines are busy.
 const JOINING: Duration = Duration::from_secs(10);
@@ -87,49 +50,49 @@ const SETTLING: Duration = Duration::from_secs(1);
 
 /// Streams of a node: what they hold, and who consumes it.
 pub struct Streams {
-    options: Options,
-    groups: Arc<Groups>,
-    meta: Arc<MetaMachine>,
-    meta_group: Arc<Group>,
-    meta_way: Arc<Way>,
-    lanes: Arc<Lanes>,
-    standalone: standalone::Standalone,
-    pending: steward::placement::Pending,
-    registry: Arc<Registry>,
-    outlet: Arc<dyn Outlet>,
-    clock: Arc<dyn Clock>,
-    readers: Readers,
+    pub(crate) options: Options,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) meta: Arc<MetaMachine>,
+    pub(crate) meta_group: Arc<Group>,
+    pub(crate) meta_way: Arc<Way>,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) standalone: Standalone,
+    pub(crate) pending: crate::controller::placement::Pending,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) outlet: Arc<dyn Outlet>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) readers: Readers,
     /// When the node began.
     began: Instant,
-    log: Arc<dyn LogStore>,
-    state: Arc<dyn StateStore>,
+    pub(crate) log: Arc<dyn LogStore>,
+    pub(crate) state: Arc<dyn StateStore>,
     /// Where other nodes reach this one; empty: there are none.
-    own_address: Box<str>,
+    pub(crate) own_address: Box<str>,
     /// The node is part of a cluster.
-    peers: Option<Arc<Peers>>,
+    pub(crate) peers: Option<Arc<Peers>>,
     /// The others know of a later start of this node.
-    is_rolled_back: AtomicBool,
+    pub(crate) is_rolled_back: AtomicBool,
     /// An operator has this node go on alone, since its start.
     recovers: bool,
     /// Groups that were handed over on request.
-    held: steward::groups::Held,
+    pub(crate) held: crate::replicas::groups::Held,
     /// Told when a stream begins or ends to move.
-    moves_changed: Notify,
-    leads_changed: watch::Sender<()>,
+    pub(crate) moves_changed: Notify,
+    pub(crate) leads_changed: watch::Sender<()>,
     /// One change of a stream or consumer at a time, by name.
-    turns: Turns,
+    pub(crate) turns: Turns,
     /// The streams that ask for compression.
-    compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
+    pub(crate) compressed: Mutex<foldhash::HashSet<crate::command::StreamId>>,
     /// One at a time takes over what changed about names.
-    following: Mutex<()>,
-    gate: steward::level::Gate,
-    handlers: calls::Handlers,
-    backups: backup::Backups,
+    pub(crate) following: Mutex<()>,
+    pub(crate) gate: Gate,
+    pub(crate) handlers: Handlers,
+    pub(crate) backups: backup::Backups,
     /// Those that follow the cluster: they end first.
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one that opens and gives up groups, which ends by itself when the node is stopping.
-    follower: Mutex<Option<JoinHandle<()>>>,
-    stopping: watch::Sender<bool>,
+    pub(crate) follower: Mutex<Option<JoinHandle<()>>>,
+    pub(crate) stopping: watch::Sender<bool>,
     cleaner: Mutex<Option<Cleaner>>,
 }
 
@@ -318,18 +281,18 @@ impl Streams {
     }
 
     /// The node has begun a moment ago: it, or others, may be about to become part of the cluster.
-    fn is_young(&self) -> bool {
+    pub(crate) fn is_young(&self) -> bool {
         self.began.elapsed() < JOINING
     }
 
     /// Returns when the node stops.
-    async fn stops(&self) {
+    pub(crate) async fn stops(&self) {
         // It lives as long as this.
         let _ = self.stopping.subscribe().wait_for(|stops| *stops).await;
     }
 
     /// The groups of which this node has replicas.
-    fn groups_here(&self) -> Vec<Arc<Group>> {
+    pub(crate) fn groups_here(&self) -> Vec<Arc<Group>> {
         let data = self.lanes.all();
         std::iter::once(&self.meta_group)
             .chain(data.iter().map(|lane| &lane.group))
@@ -337,12 +300,12 @@ impl Streams {
             .collect()
     }
 
-    fn lane_of(&self, placed: &Placed) -> Option<Arc<Lane>> {
+    pub(crate) fn lane_of(&self, placed: &Placed) -> Option<Arc<Lane>> {
         self.lanes.get(placed.group)
     }
 
     /// The stream's place, and its lane, if this node has a replica.
-    fn locate(&self, account: &str, stream: &str) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
+    pub(crate) fn locate(&self, account: &str, stream: &str) -> Result<(Arc<Placed>, Arc<Lane>), Error> {
         let placed = self
             .meta
             .with(|names| names.find(account, stream))
@@ -356,7 +319,7 @@ impl Streams {
 
     /// Changes a stream's name or what stands with it.
     #[crate::boxed]
-    async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<Placed>, Error> {
+    pub(crate) async fn change_stream(&self, command: &MetaCommand) -> Result<Arc<Placed>, Error> {
         match self.change_names(command).await? {
             Changed::Stream(placed) => Ok(placed),
             Changed::Members => Err(Error::OutcomeUnknown),
@@ -365,7 +328,7 @@ impl Streams {
 
     /// Has the node that leads the group of names take a command.
     #[crate::boxed]
-    async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
+    pub(crate) async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
         let until = Instant::now() + LEADER_PATIENCE;
         loop {
             if self.meta_way.leader() == Leader::Nobody {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::{Circle, Groups};
@@ -14,69 +13,24 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::Streams;
-use super::availability::Alarms;
-use super::cleaner::{self, Cleaner};
-use super::heights::Heights;
-use super::lane::{self, Entrance, Lane};
-use super::standalone::Standalone;
-use super::steward::before;
-use super::turns::Turns;
+use super::before;
+use crate::Streams;
+use crate::api::turns::Turns;
 use crate::clock::Clock;
 use crate::engine::Desk;
 use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, Start};
+use crate::options::Options;
 use crate::outlet::Outlet;
 use crate::peers::Peers;
 use crate::proposer::{Door, Way};
 use crate::readers::Readers;
+use crate::reads::heights::Heights;
 use crate::registry::Registry;
-use crate::types::AccountLimits;
-
-/// How the service behaves.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Bytes of all memory streams; -1: no limit.
-    pub max_memory_bytes: i64,
-    /// Bytes of all file streams; -1: no limit.
-    pub max_store_bytes: i64,
-    /// Limits of accounts that are not named.
-    pub default_limits: AccountLimits,
-    /// Limits of some accounts.
-    pub account_limits: Vec<(Box<str>, AccountLimits)>,
-    /// Longest duplicate window; 0: no limit.
-    pub max_duplicate_window_ns: i64,
-    /// Largest `max_ack_pending` of a consumer; 0: no limit.
-    pub max_ack_pending: i64,
-    /// Messages of a pull request at most; 0: no limit.
-    pub max_request_batch: i64,
-    /// Time between two cleanings of the log.
-    pub clean_every: Duration,
-    /// Threads that read the disk; at least 1.
-    pub reader_threads: usize,
-    /// Groups that a standalone node spreads new fsynced streams over.
-    pub standalone_groups: usize,
-    /// How groups behave.
-    pub raft: mainstem_raft::Options,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            max_memory_bytes: -1,
-            max_store_bytes: -1,
-            default_limits: AccountLimits::default(),
-            account_limits: Vec::new(),
-            max_duplicate_window_ns: 0,
-            max_ack_pending: 0,
-            max_request_batch: 0,
-            clean_every: Duration::from_secs(2),
-            reader_threads: 4,
-            standalone_groups: 1,
-            raft: mainstem_raft::Options::default(),
-        }
-    }
-}
+use crate::replicas::availability::Alarms;
+use crate::replicas::cleaner::{self, Cleaner};
+use crate::replicas::lane::{self, Entrance, Lane};
+use crate::replicas::standalone::Standalone;
 
 /// Why the service does not start.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +61,7 @@ impl From<mainstem_raft::StartError> for StartError {
 }
 
 impl StartError {
-    /// Something of what the node had is missing. Where log and state do not fit together, [`accept_loss`](super::accept_loss)
+    /// Something of what the node had is missing. Where log and state do not fit together, [`accept_loss`](crate::accept_loss)
     /// puts that right.
     pub fn is_loss(&self) -> bool {
         use mainstem_raft::StartError::{Behind, Old, RolledBack};
@@ -232,7 +186,7 @@ impl Streams {
             peers,
             is_rolled_back: AtomicBool::new(false),
             recovers,
-            held: super::steward::groups::Held::default(),
+            held: crate::replicas::groups::Held::default(),
             moves_changed: Notify::new(),
             leads_changed: tokio::sync::watch::Sender::default(),
             turns: Turns::new(),
@@ -248,7 +202,7 @@ impl Streams {
         });
         streams.serve_backups();
         let level = streams.load_level();
-        if level > super::LEVEL {
+        if level > crate::LEVEL {
             streams.meta_group.shutdown().await;
             return Err(StartError::NewerFormat(level));
         }
@@ -289,7 +243,7 @@ impl Streams {
     }
 
     /// A way into a data group of which this node has no replica, from now on.
-    pub(super) fn enter(&self, number: u32, kept: Kept) {
+    pub(crate) fn enter(&self, number: u32, kept: Kept) {
         if let (entrance, Some(proposer)) = self.entrance(number, kept) {
             self.lanes.enter(number, &entrance, proposer);
         }
@@ -313,7 +267,7 @@ impl Streams {
 
     /// Opens a replica of a data group, and then the way into it, unless there is one. `circle`: the nodes that begin it, if
     /// nobody has; `None`: this node is alone.
-    pub(super) async fn open_lane(
+    pub(crate) async fn open_lane(
         &self,
         number: u32,
         kept: Kept,

@@ -7,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use mainstem_storage::{Storage, StorageError};
 
-use super::Streams;
-use super::start::{Options, Parts};
+use super::start::Parts;
+use crate::Streams;
 use crate::clock::SystemClock;
 use crate::command::{Command, ConsumerId, StreamId};
 use crate::config::{AckPolicy, ConsumerConfig, StreamConfig};
 use crate::error::Error;
 use crate::handle::ConsumerRef;
 use crate::meta::{MetaCommand, Placed};
+use crate::options::Options;
 use crate::outlet::{Advisory, Delivery, FrontId, Outlet, Published, Room, Status, Target};
 use crate::types::{Action, InfoOptions, Said};
 

@@ -10,8 +10,8 @@ use crate::command::{Outcome, StreamId};
 use crate::config::{MAX_SUBJECTS, StreamConfig};
 use crate::error::Error;
 use crate::meta::Changed;
+use crate::peers::Led;
 use crate::peers::guest::{Captured, Captures};
-use crate::service::Led;
 use crate::types::{StreamInfo, StreamSummary};
 
 /// Groups of one answer, and members of a group, at most.

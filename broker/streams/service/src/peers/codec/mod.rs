@@ -66,8 +66,8 @@ mod tests {
     use crate::command::{Outcome, StreamId};
     use crate::error::Error;
     use crate::meta::{Changed, NodeRecord};
+    use crate::peers::Led;
     use crate::peers::guest::{Captured, Captures};
-    use crate::service::Led;
     use crate::types::StreamInfo;
 
     fn outcome() -> impl Strategy<Value = Outcome> {

@@ -1,0 +1,162 @@
+//! Pausing, resetting and unpinning consumers, on the stream's leader.
+
+use super::inquiries::ask;
+use crate::command::{Command, StreamId};
+use crate::config::{ConsumerConfig, DeliverPolicy, MAX_SEQ, check_group_name};
+use crate::engine::Key;
+use crate::error::Error;
+use crate::handle::ConsumerRef;
+use crate::metadata::reconcile::done;
+use crate::outlet::ConsumerEvent;
+use crate::replicas::lane::Lane;
+use crate::types::ConsumerInfo;
+use crate::{Streams, from_storage};
+
+type Annotate = fn(&mut ConsumerConfig);
+
+impl Streams {
+    /// Stops deliveries until a time; 0 resumes them. `annotate` may update the metadata of the new configuration.
+    #[crate::boxed]
+    pub async fn pause_consumer(
+        &self,
+        account: &str,
+        stream: &str,
+        name: &str,
+        until_ns: u64,
+        annotate: Annotate,
+    ) -> Result<(), Error> {
+        let _turn = self.turns.of(account, stream).await;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        self.confirm(&lane).await?;
+        let (consumer, before) = self
+            .existing(&lane, placed.id, name)
+            .ok_or(Error::ConsumerNotFound)?;
+        if before.pause_until_ns == until_ns {
+            return Ok(());
+        }
+        before.check_unmanaged()?;
+        self.require_consumer_features().await?;
+        let mut config = ConsumerConfig {
+            pause_until_ns: until_ns,
+            ..(*before).clone()
+        };
+        annotate(&mut config);
+        let stream = placed.id;
+        done(
+            self.command(
+                stream,
+                &Command::UpdateConsumer {
+                    stream,
+                    consumer,
+                    config,
+                },
+            )
+            .await?,
+        )?;
+        // No delivery may follow the answer. If another node leads by now, it starts with the new configuration.
+        let _ = ask(&lane, move |engine| engine.reconfigure((stream, consumer))).await;
+        self.announce_pause(stream, name, until_ns);
+        Ok(())
+    }
+
+    pub(super) fn announce_pause(&self, stream: StreamId, name: &str, until_ns: u64) {
+        if let Some(stream) = self.registry.by_id(stream) {
+            let event = ConsumerEvent::Pause {
+                is_paused: until_ns > self.clock.wall_ns(),
+                until_ns,
+            };
+            event.announce(&*self.outlet, &ConsumerRef::new(stream, name.into()));
+        }
+    }
+
+    /// Discards the delivery state, and restarts at `seq` or behind the acknowledgement floor. Returns where it restarts.
+    #[crate::boxed]
+    pub async fn reset_consumer(
+        &self,
+        account: &str,
+        stream: &str,
+        name: &str,
+        seq: Option<u64>,
+    ) -> Result<(u64, ConsumerInfo), Error> {
+        let _turn = self.turns.of(account, stream).await;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let (id, config) = self
+            .existing(&lane, placed.id, name)
+            .ok_or(Error::ConsumerNotFound)?;
+        config.check_unmanaged()?;
+        if let Some(seq) = seq {
+            check_reset(&lane, placed.id, &config, seq).await?;
+        }
+        self.reset_at(&lane, (placed.id, id), seq).await
+    }
+
+    pub(super) async fn reset_at(
+        &self,
+        lane: &Lane,
+        key: Key,
+        seq: Option<u64>,
+    ) -> Result<(u64, ConsumerInfo), Error> {
+        self.require_consumer_features().await?;
+        let (start_seq, info) = ask(lane, move |engine| engine.reset(key, seq))
+            .await?
+            .ok_or(Error::NotAvailable)?;
+        // An automatic retry could rewind the consumer a second time.
+        let info = info
+            .await
+            .map_err(|_| Error::api(503, 10204, "reset was interrupted and may have taken effect"))?;
+        Ok((start_seq, self.placed_info(lane, info)?))
+    }
+
+    /// Ends the pin, so that the next delivery pins a waiting client.
+    #[crate::boxed]
+    pub async fn unpin_consumer(
+        &self,
+        account: &str,
+        stream: &str,
+        name: &str,
+        group: String,
+    ) -> Result<(), Error> {
+        check_group_name(&group)?;
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        let (id, config) = self
+            .existing(&lane, placed.id, name)
+            .ok_or(Error::ConsumerNotFound)?;
+        if !config.priority_groups.iter().any(|known| **known == *group) {
+            return Err(Error::api(
+                400,
+                10160,
+                "Provided priority group does not exist for this consumer",
+            ));
+        }
+        let key = (placed.id, id);
+        ask(&lane, move |engine| engine.unpin(key, group)).await
+    }
+
+    pub(super) async fn require_consumer_features(&self) -> Result<(), Error> {
+        let reason = "this consumer feature needs data format 5: upgrade all nodes first";
+        self.level_5()
+            .await?
+            .map(drop)
+            .ok_or_else(|| Error::ConsumerCreate(reason.into()))
+    }
+}
+
+/// A reset must not reach messages that the deliver policy excludes.
+async fn check_reset(lane: &Lane, stream: StreamId, config: &ConsumerConfig, seq: u64) -> Result<(), Error> {
+    let refusal = match config.deliver_policy {
+        _ if seq > MAX_SEQ => Some("sequence is too large"),
+        DeliverPolicy::All => None,
+        DeliverPolicy::ByStartSequence => (seq < config.opt_start_seq).then_some("below start seq"),
+        DeliverPolicy::ByStartTime => {
+            let start_ns = config.opt_start_time_ns.unwrap_or(0).max(0).unsigned_abs();
+            let first = lane
+                .look(|view| view.seq_at_time(stream, start_ns).map_err(from_storage))
+                .await?;
+            (seq < first).then_some("below start time")
+        }
+        DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),
+    };
+    refusal.map_or(Ok(()), |reason| {
+        Err(Error::api(400, 10204, format!("invalid reset: {reason}")))
+    })
+}

@@ -1,0 +1,259 @@
+//! Creating streams: first the name, then the data in the group that is to hold it.
+
+use std::sync::Arc;
+
+use futures_util::TryFutureExt;
+use tokio::time::Instant;
+
+use crate::config::{StreamConfig, check_stream_update};
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::meta::{MetaCommand, Placed};
+use crate::metadata::cluster::LEADER_PATIENCE;
+use crate::metadata::replication::{REPLICAS, set_wanted};
+use crate::outlet::Advisory;
+use crate::service::HANDED_OVER;
+use crate::types::StreamInfo;
+use crate::{Streams, from_storage};
+
+/// After this long, a group's leader has completed any creation that was interrupted.
+const CREATION_NS: u64 = 30_000_000_000;
+
+/// A stream's name, and whether it was there before.
+enum Named {
+    Before(Arc<Placed>),
+    Now(Arc<Placed>),
+}
+
+impl Streams {
+    /// Creates a stream. One that exists with the same configuration is what was asked for.
+    #[crate::boxed]
+    pub async fn create_stream(
+        &self,
+        account: &str,
+        mut config: StreamConfig,
+        pedantic: bool,
+    ) -> Result<StreamInfo, Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
+        self.prepare_config(account, &mut config, pedantic).await?;
+        self.await_nodes(&config).await;
+        let turn = self.turns.of(account, &config.name).await;
+        let named = match self.name_stream(account, &config).await {
+            // Another node took the lead of the names meanwhile. What the first try made is found by the second one.
+            Err(Error::OutcomeUnknown) if self.peers.is_some() => {
+                match self.name_stream(account, &config).await {
+                    Ok(Named::Before(placed)) => Ok(Named::Now(placed)),
+                    Err(error) if error != Error::StreamNameInUse => Err(Error::OutcomeUnknown),
+                    named => named,
+                }
+            }
+            named => named,
+        };
+        match named? {
+            Named::Before(placed) => {
+                if self.peers.is_some() {
+                    // The name may be there before its data.
+                    self.make_missing(&placed).await?;
+                    drop(turn);
+                    let is_new = self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS;
+                    self.spread_subjects(&placed, is_new).await;
+                }
+                self.describe_at_leader(&placed).await
+            }
+            Named::Now(placed) => {
+                match self.peers {
+                    Some(_) => self.make_everywhere(&placed).await,
+                    None => self.make_here(&placed).await,
+                }?;
+                let stream = Arc::from(&*placed.config.name);
+                self.outlet.advisory(account, Advisory::StreamCreated { stream });
+                self.announce_first_leader(account, &placed.config.name, None);
+                drop(turn);
+                self.spread_subjects(&placed, true).await;
+                self.describe_new(&placed).await
+            }
+        }
+    }
+
+    /// Validates a configuration by itself, against the account's other streams, and against the cluster's format.
+    pub(crate) async fn prepare_config(
+        &self,
+        account: &str,
+        config: &mut StreamConfig,
+        pedantic: bool,
+    ) -> Result<(), Error> {
+        config.validate(&self.stream_limits(account, config), pedantic)?;
+        config.resolve_origins(&|name: &str| self.config(account, name), pedantic)?;
+        if config.needs_format_5() && self.level_5().await?.is_none() {
+            // nats.py sets this on every bucket, and buckets must be creatable during an upgrade.
+            config.allow_msg_ttl = false;
+            if config.needs_format_5() {
+                let reason = "these stream settings need data format 5: upgrade all nodes first";
+                return Err(Error::InvalidStream(reason.into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks, without changing anything, that `count` streams could be created with `config`, or updated to it from `before`.
+    pub async fn check_streams(
+        &self,
+        account: &str,
+        mut config: StreamConfig,
+        before: Option<&StreamConfig>,
+        count: u32,
+    ) -> Result<(), Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
+        config.validate(&self.stream_limits(account, &config), false)?;
+        if let Some(before) = before {
+            check_stream_update(before, &mut config)?;
+        }
+        self.await_nodes(&config).await;
+        self.check_placement(&config)?;
+        let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());
+        let reserved = before.map_or(0, total);
+        config.max_bytes = total(&config);
+        self.check_room(account, &config, reserved)
+    }
+
+    /// Replicas of a stream of which nobody said how many.
+    pub fn usual_replicas(&self) -> i32 {
+        if self.is_clustered() { REPLICAS } else { 1 }
+    }
+
+    /// Creates a stream with the [usual](Streams::usual_replicas) replicas. If there are too few nodes, it starts with one
+    /// and grows when they have joined.
+    ///
+    /// # Errors
+    /// As [`create_stream`](Streams::create_stream).
+    pub async fn create_replicated(&self, account: &str, config: &StreamConfig) -> Result<(), Error> {
+        let until = Instant::now() + LEADER_PATIENCE;
+        let mut num_replicas = self.usual_replicas();
+        loop {
+            let mut config = StreamConfig {
+                num_replicas,
+                ..config.clone()
+            };
+            set_wanted(&mut config, REPLICAS);
+            match self.create_stream(account, config, false).await {
+                Err(Error::NoSuitablePeers) if num_replicas > 1 => num_replicas = 1,
+                Err(Error::NotAvailable | Error::OutcomeUnknown)
+                    if self.is_clustered() && Instant::now() < until =>
+                {
+                    tokio::time::sleep(HANDED_OVER).await;
+                }
+                Err(error) => return Err(error),
+                Ok(info) if num_replicas < self.usual_replicas() => {
+                    let stream = &*info.config.name;
+                    tracing::warn!(
+                        account,
+                        stream,
+                        "creating stream with one replica until the cluster has three nodes"
+                    );
+                    return Ok(());
+                }
+                Ok(_) => return Ok(()),
+            }
+        }
+    }
+
+    /// The stream of that name, which is [created](Streams::create_replicated) if there is none. Somebody else may be faster, and
+    /// configure it otherwise.
+    ///
+    /// # Errors
+    /// There is none, and none can be made; or nobody can say.
+    #[crate::boxed]
+    pub async fn provide(&self, account: &str, config: &StreamConfig) -> Result<StreamRef, Error> {
+        if !self.is_enabled(account) {
+            return Err(Error::AccountDisabled);
+        }
+        match self.look_up(account, &config.name).await {
+            Err(Error::StreamNotFound) => {}
+            found => return self.when_usable(found?).await,
+        }
+        let made = self.create_replicated(account, config).await;
+        match (self.look_up(account, &config.name).await, made) {
+            (Err(Error::StreamNotFound), Err(error)) => Err(error),
+            (found, _) => found,
+        }
+    }
+
+    /// A stream that another node is still creating is in the metadata before its group has it, and would refuse writes.
+    async fn when_usable(&self, stream: StreamRef) -> Result<StreamRef, Error> {
+        let id = stream.id();
+        let is_new = |placed: &Arc<Placed>| {
+            self.is_clustered() && self.wall_ns().saturating_sub(placed.created_ns) < CREATION_NS
+        };
+        if let Some(placed) = self.meta.with(|names| names.get(id)).filter(is_new) {
+            self.make_missing(&placed).await?;
+        }
+        Ok(stream)
+    }
+
+    /// Finds the stream's name, or makes it.
+    async fn name_stream(&self, account: &str, config: &StreamConfig) -> Result<Named, Error> {
+        let found = self.meta.with(|names| match names.find(account, &config.name) {
+            None if names.overlaps(account, &config.subjects, None) => Err(Error::SubjectsOverlap),
+            found => Ok(found),
+        })?;
+        if let Some(placed) = found {
+            return match placed.config.satisfies(config) {
+                true => Ok(Named::Before(placed)),
+                false => Err(Error::StreamNameInUse),
+            };
+        }
+        self.check_room(account, config, 0)?;
+        let group = self.group_for_new(config).await?;
+        let _reservation = self.pending.reserve(group);
+        if let Some(reason) = self.meta_group.is_full() {
+            return Err(from_storage(reason));
+        }
+        let create = MetaCommand::Create {
+            account: account.into(),
+            group,
+            created_ns: self.clock.wall_ns(),
+            max_streams: self.registry.usage(account).limits().max_streams,
+            config: config.clone(),
+        };
+        self.change_stream(&create).await.map(Named::Now)
+    }
+
+    /// Makes a stream of a lone node whose name is new.
+    async fn make_here(&self, placed: &Arc<Placed>) -> Result<(), Error> {
+        if let Err(error) = self.create_data(placed).await {
+            // The name is free again; if that fails too, a restart makes the stream.
+            let _ = self.change_stream(&MetaCommand::Delete { id: placed.id }).await;
+            return Err(error);
+        }
+        self.register(placed);
+        Ok(())
+    }
+
+    /// Makes a stream of a cluster whose name is new. Another client may use it already, and if this fails, whoever leads its
+    /// group makes it.
+    async fn make_everywhere(&self, placed: &Placed) -> Result<(), Error> {
+        let made = self.make_missing(placed).await;
+        made.map_err(|_| Error::OutcomeUnknown)?;
+        // The answer may come before this node's own names know.
+        match self.meta.with(|names| names.get(placed.id)) {
+            Some(_) => self.follow_names(),
+            None => self.barrier().await.map_err(|_| Error::OutcomeUnknown)?,
+        }
+        Ok(())
+    }
+
+    /// Sees to it that a stream's group has it, also while another node takes the lead.
+    async fn make_missing(&self, placed: &Placed) -> Result<(), Error> {
+        self.until_led(|| self.create_missing(placed)).await
+    }
+
+    /// A stream that was made just now, also where another node takes the lead of its group meanwhile.
+    async fn describe_new(&self, placed: &Arc<Placed>) -> Result<StreamInfo, Error> {
+        let describe = || self.describe_at_leader(placed).map_err(|_| Error::OutcomeUnknown);
+        self.until_led(describe).await
+    }
+}

@@ -1,0 +1,58 @@
+//! The epoch of a stream: it grows with each new leader, also where that is one of another group, whose terms may be lower.
+
+use crate::config::Storage;
+use crate::handle::StreamRef;
+use crate::{Place, Streams};
+
+/// An epoch has 31 bits: the number of the stream's last move, and behind it so many for the term of its group.
+const TERM_BITS: u32 = 20;
+const LAST: u64 = i32::MAX as u64;
+
+impl Streams {
+    /// Which node answers for a stream, and in which epoch. There is none where it is not known here, and none of streams in memory:
+    /// their groups forget their terms.
+    pub fn place_and_epoch(&self, stream: &StreamRef) -> (Place, Option<u32>) {
+        let placed = self.meta.with(|names| names.get(stream.id()));
+        let placed = placed.filter(|placed| placed.config.storage == Storage::File);
+        let known = placed.and_then(|placed| {
+            let way = &self.lanes.entrance(placed.group)?.way;
+            let leader = way.leader();
+            Some((
+                leader.into(),
+                Some(epoch(placed.moves.came_by, way.term_of(leader)?)),
+            ))
+        });
+        known.unwrap_or_else(|| (self.place_of(stream), None))
+    }
+}
+
+/// It stands still where either has no more room.
+fn epoch(moves: u64, term: u64) -> u32 {
+    let term = term.min((1 << TERM_BITS) - 1);
+    ((moves.min(LAST) << TERM_BITS) + term).min(LAST) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn number() -> impl Strategy<Value = u64> {
+        prop_oneof![0..4_u64, 0..1_u64 << 22, any::<u64>()]
+    }
+
+    proptest! {
+        #[test]
+        fn an_epoch_never_falls(a in (number(), number()), b in (number(), number())) {
+            let (earlier, later) = (a.min(b), a.max(b));
+            prop_assert!(epoch(earlier.0, earlier.1) <= epoch(later.0, later.1));
+            prop_assert!(i32::try_from(epoch(later.0, later.1)).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_move_outweighs_the_terms_before_it() {
+        assert!(epoch(0, 7) < epoch(0, 8) && epoch(0, 100_000) < epoch(1, 1));
+    }
+}

@@ -1,0 +1,145 @@
+//! The origin's side of mirrors and sources. They read it directly, and acknowledge what they have copied on behalf of a consumer.
+
+use std::sync::Arc;
+
+use crate::command::{Command, Progress, SeqPair, StreamId};
+use crate::config::ConsumerConfig;
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::machine::View;
+use crate::matching::Filters;
+use crate::metadata::reconcile::done;
+use crate::{Level5, Streams, from_storage};
+
+/// Messages that one command acknowledges.
+const PAGE: usize = 2048;
+
+impl Streams {
+    /// Creates a [hold](ConsumerConfig::hold) unless it exists.
+    #[crate::boxed]
+    pub async fn create_hold(
+        &self,
+        _level: Level5,
+        stream: &StreamRef,
+        config: ConsumerConfig,
+        start_seq: u64,
+    ) -> Result<(), Error> {
+        if self
+            .consumer_config(stream.account(), stream.name(), &config.name)
+            .is_some()
+        {
+            return Ok(());
+        }
+        let consumer = stream.new_consumer_id(self.clock.wall_ns() / 1000);
+        let command = Command::CreateConsumer {
+            stream: stream.id(),
+            consumer,
+            start_seq,
+            config,
+        };
+        done(self.command(stream.id(), &command).await?)
+    }
+
+    /// A consumer's configuration and acknowledgement floor in this node's replica.
+    pub fn ack_floor(&self, stream: &StreamRef, consumer: &str) -> Result<(Arc<ConsumerConfig>, u64), Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        let floor = |view: &mut View| {
+            let consumer = view.stream(stream.id())?.consumer_named(consumer)?;
+            Some((Arc::clone(&consumer.config), consumer.ack_floor.stream))
+        };
+        lane.machine.with(floor).ok_or(Error::ConsumerNotFound)
+    }
+
+    /// Acknowledges a consumer's messages up to a sequence, provided that it still has these filters.
+    #[crate::boxed]
+    pub async fn release(
+        &self,
+        stream: &StreamRef,
+        consumer: &str,
+        filters: &Filters,
+        up_to: u64,
+    ) -> Result<(), Error> {
+        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        let mut released = 0;
+        while let Some(progress) = lane
+            .look(|view| next_release(view, (id, consumer), filters, released, up_to))
+            .await?
+        {
+            let key = (id, progress.consumer);
+            released = progress.delivered.stream;
+            done(self.command(id, &Command::Progress(progress)).await?)?;
+            // The engine's copy of the position is stale now.
+            lane.desk.run(move |engine| engine.drop_consumer(key));
+        }
+        Ok(())
+    }
+
+    /// The holds on the streams that this node leads.
+    pub fn holds(&self) -> Vec<(StreamId, Arc<ConsumerConfig>)> {
+        let mut holds = Vec::new();
+        for lane in self.lanes.all().iter().filter(|lane| lane.leads()) {
+            lane.machine.with(|view| {
+                for stream in view.streams().filter(|stream| stream.holds > 0) {
+                    let held = stream
+                        .consumers()
+                        .filter(|consumer| consumer.config.holder().is_some());
+                    holds.extend(held.map(|consumer| (stream.id, Arc::clone(&consumer.config))));
+                }
+            });
+        }
+        holds
+    }
+
+    /// The matching messages from a sequence on, in this node's replica.
+    #[crate::boxed]
+    pub async fn count_from(&self, stream: &StreamRef, filters: &Filters, seq: u64) -> Result<u64, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        lane.look(|view| view.count_from(stream.id(), filters, seq).map_err(from_storage))
+            .await
+    }
+}
+
+fn next_release(
+    view: &mut View,
+    (stream, name): (StreamId, &str),
+    filters: &Filters,
+    after: u64,
+    up_to: u64,
+) -> Result<Option<Progress>, Error> {
+    let state = view.stream(stream).and_then(|stream| stream.consumer_named(name));
+    let state = state
+        .filter(|state| state.filters == *filters)
+        .ok_or(Error::ConsumerNotFound)?;
+    let (consumer, deliveries, after) = (
+        state.id,
+        state.delivered.consumer,
+        state.ack_floor.stream.max(after),
+    );
+    if after >= up_to {
+        return Ok(None);
+    }
+    // A work queue removes whatever is acknowledged, so the ranges must not include other subjects.
+    let mut found = Vec::new();
+    view.next_matches(
+        stream,
+        filters,
+        after + 1,
+        (up_to - after).min(PAGE as u64) as usize,
+        &mut found,
+    )
+    .map_err(from_storage)?;
+    found.retain(|position| position.seq <= up_to);
+    let ranges = found.chunk_by(|one, next| one.seq + 1 == next.seq);
+    Ok(found.last().map(|last| Progress {
+        stream,
+        consumer,
+        delivered: SeqPair {
+            consumer: deliveries + found.len() as u64,
+            stream: last.seq,
+        },
+        done: ranges
+            .map(|range| (range[0].seq, range[range.len() - 1].seq))
+            .collect(),
+        ..Progress::default()
+    }))
+}

@@ -1,0 +1,135 @@
+//! The receiving side of mirrors, sources and migrations.
+
+use crate::command::{Command, Outcome, SeqPair, SourceSeq, Storable, StreamId};
+use crate::config::ConsumerConfig;
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::keys::consumer::ConsumerRow;
+use crate::machine::{Commands, View};
+use crate::metadata::reconcile::done;
+use crate::{Level5, Level6, Streams, from_storage};
+
+/// Commands of one caller share a log entry, which every read of one of them loads.
+const PIECE_BYTES: usize = 60 << 10;
+
+/// Messages for one stream. Each must name its predecessor, as an `Import` or a `Link` does, because any of them can be refused.
+pub struct StoreBatch {
+    stream: StreamRef,
+    pieces: Vec<Commands>,
+    last: Commands,
+}
+
+impl StoreBatch {
+    pub fn new(stream: &StreamRef) -> Self {
+        Self {
+            stream: stream.clone(),
+            pieces: Vec::new(),
+            last: Commands::default(),
+        }
+    }
+
+    pub fn push(&mut self, message: &impl Storable) {
+        self.last.push(|out| message.encode_for(self.stream.id(), out));
+        if self.last.bytes.len() >= PIECE_BYTES {
+            self.pieces.push(std::mem::take(&mut self.last));
+        }
+    }
+
+    /// Submits the messages now, from any node. The future yields the refusals of single messages, in order.
+    ///
+    /// # Errors
+    /// Only some of the messages may be stored.
+    pub fn store(mut self, _: Level5) -> impl Future<Output = Result<Vec<Error>, Error>> + Send + use<> {
+        self.pieces
+            .extend(Some(self.last).filter(|last| !last.is_empty()));
+        let stream = self.stream;
+        let submit = |piece: Commands| stream.enter(|door| door.submit_stored(piece.bytes, piece.ends));
+        let submitted = match stream.is_over(self.pieces.iter().map(|piece| piece.bytes.len()).sum()) {
+            Some(error) => Err(error),
+            None => Ok(self.pieces.into_iter().map(submit).collect::<Vec<_>>()),
+        };
+        async move {
+            let mut refusals = Vec::new();
+            for answer in submitted? {
+                for outcome in answer.await.map_err(|_| Error::OutcomeUnknown)?? {
+                    match outcome {
+                        Outcome::Refused(Error::Moving | Error::StreamNotFound) => {
+                            return Err(Error::NotAvailable);
+                        }
+                        Outcome::Refused(error) => refusals.push(error),
+                        _ => {}
+                    }
+                }
+            }
+            Ok(refusals)
+        }
+    }
+}
+
+impl Streams {
+    /// The last message that a stream has of a source; without one, its own last sequence. Needs a replica on this node.
+    #[crate::boxed]
+    pub async fn source_position(
+        &self,
+        stream: &StreamRef,
+        source: Option<StreamId>,
+    ) -> Result<SourceSeq, Error> {
+        let (_, lane) = self.caught_up(stream.account(), stream.name()).await?;
+        lane.look(|view: &mut View| {
+            view.source_position(stream.id(), source)
+                .map_err(from_storage)?
+                .ok_or(Error::NotAvailable)
+        })
+        .await
+    }
+
+    /// Replaces the [position](Self::source_position) of a source.
+    #[crate::boxed]
+    pub async fn set_mark(
+        &self,
+        _level: Level6,
+        stream: &StreamRef,
+        source: StreamId,
+        seq: SourceSeq,
+    ) -> Result<(), Error> {
+        let stream = stream.id();
+        done(
+            self.command(stream, &Command::SetMark { stream, source, seq })
+                .await?,
+        )
+    }
+
+    /// Creates or replaces a consumer of an importing stream, with everything up to `position` acknowledged.
+    #[crate::boxed]
+    pub async fn import_consumer(
+        &self,
+        _level: Level5,
+        stream: &StreamRef,
+        config: ConsumerConfig,
+        created_ns: u64,
+        position: SeqPair,
+    ) -> Result<(), Error> {
+        let (account, mut config) = (stream.account(), config);
+        let _turn = self.turns.of(account, stream.name()).await;
+        let (placed, lane) = self.locate_arrived(account, stream.name()).await?;
+        config.validate(&placed.config, &self.consumer_limits(account), false)?;
+        if self.existing(&lane, placed.id, &config.name).is_none() {
+            self.check_count(account, &lane, &placed)?;
+        }
+        let now_ns = self.clock.wall_ns();
+        let row = ConsumerRow {
+            created_ns: created_ns.min(now_ns),
+            delivered: position,
+            ack_floor: position,
+            reserved: position.stream,
+            config,
+            ..ConsumerRow::default()
+        };
+        let command = Command::ImportConsumer {
+            stream: placed.id,
+            consumer: stream.new_consumer_id(now_ns / 1000),
+            row: row.encode().into(),
+        };
+        done(self.command(placed.id, &command).await?)
+    }
+}

@@ -1,0 +1,148 @@
+//! Transactions and compaction, as far as one stream is concerned. Who decides about them is a front.
+
+use crate::command::{Command, Marker, Outcome, StreamId, Writer};
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::keys::ledger::{Ledger, Period};
+use crate::machine::{View, WriterInfo};
+use crate::types::PurgeOptions;
+use crate::{Level2, Streams, from_storage};
+
+/// Records or writers that one lookup visits.
+const PAGE: usize = 1024;
+
+impl Streams {
+    /// Begins or ends a transaction in a stream, wherever that is led. It does no harm to say it again.
+    ///
+    /// # Errors
+    /// [`Error::Writer`]: it can not begin. Others as [`store`](Streams::store).
+    pub async fn mark(&self, _: Level2, stream: StreamId, marker: Marker) -> Result<(), Error> {
+        if self.meta.with(|names| names.get(stream).is_none()) {
+            // Who is told that there is none never says it again.
+            self.refresh().await?;
+        }
+        self.by_steps(stream, &Command::Mark { stream, marker })
+            .await
+            .map(drop)
+    }
+
+    /// Removes messages that later ones stand for, and says how many. `note`, unless it is empty, is [kept](Streams::compaction_note).
+    ///
+    /// # Errors
+    /// Not all of them are known to be removed.
+    pub async fn compact(
+        &self,
+        _: Level2,
+        stream: StreamId,
+        ranges: Vec<(u64, u64)>,
+        note: &[u8],
+    ) -> Result<u64, Error> {
+        let note = note.into();
+        self.by_steps(stream, &Command::Compact { stream, ranges, note })
+            .await
+    }
+
+    /// Gives a command until it is done. Returns how many messages it removed.
+    pub(super) async fn by_steps(&self, stream: StreamId, command: &Command) -> Result<u64, Error> {
+        let mut all = 0;
+        loop {
+            match self.command(stream, command).await? {
+                Outcome::Refused(error) => return Err(error),
+                Outcome::Partly { removed } => all += removed,
+                Outcome::Done { removed } => return Ok(all + removed),
+                _ => return Ok(all),
+            }
+        }
+    }
+
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub fn compaction_note(&self, stream: &StreamRef) -> Result<Box<[u8]>, Error> {
+        self.in_ledger(stream, |ledger| ledger.note.clone())
+    }
+
+    /// When what writers stored was made. Nothing is known of messages before the first period, or of plain publishes.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub fn periods(&self, stream: &StreamRef) -> Result<Vec<Period>, Error> {
+        self.in_ledger(stream, |ledger| ledger.periods.clone())
+    }
+
+    /// The latest leader epochs with the first sequence written in each, ascending.
+    pub fn epochs(&self, stream: &StreamRef) -> Result<Vec<(u32, u64)>, Error> {
+        self.in_ledger(stream, |ledger| ledger.epochs.clone())
+    }
+
+    /// Whether transactions have ended in the stream, judged by a sample of its writers.
+    pub async fn has_transactions(&self, stream: &StreamRef) -> Result<bool, Error> {
+        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        lane.look(|view| {
+            Ok(view.has_transactions(id, 1).map_err(from_storage)?
+                || view.has_transactions(id, PAGE).map_err(from_storage)?)
+        })
+        .await
+    }
+
+    /// Removes the oldest whole records below `below_seq` as long as at least `keep_bytes` remain.
+    pub async fn trim(&self, stream: &StreamRef, keep_bytes: u64, below_seq: u64) -> Result<(), Error> {
+        let (id, (_, lane)) = (stream.id(), self.locate_whole(stream.account(), stream.name())?);
+        let last_surplus = |view: &mut View| {
+            let bytes = view.stream(id).map_or(0, |state| state.bytes);
+            let mut surplus = bytes.saturating_sub(keep_bytes);
+            let spans = view
+                .records(id, 1, (PAGE, surplus))
+                .map_err(from_storage)?
+                .into_iter()
+                .map_while(|span| {
+                    let messages = span.last_seq + 1 - span.first_seq - span.gone.len() as u64;
+                    surplus = surplus.checked_sub(messages * u64::from(span.position.size))?;
+                    (span.last_seq < below_seq).then_some(span.last_seq)
+                });
+            Ok(spans.last())
+        };
+        while let Some(last_seq) = lane.look(last_surplus).await? {
+            // Purging goes by name, which a new stream may have taken.
+            self.by_id(id).ok_or(Error::StreamNotFound)?;
+            let purge = PurgeOptions {
+                below_seq: last_seq + 1,
+                ..PurgeOptions::default()
+            };
+            if self.purge(stream.account(), stream.name(), purge).await? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn in_ledger<T: Default>(&self, stream: &StreamRef, look: impl FnOnce(&Ledger) -> T) -> Result<T, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        let look = |view: &mut View| view.stream(stream.id())?.ledger.as_deref().map(look);
+        Ok(lane.machine.with(look).unwrap_or_default())
+    }
+
+    /// The writers that this node's replica remembers, from an id on.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub async fn writers(
+        &self,
+        stream: &StreamRef,
+        from: u64,
+        most: usize,
+    ) -> Result<Vec<WriterInfo>, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        lane.look(|view| view.writers(stream.id(), from, most).map_err(from_storage))
+            .await
+    }
+
+    /// The writer has a transaction open in this node's replica.
+    ///
+    /// # Errors
+    /// As [`fetch`](Streams::fetch).
+    pub async fn is_in_transaction(&self, stream: &StreamRef, writer: Writer) -> Result<bool, Error> {
+        let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+        lane.look(|view| view.is_in_transaction(stream.id(), writer).map_err(from_storage))
+            .await
+    }
+}

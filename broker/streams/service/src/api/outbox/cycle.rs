@@ -1,0 +1,49 @@
+//! Finding the streams that wait for each other.
+
+use std::sync::Arc;
+
+use crate::Streams;
+use crate::command::StreamId;
+use crate::config::{Retention, StreamConfig};
+use crate::handle::StreamRef;
+use crate::matching::overlap;
+use crate::meta::Placed;
+
+impl Streams {
+    /// The streams that fill up, directly or through others, while `stream` takes no copies. A copy from `stream` to one of
+    /// them closes a [cycle](crate::command::Cycle). It visits all streams of the account.
+    pub fn upstream(&self, stream: &StreamRef) -> Vec<StreamId> {
+        let may_wait = |placed: &&Arc<Placed>| {
+            placed.config.republish.is_some() || placed.config.retention != Retention::Limits
+        };
+        let (start, mut unvisited) = self.meta.with(|names| {
+            let candidates = names.of_account(stream.account()).filter(may_wait);
+            (names.get(stream.id()), candidates.cloned().collect::<Vec<_>>())
+        });
+        let mut pending = Vec::from_iter(start);
+        let mut found = Vec::new();
+        while let Some(destination) = pending.pop() {
+            for sender in unvisited.extract_if(.., |sender| waits_for(&sender.config, &destination.config)) {
+                found.push(sender.id);
+                pending.push(sender);
+            }
+        }
+        found
+    }
+}
+
+/// Whether `sender` keeps messages until `destination` has their copies.
+fn waits_for(sender: &StreamConfig, destination: &StreamConfig) -> bool {
+    let is_held = sender.retention != Retention::Limits
+        && destination.origins().any(|origin| origin.name == sender.name);
+    is_held
+        || sender.active_republish().is_some_and(|republish| {
+            let output = republish.transform.output_filter();
+            // The filters of a topic are unknown in this crate, so they may match.
+            destination.metadata.contains_key("mainstem.from")
+                || destination
+                    .subjects
+                    .iter()
+                    .any(|subject| overlap(subject, &output))
+        })
+}

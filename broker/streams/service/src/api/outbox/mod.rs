@@ -1,0 +1,141 @@
+//! Reading and trimming the outbox of a stream with `republish`.
+
+mod cycle;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mainstem_record::{Native, Origin, Record};
+
+use crate::command::Command;
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::keys::outbox::OutboxRow;
+use crate::machine::View;
+use crate::metadata::reconcile::done;
+use crate::outlet::Outlet;
+use crate::types::StoredMessage;
+use crate::unpack::{Found, Unpacked, find};
+use crate::{Streams, from_storage};
+
+/// A committed message that is to be republished.
+pub struct Outgoing {
+    /// Its `last_seq` is the sequence of the previous message on its subject.
+    pub message: StoredMessage,
+    pub origin: Origin,
+    pub destination: Bytes,
+    pub headers_only: bool,
+}
+
+impl Outgoing {
+    fn new(row: &OutboxRow<'_>, (seq, last_seq): (u64, u64), frame: &Bytes, native: &Native<'_>) -> Self {
+        Self {
+            message: StoredMessage {
+                seq,
+                timestamp_ns: row.timestamp_ns,
+                subject: frame.slice_ref(native.subject),
+                headers: frame.slice_ref(native.headers),
+                payload: frame.slice_ref(native.payload),
+                last_seq,
+                pending: 0,
+            },
+            origin: native.origin,
+            destination: Bytes::copy_from_slice(row.destination),
+            headers_only: row.headers_only,
+        }
+    }
+}
+
+impl Streams {
+    /// Waits for messages after `seq` in this node's replica of the outbox. Also returns the sequence to continue after.
+    ///
+    /// # Errors
+    /// The stream was deleted or has left this replica.
+    #[crate::boxed]
+    pub async fn read_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(Vec<Outgoing>, u64), Error> {
+        let (id, mut seen) = (stream.id(), None);
+        let mut growth = self.growth(stream.account(), stream.name())?;
+        loop {
+            let (_, lane) = self.locate_whole(stream.account(), stream.name())?;
+            let look = |view: &mut View| {
+                Ok((
+                    view.outbox(id, seq).map_err(from_storage)?,
+                    view.stream(id).ok_or(Error::NotAvailable)?.last_seq,
+                ))
+            };
+            let (rows, last_seq) = lane.look(look).await?;
+            drop(lane);
+            if !rows.is_empty() {
+                return self.expand_outbox(rows, seq).await;
+            }
+            if seen.replace(last_seq) == Some(last_seq) {
+                return Err(Error::NotAvailable);
+            }
+            growth.reaches(last_seq + 1).await;
+        }
+    }
+
+    /// Stops after a batch, which may expand to any size.
+    async fn expand_outbox(
+        &self,
+        rows: Vec<(u64, Bytes)>,
+        mut through: u64,
+    ) -> Result<(Vec<Outgoing>, u64), Error> {
+        let mut messages = Vec::with_capacity(rows.len());
+        for (seq, value) in rows {
+            if let Ok(
+                row @ OutboxRow {
+                    record: Record::Native(native),
+                    ..
+                },
+            ) = OutboxRow::decode(&value)
+            {
+                messages.push(Outgoing::new(&row, (seq, row.previous_seq), &value, &native));
+                through = seq;
+                continue;
+            }
+            let outlet = Arc::clone(&self.outlet);
+            let unpacked = self
+                .readers
+                .decompress(move || unpack(&*outlet, &value, seq, through))
+                .await?;
+            let (more, through) = unpacked.unwrap_or((Vec::new(), seq));
+            messages.extend(more);
+            return Ok((messages, through));
+        }
+        Ok((messages, through))
+    }
+
+    /// Records that everything up to `seq` has been republished.
+    ///
+    /// # Errors
+    /// The stream's group is unavailable.
+    #[crate::boxed]
+    pub async fn trim_outbox(&self, stream: &StreamRef, seq: u64) -> Result<(), Error> {
+        let stream = stream.id();
+        done(
+            self.command(stream, &Command::Republished { stream, seq })
+                .await?,
+        )
+    }
+}
+
+/// Some messages after the sequence `after` from a batch that ends at `last_seq`, and the last sequence that was covered.
+fn unpack(outlet: &dyn Outlet, value: &[u8], last_seq: u64, after: u64) -> Option<(Vec<Outgoing>, u64)> {
+    let row = OutboxRow::decode(value).ok()?;
+    let Record::Batch(batch) = row.record else {
+        return None;
+    };
+    let before = last_seq.checked_sub(batch.messages.max(1).into())?;
+    let mut part = u32::try_from(after.saturating_sub(before)).ok()?;
+    let (unpacked, mut messages) = (Unpacked::new(outlet, &batch, part), Vec::new());
+    while let Some(ordinal) = unpacked.ordinal(part) {
+        let seq = before + u64::from(part) + 1;
+        if let Ok(Found::Message(native)) = find(&unpacked.entry, ordinal as usize) {
+            let previous_seq = if part == 0 { row.previous_seq } else { seq - 1 };
+            messages.push(Outgoing::new(&row, (seq, previous_seq), &unpacked.entry, &native));
+        }
+        part += 1;
+    }
+    Some((messages, before + u64::from(part)))
+}

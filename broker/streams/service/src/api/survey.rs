@@ -1,0 +1,230 @@
+//! What this node knows, for administration. Nothing here needs a quorum.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::inquiries::ask;
+use crate::command::StreamId;
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::machine::{StreamState, View};
+use crate::matching::Filters;
+use crate::meta::{NodeState, Placed};
+use crate::types::{ConsumerInfo, StreamInfo};
+use crate::{Streams, from_storage};
+
+/// Streams or subjects that are read under one lock.
+const STEP: usize = 2_048;
+
+/// Subjects with their first and last sequences, and the cursor of the next page.
+type SubjectPage = (Vec<(Box<[u8]>, RangeInclusive<u64>)>, Option<Vec<u8>>);
+
+#[derive(Clone, Debug, Default)]
+pub struct RosterNode {
+    pub id: u64,
+    /// The address, for a node that is not a member.
+    pub name: String,
+    pub address: String,
+    pub zone: Option<String>,
+    /// `None`: it is not a member, because it has no streams or is still joining.
+    pub state: Option<NodeState>,
+    pub is_connected: bool,
+}
+
+/// A stream's record in the metadata group.
+#[derive(Clone)]
+pub struct Definition {
+    pub id: StreamId,
+    pub created_ns: u64,
+    pub config: Arc<StreamConfig>,
+}
+
+impl Definition {
+    fn of(placed: &Placed) -> Self {
+        Self {
+            id: placed.id,
+            created_ns: placed.created_ns,
+            config: Arc::clone(&placed.config),
+        }
+    }
+}
+
+impl Streams {
+    /// This node, all members, and the other connected nodes.
+    pub fn roster(&self) -> Vec<RosterNode> {
+        let own = RosterNode {
+            id: self.node_id(),
+            address: self.own_address.to_string(),
+            state: Some(NodeState::Active),
+            is_connected: true,
+            ..RosterNode::default()
+        };
+        let Some(peers) = &self.peers else {
+            return vec![own];
+        };
+        let mut nodes: Vec<_> = self.meta.with_members(|members| {
+            let nodes = members.nodes().map(|node| RosterNode {
+                id: node.id,
+                name: node.name.to_string(),
+                address: node.address.to_string(),
+                zone: node.zone().map(str::to_owned),
+                state: Some(members.state(node.id)),
+                is_connected: node.id == own.id || peers.is_connected(node.id),
+            });
+            nodes.collect()
+        });
+        let connected = peers
+            .transport()
+            .peers()
+            .into_iter()
+            .filter(|peer| peers.is_connected(peer.id));
+        let others = connected.map(|peer| RosterNode {
+            id: peer.id,
+            name: peer.address.clone(),
+            address: peer.address,
+            is_connected: true,
+            ..RosterNode::default()
+        });
+        for other in others.chain([own]) {
+            if nodes.iter().all(|node| node.id != other.id) {
+                nodes.push(other);
+            }
+        }
+        nodes
+    }
+
+    /// Changes whenever a definition does.
+    pub fn definitions_version(&self) -> u64 {
+        self.meta.with(|names| names.version)
+    }
+
+    pub fn definition(&self, account: &str, stream: &str) -> Option<Definition> {
+        self.meta
+            .with(|names| names.find(account, stream))
+            .map(|placed| Definition::of(&placed))
+    }
+
+    /// An account's streams, oldest first.
+    pub async fn definitions(&self, account: &str) -> Vec<Definition> {
+        let (mut found, mut after) = (Vec::new(), StreamId(0));
+        loop {
+            let step: Vec<_> = self
+                .meta
+                .with(|names| names.behind(after).take(STEP).cloned().collect());
+            found.extend(
+                step.iter()
+                    .filter(|placed| &*placed.account == account)
+                    .map(|placed| Definition::of(placed)),
+            );
+            let Some(last) = step.get(STEP - 1) else {
+                return found;
+            };
+            after = last.id;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Visits the account's streams that this node leads. `visit` holds up their group, and must be quick.
+    pub fn visit_led(&self, account: &str, mut visit: impl FnMut(&StreamState)) {
+        for lane in self
+            .lanes
+            .all()
+            .iter()
+            .filter(|lane| self.answers_for(lane.number()))
+        {
+            lane.machine.with(|view| {
+                view.streams()
+                    .filter(|stream| stream.is_here() && &*stream.account == account)
+                    .for_each(&mut visit)
+            });
+        }
+    }
+
+    /// Those of the streams that this node leads.
+    pub fn describe_led(&self, ids: impl Iterator<Item = StreamId>) -> Vec<(StreamId, StreamInfo)> {
+        let led = ids.filter(|id| {
+            self.by_id(*id)
+                .is_some_and(|stream| self.answers_for(stream.group()))
+        });
+        self.describe_here(&led.collect::<Vec<_>>())
+    }
+
+    /// Like [`consumers_now`](Self::consumers_now), for one consumer.
+    #[crate::boxed]
+    pub async fn consumer_now(&self, stream: StreamId, name: &str) -> Option<ConsumerInfo> {
+        let lane = self.lanes.get(self.by_id(stream)?.group())?;
+        let (consumer, _) = self.existing(&lane, stream, name)?;
+        ask(&lane, move |engine| engine.info((stream, consumer)))
+            .await
+            .ok()?
+    }
+
+    /// Visits the matching subjects of the local replica, in steps between which writes continue. A subject may come twice.
+    pub async fn visit_subjects(
+        &self,
+        account: &str,
+        stream: &str,
+        filter: &str,
+        mut visit: impl FnMut(&[u8]) + Send,
+    ) -> Result<(), Error> {
+        let mut from = None;
+        loop {
+            let (subjects, next) = self.subject_page(account, stream, filter, from).await?;
+            subjects.iter().for_each(|(subject, _)| visit(subject));
+            from = next;
+            if from.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// One step of [`visit_subjects`](Self::visit_subjects). The first takes no cursor, and the last returns none.
+    #[crate::boxed]
+    pub async fn subject_page(
+        &self,
+        account: &str,
+        stream: &str,
+        filter: &str,
+        from: Option<Vec<u8>>,
+    ) -> Result<SubjectPage, Error> {
+        let (placed, lane) = self.locate(account, stream)?;
+        let (id, machine, filters) = (placed.id, Arc::clone(&lane.machine), Filters::new([filter]));
+        let step = move || {
+            let mut subjects = Vec::new();
+            let next =
+                machine.with(|view| view.some_subjects(id, &filters, (from.as_deref(), STEP), &mut subjects));
+            (subjects, next)
+        };
+        let (subjects, next) = self.readers.ask(step).await?;
+        Ok((subjects, next.map_err(from_storage)?))
+    }
+
+    /// Those of `seqs` that the local replica has removed, and how many messages it has below `end` at the same moment.
+    #[crate::boxed]
+    pub async fn removed_among(
+        &self,
+        account: &str,
+        stream: &str,
+        seqs: &[u64],
+        end: u64,
+    ) -> Result<(Vec<u64>, u64), Error> {
+        let (placed, lane) = self.locate_whole(account, stream)?;
+        let look = |view: &mut View| {
+            let state = view.stream(placed.id).filter(|state| state.last_seq + 1 >= end);
+            let total = state.ok_or(Error::NotAvailable)?.msgs;
+            let later = view
+                .count_from(placed.id, &Filters::all(), end)
+                .map_err(from_storage)?;
+            Ok((
+                view.not_there(placed.id, seqs.iter().copied())
+                    .map_err(from_storage)?,
+                total.saturating_sub(later),
+            ))
+        };
+        lane.look(look).await
+    }
+
+    fn answers_for(&self, group: u32) -> bool {
+        self.peers.is_none() || self.leading_lane(group).is_some()
+    }
+}

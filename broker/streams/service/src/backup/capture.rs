@@ -1,0 +1,282 @@
+//! A snapshot of one group, which its leader holds while a backup reads it.
+
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mainstem_raft::Export;
+use mainstem_rpc::backup::cursor::Section;
+use mainstem_rpc::backup::{Cursor, Response, StreamState};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::lock;
+use crate::api::streams::summary;
+use crate::command::{Command, Step, StreamId};
+use crate::error::Error;
+use crate::machine::{Commands, GroupMachine, IdMark, Leaving};
+use crate::meta::OperationId;
+use crate::replicas::lane::Lane;
+use crate::{Streams, from_storage};
+use mainstem_streams_state::backup::BackupError;
+
+/// Proposals resume after this long, even if the coordinator is gone.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
+const COORDINATOR_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const READ_BYTES: usize = 512 << 10;
+
+pub(super) struct Capture {
+    lane: Arc<Lane>,
+    export: Export,
+    /// Opened on first use, to keep the pause short.
+    machine: OnceLock<Result<Arc<GroupMachine>, Error>>,
+    /// Dropping it resumes proposals.
+    pause: Mutex<Option<oneshot::Sender<()>>>,
+}
+
+impl Streams {
+    pub(super) async fn capture_group(
+        self: &Arc<Self>,
+        id: OperationId,
+        group: u32,
+        pauses: bool,
+    ) -> Result<(), BackupError> {
+        let lane = self.leading_lane(group).ok_or(Error::NotAvailable)?;
+        let pause = pauses.then(|| pause(&lane));
+        let export = if pauses {
+            timeout(MAX_PAUSE, export_drained(&lane))
+                .await
+                .map_err(|_| Error::NotAvailable)??
+        } else {
+            self.confirm(&lane).await?;
+            lane.group.export().await?
+        };
+        let capture = Capture {
+            lane,
+            export,
+            machine: OnceLock::new(),
+            pause: Mutex::new(pause),
+        };
+        let mut captures = lock(&self.backups.captures);
+        if !captures.contains_key(&id) {
+            tokio::spawn(release_when_abandoned(Arc::downgrade(self), id));
+        }
+        captures.entry(id).or_default().insert(group, Arc::new(capture));
+        Ok(())
+    }
+}
+
+fn pause(lane: &Lane) -> oneshot::Sender<()> {
+    let (door, (resume, resumed)) = (Arc::clone(&lane.door), oneshot::channel());
+    door.pause();
+    tokio::spawn(async move {
+        let _ = timeout(MAX_PAUSE, resumed).await;
+        door.resume();
+    });
+    resume
+}
+
+/// Waits for the entries that were proposed before the pause.
+async fn export_drained(lane: &Lane) -> Result<Export, BackupError> {
+    loop {
+        let metrics = lane.group.metrics();
+        if metrics.applied == metrics.last_index {
+            let export = lane.group.export().await?;
+            if export.applied == lane.group.metrics().last_index {
+                return Ok(export);
+            }
+        }
+        sleep(DRAIN_INTERVAL).await;
+    }
+}
+
+async fn release_when_abandoned(streams: Weak<Streams>, id: OperationId) {
+    loop {
+        sleep(COORDINATOR_CHECK_INTERVAL).await;
+        let Some(streams) = streams.upgrade() else { return };
+        let is_held = lock(&streams.backups.captures).contains_key(&id);
+        if !is_held || !streams.is_running(id).await {
+            lock(&streams.backups.captures).remove(&id);
+            return;
+        }
+    }
+}
+
+impl Capture {
+    /// Succeeds only if the snapshot was still the group's committed state when this was called.
+    pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
+        let _pause = lock(&self.pause).take();
+        streams.confirm(&self.lane).await?;
+        (self.lane.group.metrics().last_index == self.export.applied)
+            .then_some(())
+            .ok_or(Error::NotAvailable)
+    }
+
+    /// Omits streams that the snapshot lacks.
+    pub(super) async fn describe(self: Arc<Self>, ids: Vec<u64>) -> Result<Response, BackupError> {
+        self.on_reader(move |machine| {
+            let mut response = Response::default();
+            for id in ids {
+                if !machine.with(|view| view.stream(StreamId(id)).is_some_and(|stream| stream.is_whole())) {
+                    continue;
+                }
+                let state = machine.with(|view| summary(view, StreamId(id)))?;
+                let state = StreamState {
+                    messages: state.msgs,
+                    bytes: state.bytes,
+                    first_sequence: state.first_seq,
+                    first_ns: state.first_ts_ns,
+                    last_sequence: state.last_seq,
+                    last_ns: state.last_ts_ns,
+                    subjects: state.num_subjects,
+                    deleted: state.num_deleted,
+                    consumers: state.consumers as u64,
+                };
+                response.states.insert(id, state);
+            }
+            Ok(response)
+        })
+        .await
+    }
+
+    pub(super) async fn read(self: Arc<Self>, cursor: Cursor) -> Result<Response, BackupError> {
+        self.on_reader(move |machine| {
+            let (mut response, mut len) = (
+                Response {
+                    next: Some(cursor),
+                    ..Response::default()
+                },
+                0,
+            );
+            while len < READ_BYTES
+                && let Some(cursor) = response.next.take()
+            {
+                let (commands, next) = read_section(machine, cursor)?;
+                let (bytes, mut start) = (Bytes::from(commands.bytes), 0);
+                for end in commands.ends {
+                    response.commands.push(bytes.slice(start..end as usize));
+                    start = end as usize;
+                }
+                (response.next, len) = (next, len + bytes.len());
+            }
+            Ok(response)
+        })
+        .await
+    }
+
+    async fn on_reader(
+        self: Arc<Self>,
+        read: impl FnOnce(&GroupMachine) -> Result<Response, Error> + Send + 'static,
+    ) -> Result<Response, BackupError> {
+        let readers = self.lane.readers.clone();
+        let read = move || -> Result<Response, Error> {
+            let open = || {
+                GroupMachine::open(
+                    self.lane.group.id(),
+                    Arc::clone(&self.lane.log),
+                    Arc::clone(&self.export.state),
+                    || (),
+                )
+                .map_err(from_storage)
+            };
+            let machine = self.machine.get_or_init(open).clone()?;
+            read(&machine)
+        };
+        Ok(readers.ask(read).await??)
+    }
+}
+
+/// Some commands from `cursor` on, and where to continue.
+fn read_section(machine: &GroupMachine, cursor: Cursor) -> Result<(Commands, Option<Cursor>), Error> {
+    let leaving = Leaving {
+        stream: StreamId(cursor.stream),
+        number: 0,
+    };
+    let at = |section: Section, number| {
+        Some(Cursor {
+            section: section.into(),
+            number,
+            key: None,
+            ..cursor
+        })
+    };
+    Ok(match cursor.section() {
+        Section::Start => (
+            encode(machine.with(|view| view.arrival(leaving)).map_err(from_storage)?),
+            at(Section::Messages, 0),
+        ),
+        Section::Messages => match leaving
+            .messages(machine, cursor.number, READ_BYTES)
+            .map_err(from_storage)?
+        {
+            (commands, next) if !commands.is_empty() => (commands, at(Section::Messages, next)),
+            _ => {
+                let up_to = machine
+                    .with(|view| view.stream(leaving.stream).map(|stream| stream.last_seq))
+                    .ok_or(Error::StreamNotFound)?;
+                (
+                    encode([leaving.step(Step::Skip { up_to })]),
+                    at(Section::MessageIds, 0),
+                )
+            }
+        },
+        Section::MessageIds => {
+            let mut key = cursor.key.as_deref().map(<[u8]>::to_vec);
+            let commands = machine
+                .with(|view| leaving.ids(view, IdMark::default(), &mut key, READ_BYTES))
+                .map_err(from_storage)?;
+            match key {
+                Some(key) => (
+                    commands,
+                    Some(Cursor {
+                        key: Some(key.into()),
+                        ..cursor
+                    }),
+                ),
+                None if cursor.with_consumers => (commands, at(Section::Consumers, 0)),
+                None => (commands, at(Section::Producers, 0)),
+            }
+        }
+        Section::Consumers => machine.with(|view| {
+            let (mut commands, stream) = (Commands::default(), view.stream(leaving.stream));
+            for consumer in stream
+                .into_iter()
+                .flat_map(|stream| stream.consumers())
+                .filter(|consumer| consumer.id.0 >= cursor.number)
+            {
+                if commands.bytes.len() >= READ_BYTES {
+                    return (commands, at(Section::Consumers, consumer.id.0));
+                }
+                let step = Step::Consumer {
+                    consumer: consumer.id,
+                    row: consumer.row().encode().into(),
+                };
+                commands.push(|out| leaving.step(step).encode(out));
+            }
+            (commands, at(Section::Producers, 0))
+        }),
+        Section::Producers => match machine
+            .with(|view| leaving.writers(view, cursor.number))
+            .map_err(from_storage)?
+        {
+            (commands, Some(next)) => (encode(commands), at(Section::Producers, next)),
+            (commands, None) => (encode(commands), at(Section::End, 0)),
+        },
+        Section::End => {
+            let marks = machine.with(|view| leaving.marks(view)).map_err(from_storage)?;
+            (
+                encode(marks.into_iter().chain(machine.with(|view| leaving.settle(view)))),
+                None,
+            )
+        }
+    })
+}
+
+fn encode(commands: impl IntoIterator<Item = Command>) -> Commands {
+    let mut encoded = Commands::default();
+    for command in commands {
+        encoded.push(|out| command.encode(out));
+    }
+    encoded
+}

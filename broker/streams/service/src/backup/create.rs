@@ -1,0 +1,340 @@
+//! Taking a backup: snapshots of the groups at one instant, read stream by stream into an archive.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use mainstem_core::auth::Reader;
+use mainstem_rpc::Message as _;
+use mainstem_rpc::backup::request::Action;
+use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState};
+use tokio::time::{Instant, sleep};
+
+use super::{Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
+use crate::command::{Command, Step, Summary};
+use crate::config::{MAX_SEQ, StreamConfig};
+use crate::error::Error;
+use crate::meta::Placed;
+use crate::proposer::Leader;
+use crate::types::StreamSummary;
+use crate::{LEVEL, Streams};
+use mainstem_streams_state::backup::{BackupError, Encoder, Header, Kind, may_export};
+
+const DESCRIBED_AT_ONCE: usize = 1024;
+
+/// An archive that is being produced. Dropping it releases the snapshots.
+pub struct Backup {
+    operation: Operation,
+    /// The node that holds each group's snapshot.
+    holders: BTreeMap<u32, u64>,
+    remaining: VecDeque<Arc<Placed>>,
+    states: HashMap<u64, StreamState>,
+    with_consumers: bool,
+    /// Within the first remaining stream.
+    cursor: Option<Cursor>,
+    /// `None` after the end.
+    encoder: Option<Encoder>,
+}
+
+impl Streams {
+    /// Starts a backup of one stream, which is not paused for it. Also returns what the archive will hold.
+    #[crate::boxed]
+    pub async fn backup_stream(
+        self: Arc<Self>,
+        account: &str,
+        name: &str,
+        with_consumers: bool,
+    ) -> Result<(Backup, Arc<StreamConfig>, StreamSummary), BackupError> {
+        self.look_up(account, name).await?;
+        let find = || {
+            self.meta
+                .with(|names| names.find(account, name))
+                .ok_or(Error::StreamNotFound)
+        };
+        retry(|| async {
+            let (mut backup, group) = (Backup::new(&self, with_consumers).await?, find()?.group);
+            backup.holders.insert(group, backup.capture(group, false).await?);
+            self.barrier().await?;
+            let placed = Some(find()?)
+                .filter(|placed| placed.group == group)
+                .ok_or(Error::NotAvailable)?;
+            backup.remaining.push_back(Arc::clone(&placed));
+            backup.write_manifest(false, placed.id.0 + 1).await?;
+            let state = backup.states.get(&placed.id.0).ok_or(Error::NotAvailable)?;
+            let summary = StreamSummary {
+                msgs: state.messages,
+                bytes: state.bytes,
+                first_seq: state.first_sequence,
+                first_ts_ns: state.first_ns,
+                last_seq: state.last_sequence,
+                last_ts_ns: state.last_ns,
+                num_subjects: state.subjects,
+                num_deleted: state.deleted,
+                consumers: state.consumers as usize,
+            };
+            Ok::<_, BackupError>((backup, Arc::clone(&placed.config), summary))
+        })
+        .await
+    }
+
+    /// Starts a backup of all streams of all accounts as they are at one instant. Also returns a warning for each stream it skips.
+    #[crate::boxed]
+    pub async fn backup_cluster(
+        self: Arc<Self>,
+        skips_unavailable: bool,
+    ) -> Result<(Backup, Vec<String>), BackupError> {
+        let mut backup = Backup::new(&self, true).await?;
+        let (mut groups, mut skipped) = (BTreeSet::new(), BTreeSet::new());
+        let mut deadline = None;
+        let streams = loop {
+            retry(|| self.barrier()).await?;
+            groups.retain(|group| self.lanes.knows(*group));
+            self.meta
+                .with(|names| groups.extend(names.all().map(|placed| placed.group)));
+            // A rehearsal finds unavailable groups before any is paused, and writes out most dirty rows.
+            let rehearsals = groups
+                .difference(&skipped)
+                .map(|group| backup.rehearse(*group))
+                .collect::<Vec<_>>();
+            for (group, error) in join_all(rehearsals).await.into_iter().flatten() {
+                match self
+                    .meta
+                    .with(|names| names.all().find(|placed| placed.group == group).cloned())
+                {
+                    None => drop(groups.remove(&group)),
+                    Some(_) if skips_unavailable => drop(skipped.insert(group)),
+                    Some(placed) => {
+                        return Err(BackupError::Failed(format!(
+                            "{}; --skip-unavailable omits such streams",
+                            unreadable(&placed, &error)
+                        )));
+                    }
+                }
+            }
+            let is_covered =
+                |placed: &Arc<Placed>| groups.contains(&placed.group) || skipped.contains(&placed.group);
+            match backup.cut(&(&groups - &skipped)).await {
+                Some(streams) if streams.iter().all(is_covered) => break streams,
+                _ if Instant::now() < *deadline.get_or_insert(Instant::now() + RETRY_TIMEOUT) => {
+                    sleep(RETRY_DELAY).await
+                }
+                _ => {
+                    return Err(BackupError::failed(
+                        "no consistent snapshot: leaders keep changing, or a node is overloaded",
+                    ));
+                }
+            }
+        };
+        let mut warnings = Vec::new();
+        for placed in streams {
+            match skipped.contains(&placed.group) {
+                true => warnings.push(format!(
+                    "stream {:?} of account {:?} is unavailable and was skipped",
+                    placed.config.name, placed.account
+                )),
+                false => backup.remaining.push_back(placed),
+            }
+        }
+        backup.write_manifest(true, self.meta.next_id()).await?;
+        Ok((backup, warnings))
+    }
+}
+
+fn unreadable(placed: &Placed, error: &BackupError) -> String {
+    format!(
+        "cannot read stream {:?} of account {:?}: {error}",
+        placed.config.name, placed.account
+    )
+}
+
+impl Backup {
+    async fn new(streams: &Arc<Streams>, with_consumers: bool) -> Result<Self, BackupError> {
+        Ok(Self {
+            operation: Operation::start(streams).await?,
+            holders: BTreeMap::new(),
+            remaining: VecDeque::new(),
+            states: HashMap::new(),
+            with_consumers,
+            cursor: None,
+            encoder: None,
+        })
+    }
+
+    /// Returns the node that holds the snapshot.
+    async fn capture(&self, group: u32, pauses: bool) -> Result<u64, BackupError> {
+        let streams = &self.operation.streams;
+        let _ = tokio::time::timeout(RETRY_DELAY * 10, streams.lanes.wait_for_leader(group)).await;
+        let node = match streams.lanes.leader(group) {
+            Leader::Here => streams.node_id(),
+            Leader::There(node) => node,
+            Leader::Nobody => return Err(Error::NotAvailable.into()),
+        };
+        let captured = self.operation.ask(node, group, Action::Capture(pauses)).await;
+        if let (Err(_), Some(peers)) = (&captured, &streams.peers) {
+            peers.forget_leader(group, node);
+        }
+        captured.map(|_| node)
+    }
+
+    async fn rehearse(&self, group: u32) -> Option<(u32, BackupError)> {
+        Some((group, retry(|| self.capture(group, false)).await.err()?))
+    }
+
+    /// Takes the snapshots, reads the metadata, and confirms that no group has changed since. All snapshots were then current at
+    /// the instant of that read. Pausing only makes this likely, so consistency depends on no timeout.
+    async fn cut(&mut self, groups: &BTreeSet<u32>) -> Option<Vec<Arc<Placed>>> {
+        let captures: Vec<_> = groups.iter().map(|group| self.capture(*group, true)).collect();
+        let nodes = join_all(captures).await;
+        self.holders = groups
+            .iter()
+            .zip(nodes)
+            .filter_map(|(group, node)| Some((*group, node.ok()?)))
+            .collect();
+        let streams = &self.operation.streams;
+        let is_current = self.holders.len() == groups.len() && streams.barrier().await.is_ok();
+        let all = streams.meta.with(|names| names.all().cloned().collect());
+        let confirmations: Vec<_> = self
+            .holders
+            .iter()
+            .map(|(group, node)| self.operation.ask(*node, *group, Action::Confirm(Empty {})))
+            .collect();
+        (join_all(confirmations).await.iter().all(Result::is_ok) && is_current).then_some(all)
+    }
+
+    async fn write_manifest(&mut self, is_cluster: bool, next_stream_id: u64) -> Result<(), BackupError> {
+        let taken_ns = self.operation.streams.wall_ns();
+        for (&group, &node) in &self.holders {
+            let ids: Vec<_> = self
+                .remaining
+                .iter()
+                .filter(|placed| placed.group == group)
+                .map(|placed| placed.id.0)
+                .collect();
+            for ids in ids.chunks(DESCRIBED_AT_ONCE) {
+                let described = retry(|| {
+                    self.operation
+                        .ask(node, group, Action::Describe(StreamIds { ids: ids.to_vec() }))
+                })
+                .await?;
+                self.states.extend(described.states);
+            }
+        }
+        let header = Header {
+            format: LEVEL,
+            is_cluster,
+            taken_ns,
+            next_stream_id,
+            moves: self
+                .remaining
+                .iter()
+                .map(|placed| placed.moves.begun)
+                .max()
+                .unwrap_or(0),
+            streams: self.remaining.len() as u64,
+            messages: self.states.values().map(|state| state.messages).sum(),
+            bytes: self.states.values().map(|state| state.bytes).sum(),
+        };
+        let encoder = self.encoder.insert(Encoder::new());
+        encoder.push(Kind::Header, &header.encode_to_vec());
+        for placed in &self.remaining {
+            let mut config = Vec::new();
+            placed.config.encode(&mut config);
+            let entry = ManifestEntry {
+                id: placed.id.0,
+                account: placed.account.to_string(),
+                created_ns: placed.created_ns,
+                config: config.into(),
+            };
+            encoder.push(Kind::Manifest, &entry.encode_to_vec());
+        }
+        Ok(())
+    }
+
+    /// The next bytes of the archive, possibly none yet; `None` after its end. Fails before a message that `reader` is denied.
+    #[crate::boxed]
+    pub async fn read(&mut self, reader: &Reader) -> Result<Option<Vec<u8>>, BackupError> {
+        let (Some(placed), Some(encoder)) = (self.remaining.front(), &mut self.encoder) else {
+            return Ok(self.encoder.take().map(Encoder::finish));
+        };
+        match self
+            .holders
+            .get(&placed.group)
+            .filter(|_| self.states.contains_key(&placed.id.0))
+        {
+            Some(&node) => {
+                let start = Cursor {
+                    stream: placed.id.0,
+                    with_consumers: self.with_consumers,
+                    ..Cursor::default()
+                };
+                let cursor = self.cursor.clone().unwrap_or(start);
+                let read = retry(|| {
+                    self.operation
+                        .ask(node, placed.group, Action::Read(cursor.clone()))
+                })
+                .await;
+                let response = read.map_err(|error| BackupError::Failed(unreadable(placed, &error)))?;
+                for command in &response.commands {
+                    if reader.is_restricted() && !may_export(reader, command) {
+                        return Err(BackupError::Denied);
+                    }
+                    encoder.push(Kind::Command, command);
+                }
+                self.cursor = response.next;
+            }
+            None => write_empty(encoder, placed),
+        }
+        if self.cursor.is_none() {
+            self.remaining.pop_front();
+        }
+        Ok(Some(encoder.take()))
+    }
+}
+
+/// A stream that was being created: it has a name, but its group does not have it yet.
+fn write_empty(encoder: &mut Encoder, placed: &Placed) {
+    let (first_seq, config) = (
+        placed.config.first_seq.clamp(1, MAX_SEQ),
+        StreamConfig::clone(&placed.config),
+    );
+    for step in [
+        Step::Arrive {
+            account: Box::from(&*placed.account),
+            created_ns: placed.created_ns,
+            first_seq,
+            config: config.clone(),
+        },
+        Step::Settle {
+            summary: Summary {
+                first_seq,
+                last_seq: first_seq - 1,
+                ..Summary::default()
+            },
+            config,
+        },
+    ] {
+        let mut command = Vec::new();
+        Command::Moving {
+            stream: placed.id,
+            number: 0,
+            step,
+        }
+        .encode(&mut command);
+        encoder.push(Kind::Command, &command);
+    }
+}
+
+impl Drop for Backup {
+    fn drop(&mut self) {
+        for node in self.holders.values().copied().collect::<BTreeSet<_>>() {
+            let (streams, id) = (Arc::clone(&self.operation.streams), self.operation.id);
+            // A node that misses this notices by itself.
+            self.operation.runtime.spawn(async move {
+                streams
+                    .ask_backup(node, id, 0, Action::Release(Empty {}))
+                    .await
+                    .is_ok()
+            });
+        }
+    }
+}

@@ -1,0 +1,392 @@
+//! Loads one staged stream into its group. Commands are rebuilt from checked values, never copied from the archive.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use mainstem_record::Record;
+
+use super::retry;
+use crate::Streams;
+use crate::command::{Command, Marker, MarkerKind, Outcome, Step, Summary, TakeIn, Writer};
+use crate::config::{ConsumerConfig, MAX_SEQ, StreamConfig};
+use crate::error::Error;
+use crate::keys::consumer::ConsumerRow;
+use crate::keys::ledger::Ledger;
+use crate::machine::Commands;
+use crate::meta::Placed;
+use crate::metadata::replication::is_managed;
+use mainstem_streams_state::backup::BackupError;
+
+const PROPOSAL_BYTES: usize = 256 << 10;
+/// Sequences that one proposal may skip; each 4,096 of them cost a row.
+const PROPOSAL_GAP: u64 = 1 << 24;
+/// Bounds on what a client's archive may cost beyond its messages, which count against the account's quota.
+const MAX_GAP: u64 = 1 << 34;
+const MAX_STATE_BYTES: usize = 1 << 30;
+const MAX_ID_BUCKETS: usize = 256;
+const MAX_MARKS: usize = 100_000;
+const MAX_EXEMPT_HOLDS: usize = 1024;
+const MAX_BATCH_MESSAGES: u32 = 1 << 24;
+/// A stream's last timestamp advances the clock of its group, which other accounts share.
+const MAX_CLOCK_SKEW_NS: u64 = 10_000_000_000;
+
+/// What the client of a restore may store.
+pub trait Permissions: Sync {
+    /// For a cluster restore.
+    fn allows_account(&self, account: &str) -> bool;
+    /// For a single stream.
+    fn allows_message(&self, subject: &[u8], headers: &[u8]) -> bool;
+    /// For a single stream: the configuration to store, or `None` if it is denied.
+    fn admit_consumer(&self, config: ConsumerConfig) -> Option<ConsumerConfig>;
+}
+
+pub(super) struct Loader {
+    streams: Arc<Streams>,
+    placed: Arc<Placed>,
+    /// When a client restores a single stream, its archived configuration. An operator's cluster restore has none, and is exempt
+    /// from the checks that data of an earlier release or another configuration might fail.
+    original: Option<Arc<StreamConfig>>,
+    batch: Commands,
+    batch_gap: u64,
+    last_seq: u64,
+    last_ns: u64,
+    gap: u64,
+    message_bytes: usize,
+    state_bytes: usize,
+    marks: usize,
+    buckets: HashSet<u64>,
+    consumers: HashSet<Box<str>>,
+    /// Consumers of mirrors and sources, which do not count towards `max_consumers`.
+    holds: usize,
+    open_transactions: Vec<Marker>,
+}
+
+impl Loader {
+    pub(super) fn new(
+        streams: Arc<Streams>,
+        placed: Arc<Placed>,
+        original: Option<Arc<StreamConfig>>,
+    ) -> Self {
+        Self {
+            streams,
+            placed,
+            original,
+            batch: Commands::default(),
+            batch_gap: 0,
+            last_seq: 0,
+            last_ns: 0,
+            gap: 0,
+            message_bytes: 0,
+            state_bytes: 0,
+            marks: 0,
+            buckets: HashSet::new(),
+            consumers: HashSet::new(),
+            holds: 0,
+            open_transactions: Vec::new(),
+        }
+    }
+
+    pub(super) async fn message(&mut self, taken: TakeIn<'_>) -> Result<(), BackupError> {
+        self.check_time(taken.timestamp_ns)?;
+        if let Record::Batch(batch) = taken.record {
+            self.require(
+                is_managed(&self.placed.config) && batch.messages <= MAX_BATCH_MESSAGES,
+                "only a topic can hold Kafka batches",
+            )?;
+        }
+        self.skip_to(taken.seq - 1).await?;
+        let before = self.batch.bytes.len();
+        self.batch.push(|out| {
+            TakeIn {
+                number: self.placed.moves.came_by,
+                ..taken
+            }
+            .encode(self.placed.id, out)
+        });
+        self.message_bytes += self.batch.bytes.len() - before;
+        self.last_seq += u64::from(taken.record.messages());
+        self.flush_if_full().await
+    }
+
+    /// Returns whether the stream is complete.
+    pub(super) async fn step(
+        &mut self,
+        mut step: Step,
+        permissions: &dyn Permissions,
+    ) -> Result<bool, BackupError> {
+        match &mut step {
+            Step::Arrive {
+                account,
+                config,
+                first_seq,
+                ..
+            } => {
+                (*account, *config) = (
+                    Box::from(&*self.placed.account),
+                    StreamConfig::clone(&self.placed.config),
+                );
+                self.last_seq = *first_seq - 1;
+            }
+            Step::Skip { up_to } => self.skip_to(*up_to).await?,
+            // The original stream has republished these, and nothing proves that they were ever stored.
+            Step::Outbox { .. } if self.original.is_some() => return Ok(false),
+            Step::Ids { bucket, .. } => {
+                self.check_time(*bucket)?;
+                self.buckets.insert(*bucket);
+                self.require(
+                    self.buckets.len() <= MAX_ID_BUCKETS,
+                    "the archive has too many generations of message IDs",
+                )?;
+            }
+            Step::Mark { .. } => {
+                self.marks += 1;
+                self.require(
+                    self.marks <= MAX_MARKS,
+                    "the archive has too many source positions",
+                )?;
+            }
+            // Only topics have producers.
+            Step::Writer { .. } | Step::Ledger { .. }
+                if self.original.is_some() && !is_managed(&self.placed.config) =>
+            {
+                return Ok(false);
+            }
+            Step::Consumer { row, .. } => *row = self.consumer(row, permissions)?.encode().into(),
+            Step::Ledger { row } => {
+                let open = Ledger::decode(row)
+                    .map_err(|_| Error::BadRequest)?
+                    .open
+                    .into_iter();
+                self.open_transactions = open
+                    .map(|(id, open)| Marker {
+                        writer: Writer { id, epoch: 0 },
+                        number: open.number,
+                        kind: MarkerKind::Abort,
+                    })
+                    .collect();
+            }
+            Step::Settle { summary, .. } => return self.complete(summary.clone()).await.map(|()| true),
+            _ => {}
+        }
+        // A few bytes can remove thousands of messages.
+        self.batch_gap += if matches!(step, Step::Gone { .. }) {
+            PROPOSAL_GAP / 64
+        } else {
+            0
+        };
+        self.push(step);
+        self.require(
+            self.state_bytes <= MAX_STATE_BYTES,
+            "the archive has more than 1 GiB of consumer and producer state",
+        )?;
+        self.flush_if_full().await.map(|()| false)
+    }
+
+    fn require(&self, condition: bool, problem: &str) -> Result<(), BackupError> {
+        (condition || self.original.is_none())
+            .then_some(())
+            .ok_or_else(|| BackupError::failed(problem))
+    }
+
+    fn check_time(&mut self, time_ns: u64) -> Result<(), BackupError> {
+        if time_ns > self.last_ns {
+            self.require(
+                time_ns <= self.streams.wall_ns() + MAX_CLOCK_SKEW_NS,
+                "the archive has timestamps in the future: check the clocks",
+            )?;
+            self.last_ns = time_ns;
+        }
+        Ok(())
+    }
+
+    fn consumer(&mut self, row: &[u8], permissions: &dyn Permissions) -> Result<ConsumerRow, BackupError> {
+        let (mut row, Placed { account, config, .. }) = (
+            ConsumerRow::decode(row).map_err(|_| Error::BadRequest)?,
+            &*self.placed,
+        );
+        let name = if row.config.is_durable() {
+            row.config.durable.clone()
+        } else {
+            row.config.name.clone()
+        };
+        if name.is_empty() || !self.consumers.insert(name.clone()) {
+            return Err(BackupError::Damaged("invalid consumer name"));
+        }
+        if row.config.num_replicas > config.num_replicas
+            || self
+                .original
+                .as_ref()
+                .is_some_and(|original| original.num_replicas != config.num_replicas)
+        {
+            row.config.num_replicas = 0;
+        }
+        if self.original.is_some() {
+            self.holds += usize::from(row.config.holder().is_some());
+            let counted = self.consumers.len() - self.holds.min(MAX_EXEMPT_HOLDS);
+            let limits = [
+                config.max_consumers,
+                self.streams.registry.usage(account).limits().max_consumers,
+            ];
+            if limits.iter().any(|limit| (1..counted as i64).contains(limit)) {
+                return Err(Error::MaximumConsumers.into());
+            }
+            row.config
+                .validate(config, &self.streams.consumer_limits(account), false)?;
+            if row.config.holder().is_some() {
+                // A hold has no client, so it would expire under the default of the stream.
+                row.config.inactive_threshold_ns = 0;
+            }
+            row.config = permissions
+                .admit_consumer(row.config)
+                .ok_or_else(|| BackupError::Failed(format!("permission denied for consumer {name:?}")))?;
+        }
+        clamp(&mut row, self.last_seq);
+        Ok(row)
+    }
+
+    /// Accounts for deleted sequences. The next command skips those that are left.
+    async fn skip_to(&mut self, seq: u64) -> Result<(), BackupError> {
+        self.gap += seq - self.last_seq;
+        self.require(
+            self.gap <= MAX_GAP,
+            "the stream has more than 2^34 deleted sequences: use `mainstem backup`",
+        )?;
+        while seq - self.last_seq > PROPOSAL_GAP {
+            self.last_seq += PROPOSAL_GAP;
+            self.push(Step::Skip { up_to: self.last_seq });
+            self.flush().await?;
+        }
+        self.batch_gap += seq - self.last_seq;
+        self.last_seq = seq;
+        Ok(())
+    }
+
+    async fn complete(&mut self, summary: Summary) -> Result<(), BackupError> {
+        self.check_time(summary.last_ns)?;
+        let (stream, config) = (self.placed.id, StreamConfig::clone(&self.placed.config));
+        let max_msgs_per_subject = self
+            .original
+            .as_ref()
+            .unwrap_or(&self.placed.config)
+            .max_msgs_per_subject;
+        self.push(Step::Restored {
+            summary,
+            config: StreamConfig {
+                max_msgs_per_subject,
+                ..config.clone()
+            },
+        });
+        self.check_quota()?;
+        // If the proposal was repeated, the stream refuses all but this last step, which verifies the others.
+        if !matches!(self.propose().await?.last(), Some(Outcome::Done { .. })) {
+            return Err(self.mismatch());
+        }
+        if self.original.is_some() {
+            // No coordinator knows the new stream, so none would end its transactions. The update enforces lowered limits.
+            let mut commands: Vec<_> = self
+                .open_transactions
+                .drain(..)
+                .map(|marker| Command::Mark { stream, marker })
+                .collect();
+            commands.push(Command::UpdateStream { stream, config });
+            for command in &commands {
+                loop {
+                    self.batch.push(|out| command.encode(out));
+                    match self.propose().await?.pop() {
+                        Some(Outcome::Partly { .. }) => {}
+                        Some(Outcome::Done { .. }) => break,
+                        _ => return Err(self.mismatch()),
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn mismatch(&self) -> BackupError {
+        BackupError::Failed(format!(
+            "stream {:?} does not match the archive, or the restore was cancelled",
+            self.placed.config.name
+        ))
+    }
+
+    fn push(&mut self, step: Step) {
+        let (command, before) = (
+            Command::Moving {
+                stream: self.placed.id,
+                number: self.placed.moves.came_by,
+                step,
+            },
+            self.batch.bytes.len(),
+        );
+        self.batch.push(|out| command.encode(out));
+        self.state_bytes += self.batch.bytes.len() - before;
+    }
+
+    async fn flush_if_full(&mut self) -> Result<(), BackupError> {
+        if self.batch.bytes.len() >= PROPOSAL_BYTES || self.batch_gap >= PROPOSAL_GAP {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), BackupError> {
+        self.check_quota()?;
+        match self
+            .propose()
+            .await?
+            .iter()
+            .all(|outcome| matches!(outcome, Outcome::Done { .. } | Outcome::Stored { .. }))
+        {
+            true => Ok(()),
+            false => Err(self.mismatch()),
+        }
+    }
+
+    /// A stream counts as used only once it is complete.
+    fn check_quota(&self) -> Result<(), Error> {
+        let (registry, storage) = (&self.streams.registry, self.placed.config.storage);
+        if registry
+            .usage(&self.placed.account)
+            .is_over(storage, self.message_bytes)
+        {
+            return Err(Error::AccountResourcesExceeded);
+        }
+        (!registry.node().is_over(storage, self.message_bytes))
+            .then_some(())
+            .ok_or(Error::InsufficientResources)
+    }
+
+    /// One entry at a time: a later one that overtook a failed one would turn its messages into a gap.
+    #[crate::boxed]
+    async fn propose(&mut self) -> Result<Vec<Outcome>, BackupError> {
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_gap = 0;
+        retry(|| async {
+            let entrance = self
+                .streams
+                .lanes
+                .entrance(self.placed.group)
+                .ok_or(Error::NotAvailable)?;
+            entrance
+                .door
+                .submit_stored(batch.bytes.clone(), batch.ends.clone())
+                .await
+                .unwrap_or(Err(Error::OutcomeUnknown))
+        })
+        .await
+    }
+}
+
+/// Leaves no position beyond the data, except a start sequence that the consumer still waits for.
+fn clamp(row: &mut ConsumerRow, last_seq: u64) {
+    let limit = last_seq.max(row.config.opt_start_seq.saturating_sub(1));
+    row.delivered.stream = row.delivered.stream.min(limit);
+    row.delivered.consumer = row.delivered.consumer.min(MAX_SEQ);
+    row.ack_floor.stream = row.ack_floor.stream.min(row.delivered.stream);
+    row.ack_floor.consumer = row.ack_floor.consumer.min(row.delivered.consumer);
+    row.reserved = row.delivered.stream;
+    row.pending
+        .retain(|pending| (1..=last_seq).contains(&pending.stream_seq));
+    row.given_up.retain(|seq| (1..=last_seq).contains(seq));
+}

@@ -1,0 +1,208 @@
+//! Online backup and restore. The node that a client asks coordinates; the README describes the protocol.
+
+mod capture;
+mod create;
+mod load;
+mod restore;
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mainstem_rpc::backup::request::Action;
+use mainstem_rpc::backup::{Empty, Request, Response};
+use tokio::time::{Instant, sleep};
+
+pub use self::create::Backup;
+pub use self::load::Permissions;
+pub use self::restore::{Restore, Restored};
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::meta::OperationId;
+use crate::metadata::replication::is_managed;
+use crate::{Level5, Streams};
+pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
+
+/// How long a step is retried: long enough for an election, and for a leader's next reconciliation.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(crate) struct Backups {
+    /// Tokens of the operations that this node coordinates.
+    running: Mutex<HashSet<u64>>,
+    /// Snapshots that this node holds for coordinators, by group.
+    captures: Mutex<HashMap<OperationId, HashMap<u32, Arc<capture::Capture>>>>,
+    /// Frontends may have cached state by stream ID, which a cluster restore would reuse.
+    has_served_managed: AtomicBool,
+}
+
+impl Backups {
+    pub(crate) fn note_served(&self, config: &StreamConfig) {
+        self.has_served_managed
+            .fetch_or(is_managed(config), Ordering::Relaxed);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A running backup or restore. Other nodes keep its snapshots and staged streams only while it exists.
+struct Operation {
+    streams: Arc<Streams>,
+    id: OperationId,
+    runtime: tokio::runtime::Handle,
+}
+
+impl Operation {
+    async fn start(streams: &Arc<Streams>) -> Result<Self, BackupError> {
+        streams.backup_level().await?;
+        let id = OperationId {
+            node: streams.node_id(),
+            token: RandomState::new().hash_one(streams.wall_ns()),
+        };
+        lock(&streams.backups.running).insert(id.token);
+        Ok(Self {
+            streams: Arc::clone(streams),
+            id,
+            runtime: tokio::runtime::Handle::current(),
+        })
+    }
+
+    async fn ask(&self, node: u64, group: u32, action: Action) -> Result<Response, BackupError> {
+        self.streams.ask_backup(node, self.id, group, action).await
+    }
+}
+
+impl Drop for Operation {
+    fn drop(&mut self) {
+        lock(&self.streams.backups.running).remove(&self.id.token);
+    }
+}
+
+/// Repeats an idempotent step while a leader or a node is unavailable.
+async fn retry<T, E: Into<BackupError>, F: Future<Output = Result<T, E>>>(
+    step: impl Fn() -> F,
+) -> Result<T, BackupError> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match step().await.map_err(Into::into) {
+            Err(BackupError::Streams(
+                Error::NotAvailable | Error::OutcomeUnknown | Error::TooManyRequests,
+            )) if Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+impl Streams {
+    pub(crate) fn serve_backups(self: &Arc<Self>) {
+        self.serve_call(self, |streams, request: Request| async move {
+            match streams.answer_backup(request).await {
+                Ok(response) => Some(response),
+                Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
+                Err(error) => Some(Response {
+                    error: error.to_string(),
+                    ..Response::default()
+                }),
+            }
+        });
+    }
+
+    async fn backup_level(&self) -> Result<Level5, BackupError> {
+        self.level_5().await?.ok_or_else(|| {
+            BackupError::failed("all nodes must support format version 5: finish the upgrade first")
+        })
+    }
+
+    async fn ask_backup(
+        self: &Arc<Self>,
+        node: u64,
+        id: OperationId,
+        group: u32,
+        action: Action,
+    ) -> Result<Response, BackupError> {
+        let request = Request {
+            node: id.node,
+            token: id.token,
+            group,
+            action: Some(action),
+        };
+        match node == self.node_id() {
+            true => Arc::clone(self).answer_backup(request).await,
+            false => self.ask_backup_peer(node, &request).await,
+        }
+    }
+
+    async fn ask_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
+        let response = self
+            .call(self.backup_level().await?.into(), node, request)
+            .await?;
+        match response.error.is_empty() {
+            true => Ok(response),
+            false => Err(BackupError::Failed(response.error)),
+        }
+    }
+
+    #[crate::boxed]
+    async fn answer_backup(self: Arc<Self>, request: Request) -> Result<Response, BackupError> {
+        let id = OperationId {
+            node: request.node,
+            token: request.token,
+        };
+        let capture = || {
+            let capture = lock(&self.backups.captures)
+                .get(&id)
+                .and_then(|groups| groups.get(&request.group).cloned());
+            capture.ok_or_else(|| {
+                BackupError::failed("its node restarted or lost contact, and dropped the snapshot")
+            })
+        };
+        match request.action.ok_or(Error::BadRequest)? {
+            Action::Capture(pauses) => self.capture_group(id, request.group, pauses).await?,
+            Action::Confirm(_) => capture()?.confirm(&self).await?,
+            Action::Describe(streams) => return capture()?.describe(streams.ids).await,
+            Action::Read(cursor) => return capture()?.read(cursor).await,
+            Action::Release(_) => drop(lock(&self.backups.captures).remove(&id)),
+            Action::CheckRunning(_) if lock(&self.backups.running).contains(&id.token) => {}
+            Action::CheckRunning(_) => return Err(BackupError::failed("the operation has ended")),
+            Action::CheckEmpty(_) => self.check_restorable()?,
+        }
+        Ok(Response::default())
+    }
+
+    async fn is_running(&self, id: OperationId) -> bool {
+        if id.node == self.node_id() || !self.is_clustered() {
+            return lock(&self.backups.running).contains(&id.token);
+        }
+        let request = Request {
+            node: id.node,
+            token: id.token,
+            group: 0,
+            action: Some(Action::CheckRunning(Empty {})),
+        };
+        retry(|| self.ask_backup_peer(id.node, &request)).await.is_ok()
+    }
+
+    fn check_restorable(&self) -> Result<(), BackupError> {
+        if self.backups.has_served_managed.load(Ordering::Relaxed) {
+            return Err(BackupError::failed(
+                "the cluster has had queues, topics or internal streams since it started: restart all nodes first",
+            ));
+        }
+        // Leaders soon remove what an earlier attempt left.
+        match self.lanes.any(|lane| {
+            lane.leads()
+                && lane
+                    .machine
+                    .with(|view| view.streams().any(|stream| stream.is_here()))
+        }) {
+            true => Err(Error::NotAvailable.into()),
+            false => Ok(()),
+        }
+    }
+}

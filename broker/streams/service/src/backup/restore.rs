@@ -1,0 +1,389 @@
+//! Restoring an archive: its streams are staged, loaded, and published together once its checksum has matched.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use mainstem_rpc::backup::Empty;
+use mainstem_rpc::backup::request::Action;
+use tokio::time::Instant;
+
+use super::load::{Loader, Permissions};
+use super::{Operation, retry};
+use crate::Streams;
+use crate::command::{Command, Step};
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::meta::{MetaCommand, Moves, Placed, RestoreCommand, Staged};
+use crate::metadata::enforce::ROUTE_STREAMS;
+use crate::metadata::replication::fit_replicas;
+use crate::outlet::Advisory;
+use crate::types::StreamInfo;
+use mainstem_streams_state::backup::{BackupError, Header, Item, Verifier};
+
+/// A restore in progress. Dropping it before [`finish`](Restore::finish) discards everything.
+pub struct Restore {
+    verifier: Verifier,
+    staging: Staging,
+}
+
+pub struct Restored {
+    /// If a single stream was restored.
+    pub stream: Option<StreamInfo>,
+    /// What had to change to fit this cluster.
+    pub warnings: Vec<String>,
+}
+
+struct Staging {
+    operation: Operation,
+    /// The account and configuration of a single stream; `None` for a cluster.
+    target: Option<(Arc<str>, Arc<StreamConfig>)>,
+    original: Option<Arc<StreamConfig>>,
+    /// The move number under which the streams arrive.
+    number: u64,
+    staged: Vec<Arc<Placed>>,
+    loaded: usize,
+    loader: Option<Loader>,
+    warnings: Vec<String>,
+}
+
+impl Streams {
+    /// Starts to restore the archive of one stream as a new stream with this configuration.
+    #[crate::boxed]
+    pub async fn restore_stream(
+        self: Arc<Self>,
+        account: &str,
+        mut config: StreamConfig,
+    ) -> Result<Restore, BackupError> {
+        self.prepare_config(account, &mut config, false).await?;
+        self.await_nodes(&config).await;
+        self.barrier().await?;
+        self.meta.with(|names| names.check_new(account, &config, -1))?;
+        self.check_placement(&config)?;
+        self.check_room(account, &config, 0)?;
+        Restore::start(&self, Some((account.into(), Arc::new(config)))).await
+    }
+
+    /// Starts to restore the archive of a cluster. There must be no streams.
+    #[crate::boxed]
+    pub async fn restore_cluster(self: Arc<Self>) -> Result<Restore, BackupError> {
+        Restore::start(&self, None).await
+    }
+
+    /// Discards restores into `group` whose coordinator is gone. Their data is then removed like any without a name.
+    #[crate::boxed]
+    pub(crate) async fn discard_abandoned_restores(&self, group: u32) {
+        let owners: BTreeSet<_> = self.meta.with(|names| {
+            names
+                .staged()
+                .filter(|staged| staged.placed.group == group)
+                .map(|staged| staged.owner)
+                .collect()
+        });
+        for owner in owners {
+            if !self.is_running(owner).await
+                && self
+                    .change_restore(RestoreCommand::Discard { token: owner.token })
+                    .await
+                    .is_ok()
+            {
+                tracing::info!(node = owner.node, "discarded an interrupted restore");
+            }
+        }
+    }
+
+    async fn change_restore(&self, command: RestoreCommand) -> Result<(), Error> {
+        self.change_names(&MetaCommand::Restore(command)).await.map(drop)
+    }
+
+    fn is_published(&self, staged: &Placed) -> bool {
+        self.meta.with(|names| names.get(staged.id).is_some())
+    }
+
+    /// Removes the data of streams that are no longer staged, unless they were published.
+    async fn remove_unpublished(&self, streams: &[Arc<Placed>]) -> Result<(), Error> {
+        self.barrier().await?;
+        for placed in streams {
+            if !self.is_published(placed)
+                && let Some(entrance) = self.lanes.entrance(placed.group)
+            {
+                entrance
+                    .door
+                    .call(&Command::Moving {
+                        stream: placed.id,
+                        number: placed.moves.came_by,
+                        step: Step::Forget,
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Restore {
+    async fn start(
+        streams: &Arc<Streams>,
+        target: Option<(Arc<str>, Arc<StreamConfig>)>,
+    ) -> Result<Self, BackupError> {
+        let operation = Operation::start(streams).await?;
+        let staging = Staging {
+            operation,
+            target,
+            original: None,
+            number: 0,
+            staged: Vec::new(),
+            loaded: 0,
+            loader: None,
+            warnings: Vec::new(),
+        };
+        Ok(Self {
+            verifier: Verifier::default(),
+            staging,
+        })
+    }
+
+    /// Takes the next bytes of the archive. After an error, the restore must be dropped.
+    #[crate::boxed]
+    pub async fn write(&mut self, bytes: &[u8], permissions: &dyn Permissions) -> Result<(), BackupError> {
+        let staging = &mut self.staging;
+        self.verifier.feed(bytes);
+        while let Some(item) = self.verifier.next_item()? {
+            match item {
+                Item::Header(header) => staging.begin(header).await?,
+                Item::Stream(placed) => staging.stage(placed, permissions).await?,
+                Item::Message { subject, headers, .. }
+                    if staging.target.is_some() && !permissions.allows_message(subject, headers) =>
+                {
+                    let subject = String::from_utf8_lossy(&subject[..subject.len().min(256)]);
+                    return Err(BackupError::Failed(format!(
+                        "permission denied for a message on {subject:?}"
+                    )));
+                }
+                Item::Message { taken, .. } => staging.loader()?.message(taken).await?,
+                Item::Step(step) => {
+                    if staging.loader()?.step(*step, permissions).await? {
+                        (staging.loader, staging.loaded) = (None, staging.loaded + 1);
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the streams, if the archive was complete.
+    #[crate::boxed]
+    pub async fn finish(mut self) -> Result<Restored, BackupError> {
+        self.verifier.finish()?;
+        self.staging.publish().await?;
+        let (streams, published) = (
+            &self.staging.operation.streams,
+            std::mem::take(&mut self.staging.staged),
+        );
+        let mut enforced = Vec::new();
+        for placed in &published {
+            streams.outlet.advisory(
+                &placed.account,
+                Advisory::StreamCreated {
+                    stream: Arc::from(&*placed.config.name),
+                },
+            );
+            if enforced.is_empty() || ROUTE_STREAMS.contains(&&*placed.config.name) {
+                enforced.push(streams.enforce(placed.id, Instant::now()));
+            }
+        }
+        join_all(enforced).await;
+        let mut stream = None;
+        if let Some(placed) = published.first() {
+            streams.spread(placed.id).await;
+            if self.staging.target.is_some() {
+                stream = Some(retry(|| streams.describe_at_leader(placed)).await?);
+            }
+        }
+        Ok(Restored {
+            stream,
+            warnings: std::mem::take(&mut self.staging.warnings),
+        })
+    }
+}
+
+impl Staging {
+    async fn begin(&mut self, header: Header) -> Result<(), BackupError> {
+        self.number = header.moves + 1;
+        match (header.is_cluster, self.target.is_some()) {
+            (true, true) => {
+                return Err(BackupError::failed(
+                    "this is the backup of a cluster: use `mainstem restore`",
+                ));
+            }
+            (false, false) => {
+                return Err(BackupError::failed(
+                    "this is the backup of one stream: use `nats stream restore`",
+                ));
+            }
+            (false, true) => return Ok(()),
+            (true, false) => {}
+        }
+        let streams = &self.operation.streams;
+        self.number = retry(|| async {
+            streams.barrier().await?;
+            let earlier: Vec<_> = streams
+                .meta
+                .with(|names| names.staged().map(|staged| Arc::clone(&staged.placed)).collect());
+            let number = header.moves.max(streams.meta.with(|names| names.last_restore)) + 1;
+            streams
+                .change_restore(RestoreCommand::Begin {
+                    number,
+                    next_id: header.next_stream_id,
+                })
+                .await?;
+            // A leader that is unavailable now removes its share later.
+            let _ = streams.remove_unpublished(&earlier).await;
+            Ok::<_, Error>(number)
+        })
+        .await?;
+        let nodes: Vec<_> = streams
+            .others()
+            .iter()
+            .map(|(node, _)| *node)
+            .chain([streams.node_id()])
+            .collect();
+        for node in nodes {
+            retry(|| self.operation.ask(node, 0, Action::CheckEmpty(Empty {}))).await?;
+        }
+        Ok(())
+    }
+
+    async fn stage(&mut self, mut placed: Placed, permissions: &dyn Permissions) -> Result<(), BackupError> {
+        match self.target.clone() {
+            Some((_, config)) if config.name != placed.config.name => {
+                return Err(BackupError::failed("stream names do not match"));
+            }
+            Some((account, config)) => {
+                (placed.account, self.original) =
+                    (account, Some(std::mem::replace(&mut placed.config, config)))
+            }
+            None if permissions.allows_account(&placed.account) => self.fit(&mut placed).await,
+            None => {
+                return Err(BackupError::Failed(format!(
+                    "restoring account {:?} requires a system account user",
+                    placed.account
+                )));
+            }
+        }
+        let streams = &self.operation.streams;
+        if !streams.is_enabled(&placed.account) {
+            return Err(BackupError::Failed(format!(
+                "account {:?} is not configured, or has no streams enabled",
+                placed.account
+            )));
+        }
+        placed.moves = Moves {
+            begun: self.number,
+            came_by: self.number,
+            to: None,
+        };
+        let staged = retry(|| async {
+            let group = streams.group_for_new(&placed.config).await?;
+            let staged = Staged {
+                owner: self.operation.id,
+                keeps_id: self.target.is_none(),
+                placed: Arc::new(Placed {
+                    group,
+                    ..placed.clone()
+                }),
+            };
+            streams
+                .change_stream(&MetaCommand::Restore(RestoreCommand::Stage(staged)))
+                .await
+        })
+        .await?;
+        self.staged.push(staged);
+        Ok(())
+    }
+
+    /// Adapts replicas and placement to this cluster.
+    async fn fit(&mut self, placed: &mut Placed) {
+        let (streams, config) = (&self.operation.streams, Arc::make_mut(&mut placed.config));
+        let (before, stream) = (
+            config.num_replicas,
+            format!("stream {:?} of account {:?}", config.name, placed.account),
+        );
+        streams.await_nodes(config).await;
+        fit_replicas(
+            config,
+            streams
+                .meta
+                .with_members(|members| members.active().count())
+                .max(1) as i32,
+        );
+        if config.num_replicas < before {
+            self.warnings.push(format!(
+                "{stream}: replicas lowered from {before} to {}",
+                config.num_replicas
+            ));
+        }
+        if streams.check_placement(config).is_err() && config.placement.take().is_some() {
+            self.warnings.push(format!(
+                "{stream}: placement removed, because too few nodes match it"
+            ));
+        }
+    }
+
+    fn loader(&mut self) -> Result<&mut Loader, Error> {
+        let placed = self.staged.get(self.loaded).ok_or(Error::BadRequest)?;
+        Ok(self.loader.get_or_insert_with(|| {
+            Loader::new(
+                Arc::clone(&self.operation.streams),
+                Arc::clone(placed),
+                self.original.clone(),
+            )
+        }))
+    }
+
+    async fn publish(&self) -> Result<(), BackupError> {
+        let (streams, Some(first)) = (&self.operation.streams, self.staged.first()) else {
+            return Ok(());
+        };
+        let _turn = streams.turns.of(&first.account, &first.config.name).await;
+        let max_streams = streams.registry.usage(&first.account).limits().max_streams;
+        let command = RestoreCommand::Publish {
+            token: self.operation.id.token,
+            count: self.staged.len() as u64,
+            max_streams,
+        };
+        let outcome = retry(|| streams.change_restore(command.clone())).await;
+        retry(|| streams.barrier()).await.map_err(|_| {
+            BackupError::failed("the cluster lost its quorum: check whether the streams exist")
+        })?;
+        // A repeated command is refused although the first one succeeded.
+        if !streams.meta.with(|names| {
+            names
+                .get(first.id)
+                .is_some_and(|now| now.moves.came_by == self.number)
+        }) {
+            outcome?;
+        }
+        if !streams.is_clustered() {
+            streams.follow_all(|| self.staged.iter().map(|placed| placed.id).collect());
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        let (streams, token, staged) = (
+            Arc::clone(&self.operation.streams),
+            self.operation.id.token,
+            std::mem::take(&mut self.staged),
+        );
+        if !staged.is_empty() {
+            // If this fails, reconciliation does it.
+            self.operation.runtime.spawn(async move {
+                streams.change_restore(RestoreCommand::Discard { token }).await?;
+                streams.remove_unpublished(&staged).await
+            });
+        }
+    }
+}

@@ -1,0 +1,346 @@
+use mainstem_storage::Kept;
+use proptest::prelude::*;
+
+use super::*;
+use crate::controller::plan;
+use crate::meta::NodeRecord;
+
+/// A cluster whose groups do at once what their records say, as far as they have a quorum.
+struct Cluster {
+    members: Members,
+    led: BTreeMap<u32, Led>,
+    connected: BTreeSet<u64>,
+    used: BTreeSet<u32>,
+}
+
+impl Cluster {
+    fn new(nodes: u64) -> Self {
+        let mut cluster = Self {
+            members: Members::default(),
+            led: BTreeMap::new(),
+            connected: BTreeSet::new(),
+            used: BTreeSet::new(),
+        };
+        (1..=nodes).for_each(|id| cluster.add(id));
+        cluster.fill();
+        cluster.used = cluster.members.groups().map(|group| group.id).collect();
+        cluster
+    }
+
+    fn add(&mut self, id: u64) {
+        self.members.put_node(NodeRecord {
+            id,
+            name: format!("n{id}").into(),
+            ..NodeRecord::default()
+        });
+        self.connected.insert(id);
+    }
+
+    fn fill(&mut self) {
+        for plan::Wanted { kept, members } in plan::missing(&self.members, 2) {
+            let id = self.members.next_group();
+            self.members.put_group(GroupRecord::new(id, kept, members));
+        }
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        let groups: Vec<_> = self.members.groups().cloned().collect();
+        for group in groups {
+            let before = self.led.get(&group.id).map_or(&group.founders, |led| &led.voters);
+            let has_quorum =
+                |voters: &BTreeSet<u64>| voters.intersection(&self.connected).count() * 2 > voters.len();
+            if !has_quorum(before) {
+                self.led.remove(&group.id);
+            } else if has_quorum(&group.members) {
+                let led = Led {
+                    group: group.id,
+                    term: 1,
+                    voters: group.members.clone(),
+                    learners: BTreeSet::new(),
+                    is_settled: true,
+                };
+                self.led.insert(group.id, led);
+            }
+        }
+    }
+
+    fn view(&self) -> View<'_> {
+        View {
+            members: &self.members,
+            led: &self.led,
+            connected: &self.connected,
+            used: &self.used,
+        }
+    }
+
+    fn take(&mut self, change: Change) {
+        match change {
+            Change::Members { group, to } => {
+                let record = self.members.group(group).unwrap();
+                assert!(!to.is_empty() && to.len() <= record.replicas, "{to:?}");
+                let record = GroupRecord {
+                    members: to,
+                    ..GroupRecord::clone(record)
+                };
+                self.members.put_group(record);
+            }
+            Change::Remove { group } => {
+                assert!(!self.used.contains(&group), "it holds streams");
+                self.members.remove_group(group);
+                self.led.remove(&group);
+            }
+        }
+    }
+
+    /// Until nothing is left to do. Returns how many changes it took.
+    fn run(&mut self, is_evened: bool) -> usize {
+        let mut changes = 0;
+        loop {
+            let mut next = self.view().repairs();
+            next.extend(self.view().departure().filter(|_| next.is_empty()));
+            if next.is_empty() {
+                next = self
+                    .view()
+                    .spreading(&badly_spread(&self.members, |group| self.used.contains(&group)));
+            }
+            if next.is_empty() && is_evened {
+                next.extend(self.view().evening());
+            }
+            if next.is_empty() {
+                return changes;
+            }
+            changes += next.len();
+            assert!(changes < 2000, "it does not end");
+            next.into_iter().for_each(|change| self.take(change));
+            self.settle();
+        }
+    }
+
+    fn survives_any_zone(&self) -> bool {
+        let mut replicated = self.members.groups().filter(|group| group.replicas > 1);
+        replicated.all(|group| !self.members.depends_on_a_zone(&group.members))
+    }
+
+    fn replicas_of(&self, id: u64) -> usize {
+        self.view().replicas_on(id)
+    }
+}
+
+#[test]
+fn a_draining_node_gets_empty() {
+    let mut cluster = Cluster::new(4);
+    cluster.members.set_state(2, NodeState::Draining);
+    cluster.run(false);
+    assert_eq!(cluster.replicas_of(2), 0);
+    assert!(
+        cluster
+            .members
+            .groups()
+            .all(|group| group.members.len() == group.replicas)
+    );
+    assert_eq!(cluster.run(false), 0, "it is stable");
+}
+
+#[test]
+fn of_three_none_can_be_drained_but_one_can_leave() {
+    let mut cluster = Cluster::new(3);
+    cluster.members.set_state(2, NodeState::Draining);
+    cluster.run(false);
+    let threes = |cluster: &Cluster| {
+        let all = cluster.members.groups().filter(|group| group.replicas == 3);
+        all.map(|group| group.members.len()).collect::<BTreeSet<_>>()
+    };
+    assert_eq!(threes(&cluster), [3].into());
+    cluster.members.set_state(2, NodeState::Leaving);
+    cluster.run(false);
+    assert_eq!(cluster.replicas_of(2), 0);
+    assert_eq!(threes(&cluster), [2].into());
+    cluster.members.set_state(2, NodeState::Gone);
+    cluster.add(4);
+    cluster.run(false);
+    assert_eq!(threes(&cluster), [3].into());
+}
+
+#[test]
+fn what_has_nowhere_to_go_is_known_before() {
+    let stuck = |cluster: &Cluster, state| cluster.view().stuck_on(2, state).len();
+    let mut cluster = Cluster::new(3);
+    let shared = cluster.members.groups().filter(|group| group.replicas == 3);
+    assert_eq!(stuck(&cluster, NodeState::Draining), shared.count());
+    assert_eq!(stuck(&cluster, NodeState::Leaving), 0);
+    cluster.add(4);
+    assert_eq!(stuck(&cluster, NodeState::Draining), 0);
+    cluster.connected.remove(&4);
+    assert_ne!(stuck(&cluster, NodeState::Draining), 0);
+}
+
+#[test]
+fn a_replica_waits_for_the_node_that_is_to_take_it() {
+    let mut cluster = Cluster::new(3);
+    cluster.add(4);
+    cluster.members.set_state(2, NodeState::Draining);
+    let is_shared = |group: &u32| {
+        cluster
+            .members
+            .group(*group)
+            .is_some_and(|group| group.replicas == 3)
+    };
+    let shared = cluster.used.iter().copied().find(is_shared).unwrap();
+    // The record says so, and the group does not follow it yet.
+    let to = [1, 3, 4].into();
+    cluster.take(Change::Members { group: shared, to });
+    assert!(!cluster.view().stuck_on(2, NodeState::Draining).contains(&shared));
+    cluster.connected.remove(&4);
+    assert!(cluster.view().stuck_on(2, NodeState::Draining).contains(&shared));
+}
+
+#[test]
+fn groups_without_streams_keep_no_node_from_being_drained() {
+    let mut cluster = Cluster::new(5);
+    cluster.used.clear();
+    cluster.members.set_state(2, NodeState::Draining);
+    assert_eq!(cluster.view().stuck_on(2, NodeState::Draining), BTreeSet::new());
+    cluster.run(false);
+    assert_eq!(cluster.replicas_of(2), 0);
+    let fives = |cluster: &Cluster| {
+        let groups = cluster.members.groups();
+        groups.filter(|group| group.replicas == 5).count()
+    };
+    assert_eq!(fives(&cluster), 0);
+    cluster.members.set_state(2, NodeState::Active);
+    cluster.fill();
+    assert_ne!(fives(&cluster), 0, "they are made again");
+}
+
+#[test]
+fn what_only_a_dead_node_had_is_not_made_anew() {
+    let mut cluster = Cluster::new(3);
+    cluster.connected.remove(&1);
+    cluster.members.set_state(1, NodeState::Gone);
+    cluster.settle();
+    cluster.run(false);
+    let own = cluster
+        .members
+        .groups()
+        .filter(|group| group.members == [1].into());
+    assert_eq!(own.count(), 3);
+    cluster.used.clear();
+    cluster.run(false);
+    assert_eq!(cluster.replicas_of(1), 0, "what held nothing is of no use");
+}
+
+#[test]
+fn the_node_that_comes_back_under_another_number_takes_the_place() {
+    let mut cluster = Cluster::new(5);
+    let before: Vec<_> = cluster.members.groups().cloned().collect();
+    cluster.connected.remove(&3);
+    cluster.members.put_node(NodeRecord {
+        id: 9,
+        name: "n3".into(),
+        ..NodeRecord::default()
+    });
+    cluster.connected.insert(9);
+    cluster.members.set_state(3, NodeState::Gone);
+    cluster.settle();
+    cluster.run(false);
+    for group in before.iter().filter(|group| group.replicas > 1) {
+        let swap = |id: &u64| if *id == 3 { 9 } else { *id };
+        let members: BTreeSet<u64> = group.members.iter().map(swap).collect();
+        assert_eq!(cluster.members.group(group.id).unwrap().members, members);
+    }
+}
+
+#[test]
+fn a_fourth_node_gets_its_share() {
+    let mut cluster = Cluster::new(3);
+    cluster.add(4);
+    cluster.run(true);
+    let loads = cluster.view().loads();
+    let shared = |id| {
+        let groups = cluster.members.groups();
+        groups
+            .filter(|group| group.replicas > 1 && group.members.contains(&id))
+            .count()
+    };
+    assert!(shared(4) + 1 >= shared(1) && shared(4) > 0, "{loads:?}");
+}
+
+#[test]
+fn a_memory_group_moves_like_the_others() {
+    let mut cluster = Cluster::new(2);
+    cluster.members.set_state(1, NodeState::Draining);
+    cluster.run(false);
+    let memory = cluster
+        .members
+        .groups()
+        .filter(|group| group.kept == Kept::Memory);
+    let members: Vec<_> = memory.map(|group| group.members.clone()).collect();
+    assert!(!members.is_empty() && members.iter().all(|members| *members == [2].into()));
+}
+
+proptest! {
+    /// Whatever states nodes get and whichever are down, changes end, nobody is a member who is gone, and no group that
+    /// had a quorum is without one.
+    #[test]
+    fn changes_end_and_cost_no_quorum(
+        nodes in 1_u64..8,
+        states in proptest::collection::vec((1_u64..8, 0_u8..4, any::<bool>()), 0..4),
+        fresh in 0_u64..3,
+    ) {
+        let mut cluster = Cluster::new(nodes);
+        for (id, state, is_down) in states.into_iter().filter(|(id, ..)| *id <= nodes) {
+            let state = match state {
+                0 => NodeState::Active,
+                1 => NodeState::Draining,
+                2 => NodeState::Leaving,
+                _ => NodeState::Gone,
+            };
+            if is_down || state == NodeState::Gone {
+                cluster.connected.remove(&id);
+            }
+            if cluster.members.state(id) != NodeState::Gone {
+                cluster.members.set_state(id, state);
+            }
+        }
+        (0..fresh).for_each(|more| cluster.add(100 + more));
+        cluster.settle();
+        let led_before: BTreeSet<u32> = cluster.led.keys().copied().collect();
+        cluster.run(true);
+        prop_assert_eq!(cluster.run(true), 0, "it is stable");
+        for group in cluster.members.groups() {
+            if led_before.contains(&group.id) {
+                prop_assert!(cluster.led.contains_key(&group.id), "{:?} lost its quorum", group);
+            }
+            let there = group.members.iter().filter(|id| cluster.members.is_there(**id)).count();
+            let is_lost = there == 0;
+            prop_assert!(is_lost || there == group.members.len(), "{:?}", group);
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn new_groups_survive_any_zone(zones in "[abc]{0,3}abc[abc]{0,3}") {
+        let mut cluster = Cluster::new(0);
+        cluster.members.put_zones(&zones);
+        cluster.fill();
+        prop_assert!(cluster.survives_any_zone());
+    }
+
+    #[test]
+    fn existing_groups_are_spread_and_stay_so(zones in "[abc]{1,3}abc[abc]{0,3}") {
+        let mut cluster = Cluster::new(zones.len() as u64);
+        let of_three = cluster.members.groups().filter(|group| group.replicas == 3);
+        cluster.used = of_three.map(|group| group.id).collect();
+        cluster.members.put_zones(&zones[..zones.len() - 1]);
+        prop_assert_eq!(cluster.run(false), 0, "one zone is unknown");
+        cluster.members.put_zones(&zones);
+        cluster.run(true);
+        prop_assert!(cluster.survives_any_zone());
+        cluster.members.set_state(1, NodeState::Draining);
+        cluster.run(true);
+        cluster.fill();
+        prop_assert!(cluster.survives_any_zone());
+    }
+}

@@ -1,0 +1,76 @@
+//! Stopping a node without anybody noticing: it waits until the others can go on alone.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mainstem_raft::Group;
+
+use crate::Streams;
+
+/// Time between two looks.
+const LOOK: Duration = Duration::from_millis(100);
+
+impl Streams {
+    /// Returns when every group of which this node is a voter has a quorum without it; at once for groups of so few voters
+    /// that they never have. A voter counts if it is connected and, where this node leads and knows, has nearly all of the
+    /// log. Whoever waits for this should not wait for ever: nodes may be down for good.
+    pub async fn can_do_without(&self) {
+        let mut told = false;
+        loop {
+            let waiting: Vec<u32> = self
+                .groups_here()
+                .iter()
+                .filter(|group| self.is_needed(group))
+                .map(|group| group.id().0)
+                .collect();
+            if waiting.is_empty() {
+                return;
+            }
+            if !std::mem::replace(&mut told, true) {
+                tracing::warn!(groups = ?waiting, "groups would lose quorum without this node: waiting for other nodes");
+            }
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+
+    /// The group would stand still without this node.
+    fn is_needed(&self, group: &Group) -> bool {
+        let Some(reach) = self.reach(group) else {
+            return false;
+        };
+        // Who does not lead does not know who is near.
+        let leads = group.is_leader();
+        let is_able = |id: u64| (reach.is_connected)(id) && (!leads || (reach.is_near)(id));
+        stands_still(&group.members().voters, reach.own, is_able)
+    }
+}
+
+fn stands_still(voters: &BTreeSet<u64>, own: u64, is_able: impl Fn(u64) -> bool) -> bool {
+    let quorum = voters.len() / 2 + 1;
+    let others = || voters.iter().filter(|id| **id != own);
+    voters.contains(&own)
+        && others().count() >= quorum
+        && others().filter(|id| is_able(**id)).count() < quorum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_waits_for_those_that_can_make_a_quorum() {
+        let three = [1, 2, 3].into();
+        assert!(!stands_still(&three, 1, |_| true));
+        assert!(stands_still(&three, 1, |id| id == 2));
+        assert!(!stands_still(&three, 4, |_| false), "it is no voter");
+        let five = [1, 2, 3, 4, 5].into();
+        assert!(!stands_still(&five, 1, |id| id < 5));
+        assert!(stands_still(&five, 1, |id| id < 4));
+    }
+
+    #[test]
+    fn it_does_not_wait_for_what_can_not_be() {
+        assert!(!stands_still(&[1].into(), 1, |_| false));
+        assert!(!stands_still(&[1, 2].into(), 1, |_| true));
+    }
+}

@@ -1,0 +1,426 @@
+//! What an operator does to nodes: draining and removing them, evening out what they have.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::balance::{Change, View};
+use super::keeper::Seen;
+use crate::Streams;
+use crate::command::StreamId;
+use crate::error::Error;
+use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, Placed};
+
+/// Names of streams or groups that a refusal lists.
+const LISTED: usize = 20;
+
+/// A node of the cluster, or one that was.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeInfo {
+    pub id: u64,
+    pub name: Box<str>,
+    /// Where other nodes reach it.
+    pub address: Box<str>,
+    pub tags: Vec<Box<str>>,
+    pub zone: Option<Box<str>>,
+    pub state: NodeState,
+    /// It can be reached from the node that was asked.
+    pub is_connected: bool,
+    /// Groups that it has replicas of, or is to have.
+    pub replicas: usize,
+    /// Where it is to be empty: streams whose replicas no other node can take now.
+    pub stuck: Vec<String>,
+    /// It votes in the group of names.
+    pub is_voter: bool,
+    /// The newest formats that it understands, as it said last.
+    pub level: u32,
+}
+
+/// What is to be done with a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeOrder {
+    /// It takes its part again.
+    Add,
+    /// What it has goes to others.
+    Drain,
+    /// The same, and then it is no part of the cluster any more.
+    Remove,
+    /// It can not be reached: it is no part of the cluster any more, at once, and what others have of its groups goes to
+    /// others. `accept_loss`: streams that it alone has are given up.
+    RemoveDead { accept_loss: bool },
+}
+
+/// Why nothing was done with a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NodeError {
+    #[error("node {0:?} not found")]
+    Unknown(Box<str>),
+    #[error("node name {0:?} is ambiguous: use the node ID")]
+    Ambiguous(Box<str>),
+    #[error("node {0:?} was removed and its ID cannot be reused: it can rejoin with a new data directory")]
+    Gone(Box<str>),
+    #[error("node {0:?} is unreachable, so its replicas cannot be moved: remove it with --force")]
+    Unreachable(Box<str>),
+    #[error("node {0:?} is online: remove it without --force, so that its replicas are moved first")]
+    Reachable(Box<str>),
+    #[error("no other node accepts replicas")]
+    NoOther,
+    #[error(
+        "cannot drain node {0:?}: every other node is unreachable or already has a replica of these \
+         streams: {1}; add a node first, or remove {0:?} to continue with fewer replicas"
+    )]
+    Stuck(Box<str>, String),
+    #[error("without node {0:?} these groups have no quorum: {1}")]
+    Quorum(Box<str>, String),
+    #[error("only node {0:?} has these streams, and they would be lost: {1}")]
+    Lost(Box<str>, String),
+    /// The node has no replica of the stream.
+    #[error("peer not a member")]
+    NoMember,
+    /// No other node can take the replica.
+    #[error("peer remap failed")]
+    NoSubstitute,
+    #[error(transparent)]
+    Failed(#[from] Error),
+}
+
+/// One step of evening out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Evened {
+    /// Groups that are on their way.
+    pub moving: usize,
+    /// The group that was set on its way now.
+    pub began: Option<u32>,
+}
+
+impl Streams {
+    /// All nodes, also those that are gone while somebody misses them, in the order of their names.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`]: no majority of nodes can be reached.
+    pub async fn node_list(&self) -> Result<Vec<NodeInfo>, Error> {
+        self.refresh().await?;
+        let seen = self.look_around().await;
+        let voters = self.meta_group.members().voters;
+        let mut nodes: Vec<NodeInfo> = self.meta.with_members(|members| {
+            let view = seen.view(members);
+            let known = members.known().map(|node| NodeInfo {
+                id: node.id,
+                name: node.name.clone(),
+                address: node.address.clone(),
+                tags: node.tags.clone(),
+                zone: node.zone().map(Box::from),
+                state: members.state(node.id),
+                is_connected: seen.connected.contains(&node.id),
+                replicas: view.replicas_on(node.id),
+                stuck: Vec::new(),
+                is_voter: voters.contains(&node.id),
+                level: self.level_of(node.id),
+            });
+            known.collect()
+        });
+        nodes.retain(|node| node.state != NodeState::Gone || node.replicas > 0);
+        for node in &mut nodes {
+            if matches!(node.state, NodeState::Draining | NodeState::Leaving) {
+                node.stuck = shorten(self.stuck_on(node.id, node.state, &seen));
+            }
+        }
+        nodes.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        Ok(nodes)
+    }
+
+    /// Does something with a node, which is given by its name or number. To be asked of the node that leads the group of
+    /// names.
+    ///
+    /// # Errors
+    /// Nothing was changed, as far as is known.
+    #[crate::boxed]
+    pub async fn order(&self, node: &str, order: NodeOrder) -> Result<(), NodeError> {
+        self.refresh().await?;
+        let id = self.meta.with_members(|members| find(members, node))?;
+        let before = self.meta.with_members(|members| members.state(id));
+        let name = || Box::from(node);
+        let is_dead_order = matches!(order, NodeOrder::RemoveDead { .. });
+        if before == NodeState::Gone && !is_dead_order {
+            return Err(NodeError::Gone(name()));
+        }
+        let seen = self.look_around().await;
+        let is_connected = seen.connected.contains(&id);
+        let state = match order {
+            NodeOrder::Add => NodeState::Active,
+            NodeOrder::Drain | NodeOrder::Remove if !is_connected => {
+                return Err(NodeError::Unreachable(name()));
+            }
+            NodeOrder::RemoveDead { .. } if is_connected => return Err(NodeError::Reachable(name())),
+            NodeOrder::Drain => NodeState::Draining,
+            NodeOrder::Remove => NodeState::Leaving,
+            NodeOrder::RemoveDead { accept_loss } => {
+                return self.remove_dead(id, node, &seen, accept_loss).await;
+            }
+        };
+        let has_other = |members: &Members| members.active().any(|other| other.id != id);
+        if state != NodeState::Active && !self.meta.with_members(has_other) {
+            return Err(NodeError::NoOther);
+        }
+        // Whoever asks again about a drain that is under way waits for it.
+        if state == NodeState::Draining && before != state {
+            let stuck = self.stuck_on(id, state, &seen);
+            if !stuck.is_empty() {
+                return Err(NodeError::Stuck(name(), list(stuck)));
+            }
+        }
+        self.change_names(&MetaCommand::SetState { node: id, state })
+            .await?;
+        tracing::info!(
+            node = id,
+            name = node,
+            ?state,
+            "node state changed by an operator"
+        );
+        Ok(())
+    }
+
+    /// Streams whose replicas do not get away from a node in this state.
+    fn stuck_on(&self, id: u64, state: NodeState, seen: &Seen) -> Vec<String> {
+        let groups = self
+            .meta
+            .with_members(|members| seen.view(members).stuck_on(id, state));
+        let is_in = |placed: &&Arc<Placed>| {
+            let mut held_by = [Some(placed.group), placed.moves.to].into_iter().flatten();
+            held_by.any(|group| groups.contains(&group))
+        };
+        self.meta
+            .with(|names| names.all().filter(is_in).map(|placed| called(placed)).collect())
+    }
+
+    async fn remove_dead(
+        &self,
+        id: u64,
+        name: &str,
+        seen: &Seen,
+        accept_loss: bool,
+    ) -> Result<(), NodeError> {
+        let mut broken: Vec<String> = self.meta.with_members(|members| {
+            let groups = members.groups().filter(|group| loses_majority(group, id, seen));
+            groups.map(|group| format!("group {}", group.id)).collect()
+        });
+        let voters = self.meta_group.members().voters;
+        if !is_majority(&voters, id, &seen.connected) {
+            broken.push("names".to_owned());
+        }
+        if !broken.is_empty() {
+            return Err(NodeError::Quorum(name.into(), list(broken)));
+        }
+        let lost = self.held_by(|members, group| is_only_on(members, group, id, seen));
+        let cut_off = self.held_by(|_, group| is_cut_off(group, id, seen));
+        let is_harmless = lost.is_empty() && cut_off.is_empty();
+        if !is_harmless && !accept_loss {
+            let names = lost.into_iter().chain(cut_off).map(|(_, name)| name).collect();
+            return Err(NodeError::Lost(name.into(), list(names)));
+        }
+        if self.meta.with_members(|members| members.is_there(id)) {
+            let state = NodeState::Gone;
+            self.change_names(&MetaCommand::SetState { node: id, state })
+                .await?;
+            tracing::warn!(node = id, name, "unreachable node removed by an operator");
+        }
+        for (stream, name) in lost {
+            self.change_names(&MetaCommand::Delete { id: stream }).await?;
+            tracing::error!(
+                stream = name,
+                "stream lost with its only node: the operator accepted the data loss"
+            );
+        }
+        for (_, name) in cut_off {
+            tracing::error!(
+                stream = name,
+                "stream was being moved to another node and is unusable: delete it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Streams of these groups, and what they are called.
+    fn held_by(&self, is_one: impl Fn(&Members, &GroupRecord) -> bool) -> Vec<(StreamId, String)> {
+        let groups: BTreeSet<u32> = self.meta.with_members(|members| {
+            let groups = members.groups().filter(|group| is_one(members, group));
+            groups.map(|group| group.id).collect()
+        });
+        self.meta.with(|names| {
+            let lost = names.all().filter(|placed| groups.contains(&placed.group));
+            lost.map(|placed| (placed.id, called(placed))).collect()
+        })
+    }
+
+    /// Sets the next group on its way that evens out what nodes have, if none is on its way. To be asked again until
+    /// nothing moves. To be asked of the node that leads the group of names.
+    ///
+    /// # Errors
+    /// Nothing was changed, as far as is known.
+    pub async fn even_out(&self) -> Result<Evened, Error> {
+        self.refresh().await?;
+        let seen = self.look_around().await;
+        let (moving, change) = self.meta.with_members(|members| {
+            let view = seen.view(members);
+            (view.moving(), view.evening())
+        });
+        let began = match &change {
+            Some(Change::Members { group, .. }) => Some(*group),
+            _ => None,
+        };
+        if let Some(change) = change {
+            self.take_change(change).await?;
+        }
+        Ok(Evened { moving, began })
+    }
+
+    /// Moves the replica of a stream's group away from a node, and with it the other streams of that group.
+    ///
+    /// # Errors
+    /// Nothing was changed, as far as is known.
+    pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
+        let group = self.look_up(account, stream).await?.group();
+        let id = match self.meta.with_members(|members| find(members, node)) {
+            Err(NodeError::Unknown(_)) => return Err(NodeError::NoMember),
+            found => found?,
+        };
+        let seen = self.look_around().await;
+        let change = self.meta.with_members(|members| {
+            let record = members.group(group).filter(|group| group.members.contains(&id));
+            let record = record.ok_or(NodeError::NoMember)?;
+            let view: View<'_> = seen.view(members);
+            view.remap(record, id).ok_or(NodeError::NoSubstitute)
+        })?;
+        Ok(self.take_change(change).await?)
+    }
+}
+
+/// The node with that name, or that number. One that is part of the cluster goes before one that was.
+fn find(members: &Members, name: &str) -> Result<u64, NodeError> {
+    if let Some(node) = name.parse().ok().and_then(|id| members.node(id)) {
+        return Ok(node.id);
+    }
+    let named = || members.known().filter(|node| &*node.name == name);
+    let mut there = named().filter(|node| members.is_there(node.id));
+    match (there.next(), there.next()) {
+        (Some(_), Some(_)) => Err(NodeError::Ambiguous(name.into())),
+        (Some(node), None) => Ok(node.id),
+        (None, _) => named()
+            .next()
+            .map(|node| node.id)
+            .ok_or_else(|| NodeError::Unknown(name.into())),
+    }
+}
+
+/// Nobody has the group but a node.
+fn is_only_on(members: &Members, group: &GroupRecord, id: u64, seen: &Seen) -> bool {
+    let is_other = |other: &u64| *other != id && members.is_there(*other);
+    group.members.contains(&id) && !group.members.iter().any(is_other) && !seen.led.contains_key(&group.id)
+}
+
+/// A group of one node, which is there and does not lead it: the one that began it can not be reached, and has not handed over
+/// all.
+fn is_cut_off(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
+    let is_begun_there = group.members.len() == 1 && group.founders.contains(&id);
+    is_begun_there && group.members.is_subset(&seen.connected) && !seen.led.contains_key(&group.id)
+}
+
+/// A group of several has a majority with the node, and none without it and those that can not be reached.
+fn loses_majority(group: &GroupRecord, id: u64, seen: &Seen) -> bool {
+    let voters = seen.led.get(&group.id).map_or(&group.members, |led| &led.voters);
+    voters.len() > 1 && voters.contains(&id) && !is_majority(voters, id, &seen.connected)
+}
+
+fn is_majority(voters: &BTreeSet<u64>, without: u64, connected: &BTreeSet<u64>) -> bool {
+    let there = voters.intersection(connected).filter(|id| **id != without);
+    there.count() * 2 > voters.len()
+}
+
+fn called(stream: &Placed) -> String {
+    format!("{} of account {}", stream.config.name, stream.account)
+}
+
+fn list(names: Vec<String>) -> String {
+    shorten(names).join(", ")
+}
+
+fn shorten(mut names: Vec<String>) -> Vec<String> {
+    let more = names.len().saturating_sub(LISTED);
+    names.truncate(LISTED);
+    if more > 0 {
+        names.push(format!("and {more} more"));
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use mainstem_storage::Kept;
+
+    use super::*;
+    use crate::meta::NodeRecord;
+    use crate::peers::Led;
+
+    fn members(nodes: &[(u64, &str)]) -> Members {
+        let mut members = Members::default();
+        for (id, name) in nodes {
+            members.put_node(NodeRecord {
+                id: *id,
+                name: (*name).into(),
+                ..NodeRecord::default()
+            });
+        }
+        members
+    }
+
+    #[test]
+    fn a_node_is_found_by_name_and_number() {
+        let mut all = members(&[(1, "a"), (2, "b"), (3, "b"), (4, "c"), (5, "c")]);
+        assert_eq!(find(&all, "a"), Ok(1));
+        assert_eq!(find(&all, "3"), Ok(3));
+        assert_eq!(find(&all, "b"), Err(NodeError::Ambiguous("b".into())));
+        all.set_state(2, NodeState::Gone);
+        assert_eq!(find(&all, "b"), Ok(3));
+        assert_eq!(find(&all, "x"), Err(NodeError::Unknown("x".into())));
+    }
+
+    #[test]
+    fn what_a_dead_node_had_not_handed_over_is_missed() {
+        let all = members(&[(1, "a"), (2, "b")]);
+        let led = |groups: &[u32]| Seen {
+            led: groups.iter().map(|group| (*group, Led::default())).collect(),
+            connected: BTreeSet::from([2]),
+            used: BTreeSet::new(),
+        };
+        let (stays, comes) = (
+            GroupRecord::new(16, Kept::Synced, [1].into()),
+            GroupRecord {
+                members: [2].into(),
+                ..GroupRecord::new(17, Kept::Synced, [1].into())
+            },
+        );
+        assert!(is_only_on(&all, &stays, 1, &led(&[])) && !is_cut_off(&stays, 1, &led(&[])));
+        assert!(!is_only_on(&all, &stays, 1, &led(&[16])));
+        assert!(is_cut_off(&comes, 1, &led(&[])) && !is_only_on(&all, &comes, 1, &led(&[])));
+        assert!(!is_cut_off(&comes, 1, &led(&[17])) && !is_cut_off(&comes, 3, &led(&[])));
+    }
+
+    #[test]
+    fn a_majority_is_asked_of_those_who_are_there() {
+        let group = GroupRecord::new(16, Kept::Synced, [1, 2, 3].into());
+        let seen = |connected: &[u64]| Seen {
+            led: BTreeMap::new(),
+            connected: connected.iter().copied().collect(),
+            used: BTreeSet::new(),
+        };
+        assert!(!loses_majority(&group, 3, &seen(&[1, 2])));
+        assert!(loses_majority(&group, 3, &seen(&[1])));
+        assert!(!loses_majority(&group, 4, &seen(&[1])));
+        let alone = GroupRecord::new(17, Kept::Synced, [3].into());
+        assert!(
+            !loses_majority(&alone, 3, &seen(&[1, 2])),
+            "that is said otherwise"
+        );
+    }
+}

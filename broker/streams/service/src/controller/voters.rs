@@ -1,0 +1,337 @@
+//! Who votes in the group of names: up to five nodes that are well, an odd number of them where that can be.
+
+use std::collections::BTreeSet;
+
+use mainstem_raft::Membership;
+
+use super::step::{Reach, Step};
+use crate::Streams;
+use crate::meta::Members;
+
+/// Voters of the group of names at most.
+const MAX_VOTERS: usize = 5;
+
+/// Steps of one look.
+const STEPS: usize = 8;
+
+/// What a step is decided by.
+struct Look<'a, C, N> {
+    nodes: &'a Members,
+    members: &'a Membership,
+    reach: Reach<C, N>,
+}
+
+impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
+    fn step(&self) -> Option<Step> {
+        let members = self.members;
+        if members.is_changing {
+            return Some(Step::SetVoters(members.coming.clone()));
+        }
+        let is_new = |id: &u64| !members.addresses.contains_key(id) && (self.reach.is_connected)(*id);
+        if let Some(new) = self.nodes.nodes().map(|node| node.id).find(is_new) {
+            return Some(Step::Add(new));
+        }
+        let voters = self.voters();
+        if voters != members.voters {
+            let mut heirs = voters.intersection(&members.voters).peekable();
+            if !voters.contains(&self.reach.own) && heirs.peek().is_some() {
+                return heirs
+                    .find(|id| self.reach.is_able(**id))
+                    .copied()
+                    .map(Step::HandOver);
+            }
+            // Where nobody can take the lead yet, who has it votes on until somebody can.
+            let mut voters = voters;
+            voters.insert(self.reach.own);
+            let is_safe = self.reach.has_majority(&voters) && self.reach.has_majority(&members.voters);
+            return is_safe.then_some(Step::SetVoters(voters));
+        }
+        let gone = members.learners.iter().copied();
+        // One that is not known yet announces itself in a moment.
+        let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
+        let gone: BTreeSet<u64> = gone.filter(is_gone).collect();
+        (!gone.is_empty()).then_some(Step::Drop(gone))
+    }
+
+    /// Who should vote. A voter stays while its node is part of the cluster; who is to leave, until another one can take its
+    /// place.
+    fn voters(&self) -> BTreeSet<u64> {
+        let now = &self.members.voters;
+        let is_gone = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_there(*id);
+        let mut voters: BTreeSet<u64> = now.iter().copied().filter(|id| !is_gone(id)).collect();
+        let able = self.members.learners.iter().copied();
+        let mut able: Vec<u64> = able
+            .filter(|id| self.nodes.is_active(*id) && self.reach.is_able(*id))
+            .collect();
+        able.reverse();
+        let is_leaving = |id: &u64| self.nodes.node(*id).is_some() && !self.nodes.is_active(*id);
+        let leaving: Vec<u64> = voters.iter().copied().filter(is_leaving).collect();
+        let mut leaving = leaving.into_iter();
+        while let Some(id) = leaving.next() {
+            let next = able.pop();
+            // An even number is no better than one less: without others in their place, two go at once, or none.
+            if next.is_none() && voters.len() % 2 == 1 {
+                let Some(another) = leaving.next() else { break };
+                voters.remove(&another);
+            }
+            voters.remove(&id);
+            voters.extend(next);
+        }
+        let most = self.nodes.active().count().min(MAX_VOTERS);
+        let wanted = most.saturating_sub((most + 1) % 2).max(1);
+        while voters.len() < wanted {
+            let Some(next) = able.pop() else { break };
+            voters.insert(next);
+        }
+        // Four that began together can do without one of them as little as three.
+        while voters.len() > wanted.max(3) {
+            let others = || voters.iter().rev().filter(|id| **id != self.reach.own);
+            let worst = others().find(|id| is_leaving(id) || !self.reach.is_able(**id));
+            let Some(one) = worst.or_else(|| others().next()).copied() else {
+                break;
+            };
+            voters.remove(&one);
+        }
+        match voters.is_empty() {
+            true => now.clone(),
+            false => self.across_zones(voters),
+        }
+    }
+
+    /// Exchanges voters, or keeps only three, if that spreads them better. The leader and current voters are preferred.
+    fn across_zones(&self, voters: BTreeSet<u64>) -> BTreeSet<u64> {
+        let (nodes, reach) = (self.nodes, &self.reach);
+        if !nodes.all_have_zones() || nodes.zone_excess(&voters) == 0 {
+            return voters;
+        }
+        let replicas = self.members.addresses.keys().copied();
+        let mut candidates: Vec<u64> = replicas
+            .filter(|id| voters.contains(id) || (nodes.is_active(*id) && reach.is_able(*id)))
+            .collect();
+        candidates.sort_by_key(|id| {
+            (
+                *id != reach.own,
+                !self.members.voters.contains(id),
+                !reach.is_able(*id),
+            )
+        });
+        if nodes.three_are_safer(&candidates, voters.len()) {
+            nodes.spread(&candidates, 3)
+        } else if nodes.can_spread_better(&voters, &candidates) {
+            nodes.spread(&candidates, voters.len())
+        } else {
+            voters
+        }
+    }
+}
+
+impl Streams {
+    /// Every node gets the names, and some of them vote. For the node that leads the group of names; a few steps at a time.
+    pub(super) async fn look_after_names(&self) {
+        for _ in 0..STEPS {
+            if !self.step_names().await {
+                return;
+            }
+        }
+    }
+
+    /// One step; `false`: there is none now.
+    async fn step_names(&self) -> bool {
+        let Some(reach) = self.reach(&self.meta_group) else {
+            return false;
+        };
+        let members = self.meta_group.members();
+        let step = self.meta.with_members(|nodes| {
+            let look = Look {
+                nodes,
+                members: &members,
+                reach,
+            };
+            look.step()
+        });
+        let Some(step) = step else { return false };
+        let taken = self.take(&self.meta_group, step).await;
+        if let Err(error) = &taken {
+            tracing::warn!(%error, "metadata group membership change was not confirmed");
+        }
+        taken.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{NodeRecord, NodeState};
+
+    fn nodes(ids: &[u64]) -> Members {
+        let mut members = Members::default();
+        for id in ids {
+            members.put_node(NodeRecord {
+                id: *id,
+                ..NodeRecord::default()
+            });
+        }
+        members
+    }
+
+    fn membership(voters: &[u64], learners: &[u64]) -> Membership {
+        Membership {
+            voters: voters.iter().copied().collect(),
+            learners: learners.iter().copied().collect(),
+            addresses: voters
+                .iter()
+                .chain(learners)
+                .map(|id| (*id, String::new()))
+                .collect(),
+            ..Membership::default()
+        }
+    }
+
+    fn step(nodes: &Members, members: &Membership, down: &[u64]) -> Option<Step> {
+        let look = Look {
+            nodes,
+            members,
+            reach: Reach {
+                own: 1,
+                is_connected: |id| !down.contains(&id),
+                is_near: |id| !down.contains(&id),
+            },
+        };
+        look.step()
+    }
+
+    fn voters(ids: &[u64]) -> Option<Step> {
+        Some(Step::SetVoters(ids.iter().copied().collect()))
+    }
+
+    #[test]
+    fn they_are_an_odd_number() {
+        assert_eq!(step(&nodes(&[1]), &membership(&[1], &[]), &[]), None);
+        assert_eq!(step(&nodes(&[1, 2]), &membership(&[1], &[2]), &[]), None);
+        assert_eq!(
+            step(&nodes(&[1, 2, 3]), &membership(&[1], &[2, 3]), &[]),
+            voters(&[1, 2, 3])
+        );
+        assert_eq!(
+            step(&nodes(&[1, 2, 3]), &membership(&[1, 2], &[3]), &[]),
+            voters(&[1, 2, 3])
+        );
+        assert_eq!(
+            step(&nodes(&[1, 2, 3, 4]), &membership(&[1, 2, 3], &[4]), &[]),
+            None
+        );
+        let four = nodes(&[1, 2, 3, 4]);
+        for (down, left) in [(&[][..], [1, 2, 3]), (&[2][..], [1, 3, 4])] {
+            assert_eq!(step(&four, &membership(&[1, 2, 3, 4], &[]), down), voters(&left));
+        }
+        let six = nodes(&[1, 2, 3, 4, 5, 6]);
+        assert_eq!(
+            step(&six, &membership(&[1, 2, 3], &[4, 5, 6]), &[]),
+            voters(&[1, 2, 3, 4, 5])
+        );
+    }
+
+    #[test]
+    fn a_node_that_is_there_gets_the_names_first() {
+        assert_eq!(
+            step(&nodes(&[1, 2]), &membership(&[1], &[]), &[]),
+            Some(Step::Add(2))
+        );
+        assert_eq!(step(&nodes(&[1, 2]), &membership(&[1], &[]), &[2]), None);
+    }
+
+    #[test]
+    fn who_is_gone_is_replaced() {
+        let mut four = nodes(&[1, 2, 3, 4]);
+        four.set_state(3, NodeState::Gone);
+        let members = membership(&[1, 2, 3], &[4]);
+        assert_eq!(step(&four, &members, &[3]), voters(&[1, 2, 4]));
+        // Nobody can take its place: the others are enough.
+        assert_eq!(step(&four, &members, &[3, 4]), voters(&[1, 2]));
+        assert_eq!(
+            step(&four, &membership(&[1, 2, 4], &[3]), &[3]),
+            Some(Step::Drop([3].into()))
+        );
+    }
+
+    #[test]
+    fn who_leaves_hands_over_first() {
+        let mut four = nodes(&[1, 2, 3, 4]);
+        four.set_state(1, NodeState::Leaving);
+        assert_eq!(
+            step(&four, &membership(&[1, 2, 3], &[4]), &[]),
+            Some(Step::HandOver(2))
+        );
+        let mut three = nodes(&[1, 2, 3]);
+        three.set_state(1, NodeState::Draining);
+        assert_eq!(
+            step(&three, &membership(&[1, 2, 3], &[]), &[]),
+            None,
+            "it votes until it is gone"
+        );
+    }
+
+    #[test]
+    fn nodes_that_are_drained_leave_the_vote_to_the_others() {
+        let mut five = nodes(&[1, 2, 3, 4, 5]);
+        five.set_state(2, NodeState::Draining);
+        let all = membership(&[1, 2, 3, 4, 5], &[]);
+        assert_eq!(step(&five, &all, &[]), voters(&[1, 3, 4]));
+        five.set_state(3, NodeState::Draining);
+        assert_eq!(step(&five, &all, &[]), voters(&[1, 4, 5]));
+        let mut three = nodes(&[1, 2, 3]);
+        three.set_state(2, NodeState::Draining);
+        three.set_state(3, NodeState::Draining);
+        assert_eq!(step(&three, &membership(&[1, 2, 3], &[]), &[]), voters(&[1]));
+    }
+
+    #[test]
+    fn the_only_voter_leaves_when_another_one_has_its_place() {
+        for state in [NodeState::Leaving, NodeState::Draining] {
+            let mut two = nodes(&[1, 2]);
+            two.set_state(1, state);
+            assert_eq!(step(&two, &membership(&[1], &[2]), &[2]), None);
+            assert_eq!(step(&two, &membership(&[1], &[2]), &[]), voters(&[1, 2]));
+            assert_eq!(
+                step(&two, &membership(&[1, 2], &[]), &[]),
+                Some(Step::HandOver(2))
+            );
+            two.set_state(1, NodeState::Active);
+            two.set_state(2, state);
+            assert_eq!(step(&two, &membership(&[1, 2], &[]), &[]), voters(&[1]));
+        }
+    }
+
+    #[test]
+    fn voters_are_spread_over_zones_and_stay_there() {
+        let cases: [(&str, &[u64], &[u64]); 4] = [
+            ("aabc", &[1, 2, 3], &[1, 3, 4]),
+            ("aaabc", &[1, 2, 3, 4, 5], &[1, 4, 5]),
+            ("aaabbc", &[1, 2, 3, 4, 5], &[1, 2, 4, 5, 6]),
+            ("aaabcb", &[1, 4, 5], &[1, 2, 4, 5, 6]),
+        ];
+        for (zones, before, after) in cases {
+            let mut nodes = Members::default();
+            nodes.put_zones(zones);
+            let with_voters = |voters: &[u64]| {
+                let learners: Vec<u64> = (1..=zones.len() as u64)
+                    .filter(|id| !voters.contains(id))
+                    .collect();
+                membership(voters, &learners)
+            };
+            assert_eq!(step(&nodes, &with_voters(before), &[]), voters(after), "{zones}");
+            for down in [0, 2, 3, 4, 5] {
+                assert_eq!(step(&nodes, &with_voters(after), &[down]), None, "{zones}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_quorum_is_not_given_up() {
+        let mut five = nodes(&[1, 2, 3, 4, 5]);
+        five.set_state(5, NodeState::Gone);
+        let members = membership(&[1, 2, 3, 4, 5], &[]);
+        assert_eq!(step(&five, &members, &[3, 4, 5]), None);
+        assert_eq!(step(&five, &members, &[5]), voters(&[1, 2, 3]));
+    }
+}

@@ -1,0 +1,94 @@
+//! Putting a route in force on all nodes, including those that cannot be reached.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::Streams;
+use crate::command::StreamId;
+use crate::error::Error;
+use crate::meta::Placed;
+use crate::peers::{Answered, Question};
+
+/// How long a node may acknowledge publishes after it last asked for the current routes.
+pub const ROUTE_LEASE: Duration = Duration::from_secs(3);
+/// Allows for clocks that run at different rates.
+const MARGIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The streams whose messages define routes. Every acknowledgement in their account depends on them.
+pub(crate) const ROUTE_STREAMS: [&str; 3] = ["$EXCHANGES", "$MQTT_sess", "$MAINSTEM_schemas"];
+
+impl Streams {
+    /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without
+    /// [`ROUTE_STREAMS`] need not wait: only its JetStream publishes rely on a lease, and those need their stream to be known.
+    pub(crate) async fn spread_subjects(&self, placed: &Placed, are_new: bool) {
+        let since = Instant::now();
+        self.spread(placed.id).await;
+        if are_new
+            && placed
+                .config
+                .subjects
+                .iter()
+                .any(|subject| !subject.starts_with('$'))
+            && ROUTE_STREAMS
+                .iter()
+                .any(|name| self.config(&placed.account, name).is_some())
+        {
+            self.enforce(placed.id, since).await;
+        }
+    }
+
+    /// Returns when every node either knows what was committed before `since`, or has lost its [lease](ROUTE_LEASE). That covers
+    /// the configurations of all streams, and the [routes in this one](crate::Outlet::catch_up).
+    #[crate::boxed]
+    pub async fn enforce(&self, stream: StreamId, since: Instant) {
+        let deadline = since + ROUTE_LEASE + MARGIN;
+        if self.is_clustered() && Instant::now() < deadline {
+            let everywhere = async {
+                // This node first, which also brings its list of nodes up to date.
+                self.enforce_on(self.node_id(), stream).await;
+                let others = self.node_ids().into_iter().filter(|node| *node != self.node_id());
+                join_all(others.map(|node| self.enforce_on(node, stream))).await;
+            };
+            // At the deadline, all older leases have expired.
+            let _ = timeout_at(deadline, everywhere).await;
+        }
+    }
+
+    async fn enforce_on(&self, node: u64, stream: StreamId) {
+        loop {
+            let answer = match self.peers.as_ref().filter(|peers| peers.node_id() != node) {
+                Some(peers) => peers.ask(node, &Question::Named(vec![stream])).await,
+                None => self.named(&[stream]).await,
+            };
+            if matches!(answer, Answered::Done(_)) {
+                return;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns when the outlet knows every change to the account's streams that was committed before the call.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`]: there is no quorum, or a stream's group is not known here yet.
+    pub async fn refresh_account(&self, account: &str) -> Result<(), Error> {
+        self.barrier().await?;
+        self.check_registered(account)
+    }
+
+    pub(super) fn check_registered(&self, account: &str) -> Result<(), Error> {
+        let deferred = self.registry.deferred().clone();
+        let is_missing = |id| {
+            self.meta
+                .with(|names| names.get(id))
+                .is_some_and(|placed| *placed.account == *account)
+        };
+        match deferred.into_iter().any(is_missing) {
+            true => Err(Error::NotAvailable),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! This node's use of the metadata group: locating streams, applying remote changes, and activating format versions.
+
+pub(crate) mod cluster;
+pub(crate) mod enforce;
+mod follow;
+pub(crate) mod level;
+pub(crate) mod reconcile;
+pub(crate) mod replication;

@@ -1,0 +1,215 @@
+//! Streams that have fewer replicas than they should: recording the wanted count, growing to it, and reporting.
+
+use std::collections::{HashMap, HashSet};
+
+use serde::Serialize;
+
+use super::enforce::ROUTE_STREAMS;
+use crate::Streams;
+use crate::config::StreamConfig;
+use crate::error::Error;
+use crate::kind::TOPIC_KEY;
+use crate::meta::{Members, MetaCommand, Placed};
+use crate::replicas::lane::META;
+
+/// Replicas of the streams that frontends create.
+pub(crate) const REPLICAS: i32 = 3;
+
+/// Metadata key of the wanted count, present only if it differs from [`implied`].
+const WANTED_KEY: &str = "mainstem.replicas";
+/// Name prefixes of queues and internal streams. Earlier releases recorded no wanted count for them.
+const MANAGED: [&str; 6] = [
+    "$QUEUE_",
+    "$MQTT_",
+    "$KAFKA_offsets",
+    "$EXCHANGES",
+    "$POLICIES",
+    "$MAINSTEM_",
+];
+/// Replicas of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive whatever any stream of their account does.
+const MAX_REPLICAS: i32 = 5;
+const MAX_LISTED: usize = 100;
+
+/// The cluster's replica shortfall, from this node's metadata. A replica on a node that is only offline still counts.
+#[derive(Debug, Default, Serialize)]
+pub struct Replication {
+    pub under_replicated: u64,
+    /// The first of the under-replicated streams.
+    pub streams: Vec<UnderReplicated>,
+    /// Topic partitions with one replica, which may be deliberate. They are not grown.
+    pub single_replica_partitions: u64,
+    /// The first of those partitions.
+    pub partitions: Vec<UnderReplicated>,
+    /// Groups in use, with three or more replicas, that may lose their quorum with one zone. 0 unless there are several zones.
+    pub zone_dependent_groups: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub struct UnderReplicated {
+    pub account: String,
+    pub stream: String,
+    pub replicas: i32,
+    pub wanted: i32,
+}
+
+fn implied(config: &StreamConfig) -> i32 {
+    let is_managed = MANAGED.iter().any(|prefix| config.name.starts_with(prefix));
+    // Kafka users choose two replicas to survive one failure, which takes three here.
+    let is_topic_pair = config.num_replicas == 2 && config.metadata.contains_key(TOPIC_KEY);
+    if is_topic_pair || (is_managed && config.num_replicas <= 1) {
+        REPLICAS
+    } else {
+        config.num_replicas.max(1)
+    }
+}
+
+fn wanted(config: &StreamConfig) -> i32 {
+    let recorded = config
+        .metadata
+        .get(WANTED_KEY)
+        .and_then(|count| count.parse().ok());
+    let recorded = recorded.filter(|count| (config.num_replicas..=REPLICAS).contains(count));
+    recorded.unwrap_or_else(|| implied(config))
+}
+
+pub(crate) fn set_wanted(config: &mut StreamConfig, count: i32) {
+    if count == implied(config) {
+        config.metadata.remove(WANTED_KEY);
+    } else {
+        config
+            .metadata
+            .insert(WANTED_KEY.into(), count.to_string().into());
+    }
+}
+
+/// Whether the stream is a queue, a topic's partition or internal.
+pub(crate) fn is_managed(config: &StreamConfig) -> bool {
+    MANAGED.iter().any(|prefix| config.name.starts_with(prefix)) || config.metadata.contains_key(TOPIC_KEY)
+}
+
+/// Sets the replica count for a cluster of this size. A managed stream grows again when nodes join.
+pub(crate) fn fit_replicas(config: &mut StreamConfig, nodes: i32) {
+    let wanted = wanted(config);
+    config.num_replicas = if wanted <= nodes { wanted } else { (nodes - 1) | 1 };
+    if is_managed(config) {
+        set_wanted(config, wanted.min(REPLICAS).max(config.num_replicas));
+    }
+}
+
+impl Streams {
+    /// Prepares an operator's update: a changed replica count becomes the wanted one, and any other update keeps the wanted count.
+    pub fn keep_wanted_replicas(&self, account: &str, config: &mut StreamConfig) {
+        let count = config.num_replicas.max(1);
+        let unchanged = self
+            .config(account, &config.name)
+            .filter(|old| old.num_replicas == count);
+        set_wanted(config, unchanged.map_or(count, |old| wanted(&old)));
+    }
+
+    /// Raises a stream's replica count to the wanted one if there are enough nodes; the controller then moves it. The caller leads
+    /// the stream and holds its turn.
+    #[crate::boxed]
+    pub(super) async fn grow(&self, placed: &Placed) -> Result<(), Error> {
+        let mut replicas = wanted(&placed.config);
+        if replicas >= REPLICAS && ROUTE_STREAMS.contains(&&*placed.config.name) {
+            let members = self.node_ids().len() as i32;
+            if members >= MAX_REPLICAS && placed.config.num_replicas >= REPLICAS {
+                let three_are_safer = self.meta.with_members(|members| {
+                    members.three_are_safer(&members.active_by_zone(), MAX_REPLICAS as usize)
+                });
+                replicas = if three_are_safer { REPLICAS } else { MAX_REPLICAS };
+            } else if members < replicas {
+                replicas = REPLICAS;
+            }
+        }
+        let nodes = || self.meta.with_members(|members| members.active().count()) as i32;
+        if !self.is_clustered() || replicas == placed.config.num_replicas.max(1) || nodes() < replicas {
+            return Ok(());
+        }
+        let mut config = StreamConfig::clone(&placed.config);
+        config.num_replicas = replicas;
+        set_wanted(&mut config, replicas);
+        let limits = self.stream_limits(&placed.account, &config);
+        if config.validate(&limits, false).is_err() || self.check_placement(&config).is_err() {
+            return Ok(());
+        }
+        tracing::info!(
+            account = &*placed.account,
+            stream = &*config.name,
+            replicas,
+            "changing the replica count of stream"
+        );
+        // Another node may have updated the stream since this one read it.
+        let (id, expected) = (placed.id, Box::new(StreamConfig::clone(&placed.config)));
+        let update = match self.level_5().await? {
+            Some(_) => MetaCommand::UpdateIf { id, expected, config },
+            None => MetaCommand::Update { id, config },
+        };
+        let grown = self.change_stream(&update).await?;
+        self.apply_newest_config(grown).await
+    }
+
+    /// Counts by the groups' records, and by the actual voters of local replicas, which differ until a move is complete.
+    fn zone_dependent_groups(&self) -> u64 {
+        if !self.meta.with_members(Members::has_several_zones) {
+            return 0;
+        }
+        let local = self.groups_here().into_iter();
+        let local: Vec<_> = local
+            .map(|group| (group.id().0, group.members().voters))
+            .collect();
+        self.meta.with_all(|names, members| {
+            let recorded = members.groups().map(|group| (group.id, &group.members));
+            let dependent = recorded
+                .chain(local.iter().map(|(id, voters)| (*id, voters)))
+                .filter(|(id, voters)| *id == META || (voters.len() >= 3 && names.load(*id).streams > 0))
+                .filter(|(_, voters)| members.depends_on_a_zone(voters));
+            dependent.map(|(id, _)| id).collect::<HashSet<_>>().len() as u64
+        })
+    }
+
+    pub fn replication(&self) -> Replication {
+        let mut report = Replication::default();
+        if !self.is_clustered() {
+            return report;
+        }
+        report.zone_dependent_groups = self.zone_dependent_groups();
+        self.meta.with_all(|names, members| {
+            let mut sizes = HashMap::new();
+            for group in members.groups() {
+                sizes.insert(
+                    group.id,
+                    group.members.iter().filter(|id| members.is_there(**id)).count() as i32,
+                );
+            }
+            // A cluster of one node is deliberate: it cannot be a larger one that is still forming.
+            let has_peers = members.nodes().count() > 1;
+            for placed in names.all() {
+                let config = &placed.config;
+                let replicas = sizes.get(&placed.group).copied().unwrap_or(1);
+                let wanted = if has_peers {
+                    wanted(config)
+                } else {
+                    config.num_replicas
+                };
+                let (count, list) = if replicas < wanted {
+                    (&mut report.under_replicated, &mut report.streams)
+                } else if has_peers && replicas == 1 && config.metadata.contains_key(TOPIC_KEY) {
+                    (&mut report.single_replica_partitions, &mut report.partitions)
+                } else {
+                    continue;
+                };
+                *count += 1;
+                if list.len() < MAX_LISTED {
+                    list.push(UnderReplicated {
+                        account: placed.account.to_string(),
+                        stream: config.name.to_string(),
+                        replicas,
+                        wanted,
+                    });
+                }
+            }
+        });
+        report
+    }
+}

@@ -1,0 +1,146 @@
+//! Node-to-node calls of the layers above streams. The first byte of a request selects its handler.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
+use mainstem_rpc::{Call, Message};
+
+use crate::error::Error;
+use crate::handle::StreamRef;
+use crate::outlet::Asked;
+use crate::peers::{Answered, Question};
+use crate::{Level4, Place, Streams};
+
+/// The services that predate format 4 and have their own encodings, by the first byte of their requests. New calls implement
+/// [`Call`] instead.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+pub enum Service {
+    JetStream = 1,
+    Kafka = b'K',
+    Mqtt = b'M',
+    Queues = b'S',
+    Topology = b'T',
+}
+
+pub(crate) type Handler = Arc<dyn Fn(Bytes) -> Option<Asked> + Send + Sync>;
+pub(crate) type Handlers = ArcSwap<HashMap<u8, Handler>>;
+
+/// Wraps the handler of a protobuf call.
+pub(crate) fn decoding<C, T, F>(owner: &Arc<T>, handler: fn(Arc<T>, C) -> F) -> Handler
+where
+    C: Call,
+    T: Send + Sync + 'static,
+    F: Future<Output = Option<C::Response>> + Send + 'static,
+{
+    const { assert!(C::NUMBER >= 128) };
+    let owner = Arc::downgrade(owner);
+    let decoding = move |request: Bytes| -> Option<Asked> {
+        let request = C::decode(request.slice(1..))
+            .inspect_err(|error| tracing::warn!(%error, "malformed request from peer"))
+            .ok()?;
+        let response = handler(owner.upgrade()?, request);
+        Some(Box::pin(async move {
+            Some(Bytes::from(response.await?.encode_to_vec()))
+        }))
+    };
+    Arc::new(decoding)
+}
+
+impl Streams {
+    /// Handles a service's requests for as long as `owner` lives. The handler gets the whole request. It returns `None` if this node
+    /// cannot answer and nothing took effect.
+    pub fn serve<T, F>(&self, service: Service, owner: &Arc<T>, handler: fn(Arc<T>, Bytes) -> F)
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = Option<Bytes>> + Send + 'static,
+    {
+        let owner = Arc::downgrade(owner);
+        self.set_handler(
+            service as u8,
+            Arc::new(move |request| Some(Box::pin(handler(owner.upgrade()?, request)) as Asked)),
+        );
+    }
+
+    /// Like [`serve`](Streams::serve), for a protobuf call.
+    pub fn serve_call<C, T, F>(&self, owner: &Arc<T>, handler: fn(Arc<T>, C) -> F)
+    where
+        C: Call,
+        T: Send + Sync + 'static,
+        F: Future<Output = Option<C::Response>> + Send + 'static,
+    {
+        self.set_handler(C::NUMBER, decoding(owner, handler));
+    }
+
+    fn set_handler(&self, number: u8, handler: Handler) {
+        self.handlers.rcu(|handlers| {
+            let mut handlers = HashMap::clone(handlers);
+            handlers.insert(number, Arc::clone(&handler));
+            handlers
+        });
+    }
+
+    pub(crate) fn dispatch(&self, request: Bytes) -> OptionFuture<Asked> {
+        let handlers = self.handlers.load();
+        let handler = request.first().and_then(|number| handlers.get(number));
+        handler.and_then(|handler| handler(request)).into()
+    }
+
+    /// Calls another node.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`]: nothing took effect. [`Error::OutcomeUnknown`]: no valid response arrived in time.
+    pub async fn call<C: Call>(&self, _: Level4, node: u64, request: &C) -> Result<C::Response, Error> {
+        self.send_call(node, request).await
+    }
+
+    /// For a call of format 5 that stores nothing in that format. It does not activate it, so it needs no quorum and prevents no
+    /// downgrade, but it fails while an older node is connected.
+    pub async fn call_if_upgraded<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
+        if self.has_peer_below(5) {
+            return Err(Error::NotAvailable);
+        }
+        self.send_call(node, request).await
+    }
+
+    async fn send_call<C: Call>(&self, node: u64, request: &C) -> Result<C::Response, Error> {
+        let mut bytes = vec![C::NUMBER];
+        request.encode(&mut bytes).map_err(|_| Error::BadRequest)?;
+        let response = self
+            .ask_front(node, bytes.into())
+            .await?
+            .ok_or(Error::NotAvailable)?;
+        C::Response::decode(response).map_err(|_| Error::OutcomeUnknown)
+    }
+
+    /// Sends an encoded request to a [`Service`] of another node. `None`: it was not handled, and nothing took effect.
+    #[crate::boxed]
+    pub async fn ask_front(&self, node: u64, request: Bytes) -> Result<Option<Bytes>, Error> {
+        let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
+        match peers.ask(node, &Question::Front(request)).await {
+            Answered::Done(response) => Ok(Some(response)),
+            Answered::Refused(error) => Err(error),
+            Answered::NotLeader => Ok(None),
+            Answered::Unknown => Err(Error::OutcomeUnknown),
+        }
+    }
+
+    /// Sends an encoded request to a stream's leader. `None`: this node is the leader.
+    ///
+    /// # Errors
+    /// As [`call`](Streams::call).
+    pub async fn ask_leader(&self, stream: &StreamRef, request: Bytes) -> Result<Option<Bytes>, Error> {
+        match self.place_when_led(stream).await {
+            Place::Here => return Ok(None),
+            Place::There(node) => match self.ask_front(node, request).await? {
+                Some(response) => return Ok(Some(response)),
+                None => self.forget_leader(stream.account(), stream.name(), node),
+            },
+            Place::Nowhere => {}
+        }
+        Err(Error::NotAvailable)
+    }
+}

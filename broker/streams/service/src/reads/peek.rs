@@ -1,0 +1,119 @@
+//! Reading the ready messages of a queue in delivery order, without delivering them.
+
+use crate::api::inquiries::ask;
+use crate::command::StreamId;
+use crate::error::Error;
+use crate::machine::{Position, View};
+use crate::matching::Filters;
+use crate::replicas::lane::Lane;
+use crate::types::StoredMessage;
+use crate::{Streams, from_storage};
+
+/// Stored messages that one page examines.
+const CANDIDATES: usize = 256;
+
+/// A position in delivery order. The default is the head of the queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PeekCursor {
+    /// Priorities already read, from the highest.
+    pub rank: usize,
+    pub seq: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct PeekPage {
+    /// Each with whether its next delivery would be a redelivery. A page before the end may be empty.
+    pub messages: Vec<(StoredMessage, bool)>,
+    /// `None` at the end of the queue.
+    pub next: Option<PeekCursor>,
+}
+
+impl Streams {
+    /// At most `limit` ready messages from `from` on, and about 512 KiB. Only the queue's leader can answer.
+    #[crate::boxed]
+    pub async fn peek(
+        &self,
+        account: &str,
+        stream: &str,
+        consumer: &str,
+        from: PeekCursor,
+        limit: usize,
+    ) -> Result<PeekPage, Error> {
+        let (placed, lane) = self.locate_arrived(account, stream).await?;
+        self.confirm(&lane).await?;
+        let (consumer, _) = self
+            .existing(&lane, placed.id, consumer)
+            .ok_or(Error::ConsumerNotFound)?;
+        let urgent = self.outlet.urgent_subjects(&placed.config);
+        let Some((rank, candidates)) = candidates(&lane, placed.id, &urgent, from).await? else {
+            return Ok(PeekPage::default());
+        };
+        let mut last_seq = candidates.last().map_or(0, |last| last.seq);
+        let key = (placed.id, consumer);
+        let ready = ask(&lane, move |engine| engine.ready_among(key, candidates)).await??;
+        let positions: Vec<Position> = ready.iter().map(|(position, _)| *position).collect();
+        let loaded = lane.load(&positions).await?;
+        if let Some(unread) = positions.get(loaded.len()) {
+            last_seq = unread.seq - 1;
+        }
+
+        let max_age_ns = self.outlet.queue_policy(&placed.config).max_age_ns;
+        let now_ns = self.clock.wall_ns();
+        // An expired message is removed only when it reaches the head.
+        let is_expired = |message: &StoredMessage| {
+            let mut limits = self
+                .outlet
+                .life_ns(&message.headers)
+                .into_iter()
+                .chain(max_age_ns);
+            limits.any(|life_ns| now_ns.saturating_sub(message.timestamp_ns) >= life_ns)
+        };
+        // The lowest rank has no filter, so it finds the higher ones again.
+        let is_repeated = |message: &StoredMessage| {
+            rank == urgent.len() && urgent.iter().any(|subject| subject.as_bytes() == message.subject)
+        };
+        let messages: Vec<(StoredMessage, bool)> = loaded
+            .into_iter()
+            .zip(ready)
+            .filter_map(|(loaded, (_, redelivered))| Some((loaded.found()?, redelivered)))
+            .filter(|(message, _)| !is_expired(message) && !is_repeated(message))
+            .take(limit)
+            .collect();
+        if let Some((last, _)) = messages.last().filter(|_| messages.len() == limit) {
+            last_seq = last.seq;
+        }
+        let next = Some(PeekCursor {
+            rank,
+            seq: last_seq + 1,
+        });
+        Ok(PeekPage { messages, next })
+    }
+}
+
+/// The next stored messages of the first rank that has any, with that rank.
+async fn candidates(
+    lane: &Lane,
+    stream: StreamId,
+    urgent: &[Box<str>],
+    from: PeekCursor,
+) -> Result<Option<(usize, Vec<Position>)>, Error> {
+    for rank in from.rank..=urgent.len() {
+        let filters = urgent
+            .get(rank)
+            .map_or_else(Filters::all, |subject| Filters::new([&**subject]));
+        let start = if rank == from.rank { from.seq.max(1) } else { 1 };
+        let look = |view: &mut View| {
+            let mut found = Vec::new();
+            if start <= view.stable_seq(stream) {
+                view.next_matches(stream, &filters, start, CANDIDATES, &mut found)
+                    .map_err(from_storage)?;
+            }
+            Ok(found)
+        };
+        let found = lane.look(look).await?;
+        if !found.is_empty() {
+            return Ok(Some((rank, found)));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,201 @@
+//! Reading a stream as it grows, from this node's own replica.
+
+use std::sync::{Arc, Weak};
+
+use tokio::sync::watch;
+
+use super::heights::Height;
+use super::messages::LOOKS;
+use crate::command::StreamId;
+use crate::error::Error;
+use crate::machine::{Position, View};
+use crate::matching::Filters;
+use crate::meta::MetaMachine;
+use crate::replicas::lane::{Lane, Loaded};
+use crate::types::StoredMessage;
+use crate::{Streams, from_storage};
+
+/// Messages that are looked up at once: about those of a full entry.
+const MOST: usize = 1024;
+
+/// A stream that is read as it grows. Many may read the same one, each at its own pace.
+///
+/// Where this node leads the stream's group, a message comes when its publisher is answered. Other replicas hear that an entry is
+/// committed with the next one, or else 2 ms later: 3 to 4 ms behind the leader in all, on one machine. What has to be read there
+/// at once, once it was acknowledged, needs [`catch_up`](Streams::catch_up) first.
+pub struct Tail {
+    /// Gone when this node has given its replica up. Who forgets to drop a tail keeps no store open.
+    lane: Weak<Lane>,
+    meta: Weak<MetaMachine>,
+    stream: StreamId,
+    height: watch::Receiver<Height>,
+    filters: Arc<Filters>,
+    next_seq: u64,
+    /// The last sequence of the stream at the last look. A transaction that is waited for ends with a later one.
+    seen_seq: u64,
+}
+
+impl Streams {
+    /// Reads the stream from `seq` on, from this node's replica, and waits for more at its end.
+    ///
+    /// # Errors
+    /// [`Error::StreamNotFound`]. [`Error::NotAvailable`]: this node has no whole replica.
+    pub fn tail(&self, account: &str, stream: &str, seq: u64) -> Result<Tail, Error> {
+        let (placed, lane) = self.locate_whole(account, stream)?;
+        let height = lane.heights.follow(placed.id).ok_or(Error::NotAvailable)?;
+        Ok(Tail {
+            lane: Arc::downgrade(&lane),
+            meta: Arc::downgrade(&self.meta),
+            stream: placed.id,
+            height,
+            filters: Arc::default(),
+            next_seq: seq.max(1),
+            seen_seq: 0,
+        })
+    }
+}
+
+impl Tail {
+    /// Leaves out the messages that do not match.
+    #[must_use]
+    pub fn matching(self, filters: Arc<Filters>) -> Self {
+        Self { filters, ..self }
+    }
+
+    /// Whether a message can be read now.
+    pub async fn has_next(&mut self) -> Result<bool, Error> {
+        let lane = self.lane()?;
+        Ok(!self.find(&lane, 1).await?.is_empty())
+    }
+
+    /// Waits for a message without loading it. Cancel safe.
+    #[crate::boxed]
+    pub async fn readable(&mut self) -> Result<(), Error> {
+        while !self.has_next().await? {
+            self.grown().await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`next`](Tail::next), but returns no messages instead of waiting.
+    pub async fn try_next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(most, 0).await
+    }
+
+    /// The next messages, at least one, at most `most` and about 512 KiB, in order; waits until there are some. Removed ones are
+    /// left out. Cancel safe.
+    ///
+    /// # Errors
+    /// [`Error::NotAvailable`]: the stream has left this replica (it moved, the replica was given up, the node stops): begin anew
+    /// at [`position`](Tail::position). [`Error::StreamNotFound`]: it was deleted. [`Error::TooManyRequests`]: too many wait for old
+    /// messages; it can be called again.
+    pub async fn next(&mut self, most: usize) -> Result<Vec<StoredMessage>, Error> {
+        self.next_or_past(most, u64::MAX).await
+    }
+
+    /// Like [`next`](Tail::next), but returns no messages instead of waiting if the position is past `seq`.
+    #[crate::boxed]
+    pub(crate) async fn next_or_past(&mut self, most: usize, seq: u64) -> Result<Vec<StoredMessage>, Error> {
+        let mut tries = 0;
+        loop {
+            let lane = self.lane()?;
+            let found = self.find(&lane, most.clamp(1, MOST)).await?;
+            if found.is_empty() {
+                if self.next_seq > seq {
+                    return Ok(Vec::new());
+                }
+                // Who waits keeps no replica that is given up.
+                drop(lane);
+                self.grown().await?;
+                continue;
+            }
+            let loaded = lane.load(&found).await?;
+            let (before, mut messages) = (self.next_seq, Vec::with_capacity(loaded.len()));
+            for (position, loaded) in found.iter().zip(loaded) {
+                match loaded {
+                    Loaded::Message(message) => messages.push(message),
+                    Loaded::Unreadable => {}
+                    Loaded::Gone => break,
+                }
+                self.next_seq = position.seq + 1;
+            }
+            if !messages.is_empty() {
+                return Ok(messages);
+            }
+            if self.next_seq > before {
+                continue;
+            }
+            // It was removed since the look, which the next one sees; or the log is being replaced by another replica's.
+            tries += 1;
+            if tries == LOOKS {
+                return Err(Error::NotAvailable);
+            }
+        }
+    }
+
+    /// Where it goes on: every message below it has been given or is gone.
+    pub fn position(&self) -> u64 {
+        self.next_seq
+    }
+
+    /// The last sequence that the replica has applied now. Where there is none any more, the last one that was read.
+    pub fn last_seq(&self) -> u64 {
+        let last_seq = |lane: Arc<Lane>| {
+            let state = |view: &mut View| view.stream(self.stream).map(|stream| stream.last_seq);
+            lane.machine.with(state)
+        };
+        let replica = self.lane.upgrade();
+        replica.and_then(last_seq).unwrap_or(self.next_seq - 1)
+    }
+
+    fn lane(&self) -> Result<Arc<Lane>, Error> {
+        let is_here = *self.height.borrow() != Height::Ended;
+        let lane = self.lane.upgrade().filter(|_| is_here);
+        lane.ok_or_else(|| self.why_ended())
+    }
+
+    /// Where the next messages are; none: there are no more yet.
+    async fn find(&mut self, lane: &Lane, most: usize) -> Result<Vec<Position>, Error> {
+        let (stream, from, filters) = (self.stream, self.next_seq, &*self.filters);
+        let look = |view: &mut View| {
+            let Some(last_seq) = view.stream(stream).map(|stream| stream.last_seq) else {
+                return Ok(None);
+            };
+            let mut found = Vec::new();
+            view.next_matches(stream, filters, from, most, &mut found)
+                .map_err(from_storage)?;
+            let stable_seq = view.stable_seq(stream);
+            found.retain(|position| position.seq <= stable_seq);
+            Ok(Some((found, stable_seq, last_seq)))
+        };
+        let (found, stable_seq, last_seq) = lane.look(look).await?.ok_or_else(|| self.why_ended())?;
+        self.seen_seq = last_seq;
+        if found.is_empty() {
+            self.next_seq = from.max(stable_seq + 1);
+        }
+        Ok(found)
+    }
+
+    /// Returns when there may be a message to read.
+    async fn grown(&mut self) -> Result<(), Error> {
+        let next_seq = self.next_seq.max(self.seen_seq + 1);
+        let is_due = |height: &Height| match height {
+            Height::At(last_seq) => *last_seq >= next_seq,
+            Height::Ended => true,
+        };
+        let grown = self.height.wait_for(is_due).await.map(|height| *height);
+        match grown {
+            Ok(Height::At(_)) => Ok(()),
+            Ok(Height::Ended) | Err(_) => Err(self.why_ended()),
+        }
+    }
+
+    /// A name goes before what it names.
+    fn why_ended(&self) -> Error {
+        let is_gone = |meta: Arc<MetaMachine>| meta.with(|names| names.get(self.stream).is_none());
+        match self.meta.upgrade().is_some_and(is_gone) {
+            true => Error::StreamNotFound,
+            false => Error::NotAvailable,
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Announces new leaders, lost quorums and a full disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use mainstem_raft::Group;
+
+use super::lane::META;
+use crate::Streams;
+use crate::api::inquiries::consumers_of;
+use crate::outlet::ClusterEvent;
+use crate::types::ClusterInfo;
+
+/// The problems that were announced and still last.
+#[derive(Default)]
+pub(crate) struct Alarms {
+    is_disk_full: bool,
+    stalled: BTreeSet<u32>,
+}
+
+impl Alarms {
+    /// Announces the problems that are new.
+    pub(crate) fn check(&mut self, streams: &Streams) {
+        let was_full = std::mem::replace(&mut self.is_disk_full, streams.is_disk_full());
+        if self.is_disk_full && !was_full {
+            streams.outlet.cluster_event(ClusterEvent::DiskFull);
+        }
+        let lanes = streams.lanes.all();
+        let stalled = lanes
+            .iter()
+            .filter(|lane| lane.group.metrics().is_stalled)
+            .map(|lane| lane.number());
+        let before = std::mem::replace(&mut self.stalled, stalled.collect());
+        for &number in self.stalled.difference(&before) {
+            streams.announce_group(number, false);
+        }
+    }
+}
+
+impl Streams {
+    /// Announces each term in which this node leads. The task ends with its replica.
+    pub(crate) fn watch_elections(self: &Arc<Self>, group: &Group) {
+        if !self.is_clustered() {
+            return;
+        }
+        let (streams, number, mut roles) = (Arc::downgrade(self), group.id().0, group.role());
+        tokio::spawn(async move {
+            let mut announced = None;
+            loop {
+                let term = roles
+                    .wait_for(|role| role.leads && Some(role.term) != announced)
+                    .await
+                    .map(|role| role.term);
+                let (Ok(term), Some(streams)) = (term, streams.upgrade()) else {
+                    return;
+                };
+                announced = Some(term);
+                match number {
+                    META => streams.outlet.cluster_event(ClusterEvent::MetadataLeader),
+                    _ => streams.announce_group(number, true),
+                }
+            }
+        });
+    }
+
+    /// A new stream or consumer joins a group that has its leader already.
+    pub(crate) fn announce_first_leader(&self, account: &str, stream: &str, consumer: Option<&str>) {
+        if let Some(stream) = &self.registry.find(account, stream)
+            && let Some(group) = &self.replicated_group(stream.group(), true)
+        {
+            self.outlet.cluster_event(ClusterEvent::Leadership {
+                stream,
+                consumer,
+                group,
+            });
+        }
+    }
+
+    fn announce_group(&self, number: u32, has_quorum: bool) {
+        let (Some(lane), Some(group)) = (self.lanes.get(number), self.replicated_group(number, has_quorum))
+        else {
+            return;
+        };
+        let ids: Vec<_> = lane.machine.with(|view| {
+            view.streams()
+                .filter(|stream| stream.is_here())
+                .map(|stream| stream.id)
+                .collect()
+        });
+        for stream in ids.into_iter().filter_map(|id| self.registry.by_id(id)) {
+            let tell = |consumer: Option<&str>| {
+                self.outlet.cluster_event(ClusterEvent::Leadership {
+                    stream: &stream,
+                    consumer,
+                    group: &group,
+                });
+            };
+            tell(None);
+            for (name, _) in consumers_of(&lane, stream.id()) {
+                tell(Some(&name));
+            }
+        }
+    }
+
+    fn replicated_group(&self, number: u32, has_quorum: bool) -> Option<ClusterInfo> {
+        let group = self
+            .cluster_info(number)
+            .filter(|group| !group.replicas.is_empty())?;
+        match has_quorum {
+            true => group.leader.is_some().then_some(group),
+            false => Some(ClusterInfo {
+                leader: None,
+                ..group
+            }),
+        }
+    }
+}

@@ -1,0 +1,269 @@
+//! A data group with all that works for it.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use mainstem_raft::Group;
+use mainstem_record::Native;
+use mainstem_storage::{Kept, StorageError};
+
+use crate::engine::Desk;
+use crate::error::Error;
+use crate::from_storage;
+use crate::machine::{GroupMachine, Position, View};
+use crate::outlet::Outlet;
+use crate::proposer::{Door, Leader, Way};
+use crate::readers::Readers;
+use crate::reads::heights::Heights;
+use crate::types::StoredMessage;
+use crate::unpack::{Found, Unpacked, find};
+
+/// Entries of so many bytes are read together: messages keep the entries that they stand in.
+const READ_BYTES: usize = 512 << 10;
+
+/// What one of several readers takes, about.
+const SHARE_BYTES: u64 = 256 << 10;
+
+/// Readers that work for one request at most.
+const SHARES: usize = 4;
+
+/// The group of names.
+pub(crate) const META: u32 = 0;
+
+/// A data group of which this node has a replica.
+pub(crate) struct Lane {
+    pub(crate) group: Arc<Group>,
+    pub(crate) machine: Arc<GroupMachine>,
+    pub(crate) log: Arc<dyn mainstem_storage::LogStore>,
+    pub(crate) way: Arc<Way>,
+    pub(crate) door: Arc<Door>,
+    pub(crate) outlet: Arc<dyn Outlet>,
+    pub(crate) desk: Desk,
+    pub(crate) kept: Kept,
+    pub(crate) readers: Readers,
+    /// Those who follow streams.
+    pub(crate) heights: Arc<Heights>,
+    /// When this node began to lead the group last, nanoseconds since the Unix epoch.
+    pub(crate) leads_since_ns: AtomicU64,
+}
+
+/// The way into a data group, wherever its replicas are: it stays the same when this node gets one, or gives it up, so that
+/// what is published keeps its order.
+pub(crate) struct Entrance {
+    pub(crate) way: Arc<Way>,
+    pub(crate) door: Arc<Door>,
+    /// Closed while this node has no replica: its consumers are at work elsewhere.
+    pub(crate) desk: Desk,
+}
+
+impl Lane {
+    pub(crate) fn number(&self) -> u32 {
+        self.group.id().0
+    }
+
+    /// This node leads the group.
+    pub(crate) fn leads(&self) -> bool {
+        self.way.leader() == Leader::Here
+    }
+
+    /// Looks at the state, and holds nobody up with what has to be read for that.
+    pub(crate) async fn look<R>(&self, look: impl FnMut(&mut View) -> Result<R, Error>) -> Result<R, Error> {
+        self.readers.look(&self.machine, look).await
+    }
+
+    /// Reads a message. `None`: it is not there any more.
+    pub(crate) async fn load_one(&self, position: &Position) -> Result<Option<StoredMessage>, Error> {
+        match self.log.get_held(self.group.id(), position.index) {
+            Ok(stored) => {
+                let entry = mainstem_raft::payload(&stored);
+                Ok(message(self, &entry, position, &mut None).await?.found())
+            }
+            Err(_) => Ok(self.load(&[*position]).await?.pop().and_then(Loaded::found)),
+        }
+    }
+
+    /// Reads the first of these messages, at least one: it ends with the entries of [`READ_BYTES`], or where the disk has to be
+    /// read for the next one.
+    #[crate::boxed]
+    pub(crate) async fn load(&self, positions: &[Position]) -> Result<Vec<Loaded>, Error> {
+        let indexes = positions.iter().map(|position| position.index).collect();
+        let mut entries = self.entries(indexes).await?.into_iter().peekable();
+        let mut messages = Vec::with_capacity(positions.len());
+        let mut unpacked = None;
+        for position in positions {
+            while entries.next_if(|(index, _)| *index != position.index).is_some() {}
+            let Some((_, entry)) = entries.peek() else { break };
+            messages.push(match entry {
+                Some(entry) => message(self, entry, position, &mut unpacked).await?,
+                None => Loaded::Gone,
+            });
+            if unpacked
+                .as_ref()
+                .is_some_and(|(_, _, bytes)| *bytes >= READ_BYTES)
+            {
+                break;
+            }
+        }
+        Ok(messages)
+    }
+
+    /// Reads the first of these entries, at least one, as [`load`](Lane::load) does.
+    pub(super) async fn entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
+        indexes.dedup();
+        match self.held_entries(&indexes).map_err(from_storage)? {
+            held if held.is_empty() && !indexes.is_empty() => self.stored_entries(indexes).await,
+            held => Ok(held),
+        }
+    }
+
+    /// The same for who takes much at once: readers that have nothing else to do share the work, most of which is copying and checking.
+    pub(crate) async fn many_entries(&self, mut indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
+        // Those who read beside each other mostly want the same entries, and would push them out of the cache for each other.
+        if !self.readers.are_idle() {
+            return self.entries(indexes).await;
+        }
+        indexes.dedup();
+        let mut entries = self.held_entries(&indexes).map_err(from_storage)?;
+        let rest = &indexes[entries.len()..];
+        let Some(&first) = rest.first().filter(|_| bytes_of(&entries) < READ_BYTES) else {
+            return Ok(entries);
+        };
+        let entry_bytes = self.log.bytes(self.group.id(), first..first + 1);
+        let shares = rest.chunks(SHARE_BYTES.div_ceil(entry_bytes.max(1)) as usize);
+        let shares = shares.take(SHARES).map(<[u64]>::to_vec);
+        let read = shares.map(async |share| (share.len(), self.stored_entries(share).await));
+        for (wanted, read) in join_all(read).await {
+            match read {
+                Ok(read) => {
+                    let is_all = read.len() == wanted;
+                    entries.extend(read);
+                    if !is_all {
+                        break;
+                    }
+                }
+                Err(error) if entries.is_empty() => return Err(error),
+                // Whoever goes on there is told.
+                Err(_) => break,
+            }
+        }
+        Ok(entries)
+    }
+
+    fn held_entries(&self, indexes: &[u64]) -> Result<Vec<Read>, StorageError> {
+        read_entries(indexes, |index| self.log.get_held(self.group.id(), index))
+    }
+
+    async fn stored_entries(&self, indexes: Vec<u64>) -> Result<Vec<Read>, Error> {
+        let (group, log) = (self.group.id(), Arc::clone(&self.log));
+        let read = move || read_entries(&indexes, |index| log.get(group, index));
+        self.readers.ask(read).await?.map_err(from_storage)
+    }
+}
+
+/// What became of reading a message.
+pub(crate) enum Loaded {
+    Message(StoredMessage),
+    /// It is not there any more.
+    Gone,
+    /// It is in a batch, and can not be taken out of it.
+    Unreadable,
+}
+
+impl Loaded {
+    pub(crate) fn found(self) -> Option<StoredMessage> {
+        match self {
+            Self::Message(message) => Some(message),
+            Self::Gone | Self::Unreadable => None,
+        }
+    }
+}
+
+/// An entry's index, and its data; `None`: it is not there any more.
+pub(crate) type Read = (u64, Option<Bytes>);
+
+fn bytes_of(entries: &[Read]) -> usize {
+    entries.iter().flat_map(|(_, entry)| entry).map(Bytes::len).sum()
+}
+
+/// Reads entries up to [`READ_BYTES`], or to the first that `get` does not have in RAM.
+fn read_entries(
+    indexes: &[u64],
+    get: impl Fn(u64) -> Result<Bytes, StorageError>,
+) -> Result<Vec<Read>, StorageError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for &index in indexes {
+        let entry = match get(index) {
+            Ok(stored) => Some(mainstem_raft::payload(&stored)),
+            Err(StorageError::Missing { .. }) => None,
+            Err(StorageError::OnDisk) => break,
+            // What precedes a damaged entry stays readable. The next read reports the error.
+            Err(_) if !entries.is_empty() => break,
+            Err(error) => return Err(error),
+        };
+        bytes += entry.as_ref().map_or(0, Bytes::len);
+        entries.push((index, entry));
+        if bytes >= READ_BYTES {
+            break;
+        }
+    }
+    Ok(entries)
+}
+
+/// A message of an entry. `unpacked`: of which record messages were taken out last, and how many bytes were.
+async fn message(
+    lane: &Lane,
+    entry: &Bytes,
+    position: &Position,
+    unpacked: &mut Option<((u64, u32), Unpacked, usize)>,
+) -> Result<Loaded, Error> {
+    let batch = match find(entry, position.ordinal as usize).map_err(from_storage)? {
+        Found::Message(native) => return Ok(Loaded::Message(stored(entry, position, &native))),
+        // It was left out of the log, because nobody needs it.
+        Found::Nothing => return Ok(Loaded::Gone),
+        Found::Batch(batch) => batch,
+    };
+    let record = (position.index, position.ordinal);
+    let is_there = |(of, some, _): &&(_, Unpacked, _)| *of == record && some.ordinal(position.part).is_some();
+    if unpacked.as_ref().filter(is_there).is_none() {
+        let bytes = unpacked.as_ref().map_or(0, |(_, _, bytes)| *bytes);
+        let mut some = Unpacked::try_new(&*lane.outlet, &batch, position.part);
+        if some.is_none() {
+            let (outlet, entry, position) = (Arc::clone(&lane.outlet), entry.clone(), *position);
+            some = Box::pin(
+                lane.readers
+                    .decompress(move || Unpacked::at(&*outlet, &entry, &position)),
+            )
+            .await?;
+        }
+        let Some(some) = some else {
+            return Ok(Loaded::Unreadable);
+        };
+        let bytes = bytes + some.entry.len();
+        *unpacked = Some((record, some, bytes));
+    }
+    let place = unpacked
+        .as_ref()
+        .and_then(|(_, some, _)| Some((some, some.ordinal(position.part)?)));
+    let Some((some, ordinal)) = place else {
+        return Ok(Loaded::Unreadable);
+    };
+    Ok(match find(&some.entry, ordinal as usize).map_err(from_storage)? {
+        Found::Message(native) => Loaded::Message(stored(&some.entry, position, &native)),
+        _ => Loaded::Unreadable,
+    })
+}
+
+/// A message that stands in `frame`.
+fn stored(frame: &Bytes, position: &Position, native: &Native<'_>) -> StoredMessage {
+    StoredMessage {
+        seq: position.seq,
+        timestamp_ns: position.timestamp_ns,
+        subject: frame.slice_ref(native.subject),
+        headers: frame.slice_ref(native.headers),
+        payload: frame.slice_ref(native.payload),
+        last_seq: 0,
+        pending: 0,
+    }
+}
