@@ -97,7 +97,7 @@ impl Broker {
     /// Waits until all groups have a quorum without this node.
     async fn leave_groups(&self, at_most: Duration) {
         let Some(streams) = &self.streams else { return };
-        let left = tokio::time::timeout(at_most, streams.streams.can_do_without()).await;
+        let left = tokio::time::timeout(at_most, streams.streams.controller().can_do_without()).await;
         if left.is_err() {
             tracing::warn!("some groups will have no quorum while this node is down");
         }

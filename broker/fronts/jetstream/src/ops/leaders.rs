@@ -31,7 +31,10 @@ pub(super) async fn consumer(
 async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiError> {
     let request: StepDown = context.read_optional()?;
     let placement = request.placement.into();
-    let handed_over = context.streams.step_down(context.account, stream, &placement);
+    let handed_over = context
+        .streams
+        .controller()
+        .step_down(context.account, stream, &placement);
     handed_over.await.map_err(refusal)?;
     Ok(Success::DONE)
 }
@@ -39,7 +42,11 @@ async fn step_down(context: &Context<'_>, stream: &str) -> Result<Success, ApiEr
 pub(super) async fn meta(context: &Context<'_>) -> Result<Success, ApiError> {
     require_cluster(context)?;
     let request: StepDown = context.read_optional()?;
-    let handed_over = context.streams.step_down_names(&request.placement.into()).await;
+    let handed_over = context
+        .streams
+        .controller()
+        .step_down_names(&request.placement.into())
+        .await;
     handed_over.map_err(refusal)?;
     Ok(Success::DONE)
 }

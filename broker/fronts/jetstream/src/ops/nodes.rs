@@ -87,7 +87,7 @@ pub(super) async fn answer(context: &Context<'_>, verb: NodeVerb) -> Answer {
 
 async fn list(context: &Context<'_>) -> Result<Nodes, ApiError> {
     require_cluster(context)?;
-    let nodes = context.streams.node_list().await?;
+    let nodes = context.streams.controller().node_list().await?;
     Ok(Nodes {
         nodes: nodes.into_iter().map(Node::from).collect(),
         replication: context.streams.replication(),
@@ -108,7 +108,7 @@ async fn order(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiErro
         },
         _ => NodeOrder::Drain,
     };
-    let ordered = context.streams.order(&request.node, order).await;
+    let ordered = context.streams.controller().order(&request.node, order).await;
     if ordered.is_ok() && verb == NodeVerb::Remove {
         context.jetstream.announce_removal(&request.node);
     }
@@ -123,7 +123,7 @@ async fn order(context: &Context<'_>, verb: NodeVerb) -> Result<Success, ApiErro
 
 async fn even_out(context: &Context<'_>) -> Result<Evened, ApiError> {
     require_cluster(context)?;
-    let evened = context.streams.even_out().await?;
+    let evened = context.streams.controller().even_out().await?;
     Ok(Evened {
         moving: evened.moving,
         began: evened.began,
@@ -140,11 +140,11 @@ pub(super) async fn remove_server(context: &Context<'_>) -> Result<Success, ApiE
         true => request.peer,
         false => request.peer_id,
     };
-    let removed = context.streams.order(&node, NodeOrder::Remove).await;
+    let removed = context.streams.controller().order(&node, NodeOrder::Remove).await;
     let removed = match removed {
         Err(NodeError::Unreachable(_)) => {
             let order = NodeOrder::RemoveDead { accept_loss: false };
-            context.streams.order(&node, order).await
+            context.streams.controller().order(&node, order).await
         }
         removed => removed,
     };
@@ -163,6 +163,7 @@ pub(super) async fn remove_peer(context: &Context<'_>, stream: &str) -> Result<S
     }
     let removed = context
         .streams
+        .controller()
         .remove_peer(context.account, stream, &request.peer);
     removed.await.map_err(ApiError::of_node)?;
     Ok(Success::DONE)

@@ -67,7 +67,12 @@ fn found(live: &Live, options: &Options, is_clustered: bool) -> Option<StartErro
     }
     let rolled_back = "data directory is stale: it was rolled back";
     let met = of(&live.store).map(|damage| damage.to_string());
-    let met = met.or_else(|| live.streams.is_rolled_back().then(|| rolled_back.to_owned()));
+    let met = met.or_else(|| {
+        live.streams
+            .controller()
+            .is_rolled_back()
+            .then(|| rolled_back.to_owned())
+    });
     let what = met.filter(|_| is_clustered && has_peers(options))?;
     let folder = crate::start::streams::folder(options);
     Some(StartError::Damaged { what, folder })

@@ -97,7 +97,11 @@ async fn changes_hold_while_the_lead_is_handed_over() {
     while !binding.iter().all(tokio::task::JoinHandle::is_finished) || handed_over < 2 {
         let placement = Placement::default();
         let leader = nodes.leader().await;
-        let stepped = leader.streams.step_down(ACCOUNT, "$EXCHANGES", &placement).await;
+        let stepped = leader
+            .streams
+            .controller()
+            .step_down(ACCOUNT, "$EXCHANGES", &placement)
+            .await;
         handed_over += usize::from(stepped.is_ok());
         tokio::task::yield_now().await;
     }

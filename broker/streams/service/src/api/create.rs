@@ -38,7 +38,7 @@ impl Streams {
             return Err(Error::AccountDisabled);
         }
         self.prepare_config(account, &mut config, pedantic).await?;
-        self.await_nodes(&config).await;
+        self.controller.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let named = match self.name_stream(account, &config).await {
             // Another node took the lead of the names meanwhile. What the first try made is found by the second one.
@@ -112,8 +112,8 @@ impl Streams {
         if let Some(before) = before {
             check_stream_update(before, &mut config)?;
         }
-        self.await_nodes(&config).await;
-        self.check_placement(&config)?;
+        self.controller.await_nodes(&config).await;
+        self.controller.check_placement(&config)?;
         let total = |config: &StreamConfig| config.max_bytes.max(0).saturating_mul(count.into());
         let reserved = before.map_or(0, total);
         config.max_bytes = total(&config);
@@ -207,8 +207,8 @@ impl Streams {
             };
         }
         self.check_room(account, config, 0)?;
-        let group = self.group_for_new(config).await?;
-        let _reservation = self.pending.reserve(group);
+        let group = self.controller.group_for_new(config).await?;
+        let _reservation = self.controller.pending.reserve(group);
         if let Some(reason) = self.meta_group.is_full() {
             return Err(from_storage(reason));
         }

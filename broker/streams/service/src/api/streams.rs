@@ -47,12 +47,12 @@ impl Streams {
         pedantic: bool,
         prepare: impl Future<Output = Result<(), Error>> + Send,
     ) -> Result<StreamInfo, Error> {
-        self.await_nodes(&config).await;
+        self.controller.await_nodes(&config).await;
         let turn = self.turns.of(account, &config.name).await;
         let (before, lane) = self.locate(account, &config.name)?;
         self.prepare_config(account, &mut config, pedantic).await?;
         check_stream_update(&before.config, &mut config)?;
-        self.check_placement(&config)?;
+        self.controller.check_placement(&config)?;
         check_consumers(&lane, &before, &config)?;
         self.check_room(account, &config, before.config.max_bytes.max(0))?;
         if self

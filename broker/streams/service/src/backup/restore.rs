@@ -56,10 +56,10 @@ impl Streams {
         mut config: StreamConfig,
     ) -> Result<Restore, BackupError> {
         self.prepare_config(account, &mut config, false).await?;
-        self.await_nodes(&config).await;
+        self.controller.await_nodes(&config).await;
         self.barrier().await?;
         self.meta.with(|names| names.check_new(account, &config, -1))?;
-        self.check_placement(&config)?;
+        self.controller.check_placement(&config)?;
         self.check_room(account, &config, 0)?;
         Restore::start(&self, Some((account.into(), Arc::new(config)))).await
     }
@@ -284,7 +284,7 @@ impl Staging {
             to: None,
         };
         let staged = retry(|| async {
-            let group = streams.group_for_new(&placed.config).await?;
+            let group = streams.controller.group_for_new(&placed.config).await?;
             let staged = Staged {
                 owner: self.operation.id,
                 keeps_id: self.target.is_none(),
@@ -309,7 +309,7 @@ impl Staging {
             config.num_replicas,
             format!("stream {:?} of account {:?}", config.name, placed.account),
         );
-        streams.await_nodes(config).await;
+        streams.controller.await_nodes(config).await;
         fit_replicas(
             config,
             streams
@@ -323,7 +323,7 @@ impl Staging {
                 config.num_replicas
             ));
         }
-        if streams.check_placement(config).is_err() && config.placement.take().is_some() {
+        if streams.controller.check_placement(config).is_err() && config.placement.take().is_some() {
             self.warnings.push(format!(
                 "{stream}: placement removed, because too few nodes match it"
             ));

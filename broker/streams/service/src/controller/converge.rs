@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use mainstem_raft::Membership;
 use mainstem_storage::Kept;
 
+use super::Controller;
 use super::step::{Reach, Step};
-use crate::Streams;
 use crate::meta::{GroupRecord, MetaCommand};
 use crate::replicas::lane::Lane;
 
@@ -55,13 +55,13 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
     }
 }
 
-impl Streams {
+impl Controller {
     /// One step for each group that this node leads, and that is not as its record says.
     pub(super) async fn converge(&self) {
         let lanes = self.lanes.all();
         let leading = lanes.iter().filter(|lane| lane.leads());
         let steps: Vec<_> = leading.filter(|lane| self.is_due(lane)).collect();
-        if steps.is_empty() || self.barrier().await.is_err() {
+        if steps.is_empty() || self.refresh().await.is_err() {
             return;
         }
         futures_util::future::join_all(steps.into_iter().map(|lane| self.converge_lane(lane))).await;

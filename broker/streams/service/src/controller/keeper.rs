@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use mainstem_storage::Kept;
 
+use super::Controller;
 use super::balance::{Change, View, badly_spread};
 use super::placement::pinned_groups;
-use crate::Streams;
 use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeRecord, NodeState};
 use crate::peers::{Answered, Led, Question};
@@ -35,7 +35,7 @@ impl Seen {
     }
 }
 
-impl Streams {
+impl Controller {
     /// Gives groups other members where that is needed; `true`: something changed, or is about to.
     pub(super) async fn look_after_members(&self) -> Result<bool, Error> {
         if !self.is_unsettled() {

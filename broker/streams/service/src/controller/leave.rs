@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use mainstem_raft::Group;
 
-use crate::Streams;
+use super::Controller;
 
 /// Time between two looks.
 const LOOK: Duration = Duration::from_millis(100);
 
-impl Streams {
+impl Controller {
     /// Returns when every group of which this node is a voter has a quorum without it; at once for groups of so few voters
     /// that they never have. A voter counts if it is connected and, where this node leads and knows, has nearly all of the
     /// log. Whoever waits for this should not wait for ever: nodes may be down for good.
     pub async fn can_do_without(&self) {
+        let Ok(service) = self.service() else { return };
         let mut told = false;
         loop {
-            let waiting: Vec<u32> = self
+            let waiting: Vec<u32> = service
                 .groups_here()
                 .iter()
                 .filter(|group| self.is_needed(group))

@@ -1,33 +1,36 @@
 //! Which nodes hold which group: who is part of the cluster, which groups there are, who leads them. Fronts never meet this.
 
-pub(crate) mod balance;
+mod balance;
 mod converge;
 mod grow;
 mod keeper;
 mod leave;
 pub(crate) mod nodes;
-pub(crate) mod placement;
-pub(crate) mod plan;
+mod placement;
+mod plan;
 mod step;
+pub(crate) mod transfer;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use mainstem_raft::Group;
 use mainstem_storage::Kept;
-use mainstem_transport::Service;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use self::placement::Beginnings;
+use self::placement::{Beginnings, Pending};
+use self::transfer::Held;
 use super::Streams;
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::meta::{GroupRecord, MetaCommand, NodeRecord, Start};
-use crate::peers::{self, Answered, Question};
-use crate::proposer::Leader;
-use crate::replicas::Failed;
+use crate::meta::{GroupRecord, MetaCommand, MetaMachine, MetaOutcome, NodeRecord, Start};
+use crate::peers::{Answered, Peers, Question};
+use crate::proposer::{Leader, Way};
+use crate::replicas::lanes::Lanes;
 use crate::service::start::Cluster;
 
 /// Time between two looks at what the cluster should be like.
@@ -51,62 +54,132 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 /// Time after which a group is offered again that was not taken over.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(30);
 
-impl Streams {
-    /// Starts what was known when the node stopped, and the tasks that keep it so. `is_announced`: the cluster knows of this
-    /// start.
-    pub(crate) async fn start_in(self: &Arc<Self>, cluster: Cluster, is_announced: bool) {
-        let desk = peers::Desk::new(Arc::downgrade(self));
-        cluster.transport.serve(Service::Ask, Arc::new(desk));
-        self.meta.take_changed();
-        self.follow_groups(&mut Failed::new()).await;
-        self.register_all();
+/// For this long after its start a node counts as new. Joining takes less than a second, unless machines are busy.
+const JOINING: Duration = Duration::from_secs(10);
+
+/// Manages the cluster's membership, the placement of replicas and streams, and the balance of leaders. Every node runs one; only the
+/// one on the metadata leader reassigns groups.
+pub struct Controller {
+    /// The owner of this controller.
+    service: Weak<Streams>,
+    meta: Arc<MetaMachine>,
+    meta_group: Arc<Group>,
+    meta_way: Arc<Way>,
+    lanes: Arc<Lanes>,
+    /// `None` on a standalone node.
+    peers: Option<Arc<Peers>>,
+    pub(crate) pending: Pending,
+    /// Groups that were handed over on request.
+    held: Held,
+    /// When the node began.
+    began: Instant,
+    /// The others know of a later start of this node.
+    is_rolled_back: AtomicBool,
+    /// Those that follow the cluster: they end first.
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Controller {
+    pub(crate) fn new(
+        service: &Weak<Streams>,
+        meta: &Arc<MetaMachine>,
+        meta_group: &Arc<Group>,
+        meta_way: &Arc<Way>,
+        lanes: &Arc<Lanes>,
+        peers: Option<Arc<Peers>>,
+    ) -> Self {
+        Self {
+            service: Weak::clone(service),
+            meta: Arc::clone(meta),
+            meta_group: Arc::clone(meta_group),
+            meta_way: Arc::clone(meta_way),
+            lanes: Arc::clone(lanes),
+            peers,
+            pending: Pending::default(),
+            held: Held::default(),
+            began: Instant::now(),
+            is_rolled_back: AtomicBool::new(false),
+            tasks: Mutex::default(),
+        }
+    }
+
+    /// Spawns the controller's tasks on a cluster node. `is_announced`: the cluster has recorded this start.
+    pub(crate) fn start(service: &Arc<Streams>, cluster: &Cluster, is_announced: bool) {
         let own = NodeRecord {
             id: cluster.transport.node_id(),
             name: cluster.name.clone(),
             address: cluster.address.clone(),
             tags: cluster.tags.clone(),
         };
-        let weak = || Arc::downgrade(self);
-        let follower = tokio::spawn(crate::replicas::follow(
-            weak(),
-            Arc::clone(&cluster.members_changed),
-        ));
-        *self
-            .follower
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(follower);
+        let weak = || Arc::downgrade(service);
         let mut tasks = vec![
             tokio::spawn(announce(weak(), own, cluster.start, is_announced)),
             tokio::spawn(steward(weak(), cluster.groups_per_node)),
             tokio::spawn(learn_leaders(weak())),
         ];
-        if self.node_id() == grow::ALONE {
-            tasks.push(tokio::spawn(grow::adopt_groups(weak(), self.standalone_groups())));
+        if service.node_id() == grow::ALONE {
+            tasks.push(tokio::spawn(grow::adopt_groups(
+                weak(),
+                service.standalone_groups(),
+            )));
         }
-        self.tasks
+        service
+            .controller
+            .tasks
             .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+            .unwrap_or_else(PoisonError::into_inner)
             .extend(tasks);
     }
 
-    /// The node is, or was, part of a cluster: it never begins one again.
-    pub async fn has_begun(&self) -> bool {
-        self.meta_group.is_begun().await
+    /// Cancels the controller's tasks and waits until they have ended.
+    pub(crate) async fn stop(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        for task in tasks {
+            task.abort();
+            // It ends where it waits for something.
+            let _ = task.await;
+        }
     }
 
-    /// Begins a cluster, of this node and those who want it to. Only where it is certain that there is none yet.
-    ///
-    /// # Errors
-    /// What the group of names says.
-    pub async fn begin_cluster(
-        &self,
-        others: BTreeMap<u64, String>,
-    ) -> Result<(), mainstem_raft::MemberError> {
-        let mut founders = others;
-        founders.insert(self.node_id(), self.own_address.to_string());
-        self.meta_group.begin(founders).await?;
-        self.gate.is_founder.store(true, Ordering::Relaxed);
-        Ok(())
+    /// Fails only while the service is being dropped.
+    fn service(&self) -> Result<Arc<Streams>, Error> {
+        self.service.upgrade().ok_or(Error::NotAvailable)
+    }
+
+    async fn change_names(&self, command: &MetaCommand) -> MetaOutcome {
+        self.service()?.change_names(command).await
+    }
+
+    async fn refresh(&self) -> Result<(), Error> {
+        self.service()?.refresh().await
+    }
+
+    fn node_id(&self) -> u64 {
+        self.peers.as_ref().map_or(0, |peers| peers.node_id())
+    }
+
+    /// The node has begun a moment ago: it, or others, may be about to become part of the cluster.
+    pub(crate) fn is_young(&self) -> bool {
+        self.began.elapsed() < JOINING
+    }
+
+    /// The folder is an older one than the cluster has known of this node: it must not take part.
+    pub fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back.load(Ordering::Relaxed)
+    }
+
+    /// The nodes of the cluster, and where they are.
+    pub(crate) fn nodes(&self) -> BTreeMap<u64, String> {
+        self.meta.with_members(|members| {
+            let node = |node: &Arc<NodeRecord>| (node.id, node.address.to_string());
+            members.nodes().map(node).collect()
+        })
+    }
+
+    /// The groups that there should be, as far as they are not there yet.
+    fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::Wanted> {
+        self.meta
+            .with_members(|members| plan::missing(members, groups_per_node))
     }
 
     /// Another node wants to be part of the cluster. This node leads the group of names, or says that it does not.
@@ -121,7 +194,10 @@ impl Streams {
         if is_known {
             return Answered::Done(id);
         }
-        match self.propose_names(MetaCommand::PutNode(node).encode()).await {
+        let Ok(service) = self.service() else {
+            return Answered::NotLeader;
+        };
+        match service.propose_names(MetaCommand::PutNode(node).encode()).await {
             Answered::Done(_) => Answered::Done(id),
             Answered::Refused(error) => Answered::Refused(error),
             Answered::NotLeader => Answered::NotLeader,
@@ -189,7 +265,8 @@ impl Streams {
     /// waits for an election.
     pub(crate) async fn hand_all_over(&self) {
         let Some(peers) = &self.peers else { return };
-        let mut groups = self.groups_here();
+        let Ok(service) = self.service() else { return };
+        let mut groups = service.groups_here();
         groups.retain(|group| group.is_leader());
         let hand_over = groups.iter().map(|group| async move {
             let lag = group.lag();
@@ -247,23 +324,13 @@ impl Streams {
     }
 }
 
-impl Streams {
-    /// The nodes of the cluster, and where they are.
-    pub fn nodes(&self) -> BTreeMap<u64, String> {
-        self.meta.with_members(|members| {
-            let node = |node: &Arc<NodeRecord>| (node.id, node.address.to_string());
-            members.nodes().map(node).collect()
-        })
-    }
-}
-
 /// Asks one node after another until this one is known as it is, and again at times: it may have been removed while it was
 /// away, and nobody tells it anything any more.
 async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_started: bool) {
     let mut is_refused = false;
     loop {
         let Some(now) = streams.upgrade() else { return };
-        if now.is_refused(&own).await && !is_refused {
+        if now.controller.is_refused(&own).await && !is_refused {
             is_refused = true;
             tracing::error!(
                 node = own.id,
@@ -275,7 +342,7 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_
             .meta
             .with_members(|members| members.node(own.id).is_some_and(|known| **known == own));
         if is_known && !is_started {
-            is_started = now.tell_start(own.id, start).await;
+            is_started = now.controller.tell_start(own.id, start).await;
         }
         drop(now);
         let pause = if is_started { ANNOUNCE_AGAIN } else { ANNOUNCE };
@@ -288,7 +355,7 @@ async fn announce(streams: Weak<Streams>, own: NodeRecord, start: Start, mut is_
 async fn learn_leaders(streams: Weak<Streams>) {
     loop {
         let Some(now) = streams.upgrade() else { return };
-        now.look_for_leaders().await;
+        now.controller.look_for_leaders().await;
         drop(now);
         tokio::time::sleep(LOOK).await;
     }
@@ -300,21 +367,25 @@ async fn steward(streams: Weak<Streams>, groups_per_node: usize) {
     let mut moves = Beginnings::default();
     loop {
         let Some(now) = streams.upgrade() else { return };
-        if let Err(error) = now.look_after(groups_per_node, &mut moves).await {
+        if let Err(error) = now.controller.look_after(groups_per_node, &mut moves).await {
             tracing::warn!(%error, "cluster reconciliation failed; will retry");
         }
-        now.converge().await;
+        now.controller.converge().await;
         drop(now);
         let next = Instant::now() + LOOK;
         while Instant::now() < next {
             let Some(now) = streams.upgrade() else { return };
             now.activate_if_founder().await;
-            now.spread_leaders(&mut not_before).await;
+            now.controller.spread_leaders(&mut not_before).await;
             // Nodes that begin a cluster come one after the other: until all vote, the loss of one may leave no majority.
-            if now.is_young() && now.meta_way.leader() == Leader::Here {
-                now.look_after_names().await;
+            if now.controller.is_young() && now.meta_way.leader() == Leader::Here {
+                now.controller.look_after_names().await;
             }
-            let pause = if now.is_young() { LEADERS_LOOK } else { LOOK };
+            let pause = if now.controller.is_young() {
+                LEADERS_LOOK
+            } else {
+                LOOK
+            };
             drop(now);
             tokio::time::sleep(pause).await;
         }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::Controller;
 use super::balance::{Change, View};
 use super::keeper::Seen;
-use crate::Streams;
 use crate::command::StreamId;
 use crate::error::Error;
 use crate::meta::{GroupRecord, Members, MetaCommand, NodeState, Placed};
@@ -92,12 +92,13 @@ pub struct Evened {
     pub began: Option<u32>,
 }
 
-impl Streams {
+impl Controller {
     /// All nodes, also those that are gone while somebody misses them, in the order of their names.
     ///
     /// # Errors
     /// [`Error::NotAvailable`]: no majority of nodes can be reached.
     pub async fn node_list(&self) -> Result<Vec<NodeInfo>, Error> {
+        let service = self.service()?;
         self.refresh().await?;
         let seen = self.look_around().await;
         let voters = self.meta_group.members().voters;
@@ -114,7 +115,7 @@ impl Streams {
                 replicas: view.replicas_on(node.id),
                 stuck: Vec::new(),
                 is_voter: voters.contains(&node.id),
-                level: self.level_of(node.id),
+                level: service.level_of(node.id),
             });
             known.collect()
         });
@@ -278,7 +279,7 @@ impl Streams {
     /// # Errors
     /// Nothing was changed, as far as is known.
     pub async fn remove_peer(&self, account: &str, stream: &str, node: &str) -> Result<(), NodeError> {
-        let group = self.look_up(account, stream).await?.group();
+        let group = self.service()?.look_up(account, stream).await?.group();
         let id = match self.meta.with_members(|members| find(members, node)) {
             Err(NodeError::Unknown(_)) => return Err(NodeError::NoMember),
             found => found?,

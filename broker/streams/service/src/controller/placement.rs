@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::Streams;
+use super::Controller;
 use crate::command::StreamId;
 use crate::config::StreamConfig;
 use crate::error::Error;
@@ -180,7 +180,7 @@ fn under_way(names: &Names, members: &Members, is_up: impl Fn(u64) -> bool) -> u
 #[derive(Default)]
 pub(crate) struct Beginnings(BTreeMap<StreamId, (Instant, u64)>);
 
-impl Streams {
+impl Controller {
     /// The cluster's data group that a new stream belongs to.
     pub(super) fn group_for(&self, config: &StreamConfig) -> Result<u32, Error> {
         let peers = self.peers.as_ref().ok_or(Error::NotAvailable)?;
@@ -201,8 +201,8 @@ impl Streams {
 
     /// The group of a stream that is created now.
     pub(crate) async fn group_for_new(&self, config: &StreamConfig) -> Result<u32, Error> {
-        if !self.is_clustered() {
-            return Ok(self.standalone_group_for(config).await);
+        if self.peers.is_none() {
+            return Ok(self.service()?.standalone_group_for(config).await);
         }
         let until = Instant::now() + LEADER_PATIENCE;
         loop {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use mainstem_raft::{Group, MemberError};
 
-use super::NEAR_ENTRIES;
-use crate::Streams;
+use super::{Controller, NEAR_ENTRIES};
 
 /// How long a step is waited for. It may take effect later: the next look sees that.
 pub(super) const CHANGE: Duration = Duration::from_secs(5);
@@ -48,7 +47,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Reach<C, N> {
     }
 }
 
-impl Streams {
+impl Controller {
     /// Whom a group that this node leads can count on.
     pub(super) fn reach(&self, group: &Group) -> Option<Reach<impl Fn(u64) -> bool, impl Fn(u64) -> bool>> {
         let peers = self.peers.as_ref()?;

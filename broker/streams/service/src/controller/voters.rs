@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use mainstem_raft::Membership;
 
+use super::Controller;
 use super::step::{Reach, Step};
-use crate::Streams;
 use crate::meta::Members;
 
 /// Voters of the group of names at most.
@@ -125,7 +125,7 @@ impl<C: Fn(u64) -> bool, N: Fn(u64) -> bool> Look<'_, C, N> {
     }
 }
 
-impl Streams {
+impl Controller {
     /// Every node gets the names, and some of them vote. For the node that leads the group of names; a few steps at a time.
     pub(super) async fn look_after_names(&self) {
         for _ in 0..STEPS {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::Streams;
 use crate::command::StreamId;
 use crate::config::{PersistMode, Storage, StreamConfig};
-use crate::controller::plan;
 use crate::error::Error;
 use crate::handle::StreamRef;
 use crate::meta::{Members, Placed};
@@ -50,6 +49,31 @@ impl From<Leader> for Place {
 }
 
 impl Streams {
+    /// The node is, or was, part of a cluster: it never begins one again.
+    pub async fn has_begun(&self) -> bool {
+        self.meta_group.is_begun().await
+    }
+
+    /// Begins a cluster, of this node and those who want it to. Only where it is certain that there is none yet.
+    ///
+    /// # Errors
+    /// What the group of names says.
+    pub async fn begin_cluster(
+        &self,
+        others: BTreeMap<u64, String>,
+    ) -> Result<(), mainstem_raft::MemberError> {
+        let mut founders = others;
+        founders.insert(self.node_id(), self.own_address.to_string());
+        self.meta_group.begin(founders).await?;
+        self.gate.is_founder.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// The nodes of the cluster, and where they are.
+    pub fn nodes(&self) -> BTreeMap<u64, String> {
+        self.controller.nodes()
+    }
+
     /// Which node answers for a stream that is known here.
     pub fn place_of(&self, stream: &StreamRef) -> Place {
         match &self.peers {
@@ -351,12 +375,6 @@ impl Streams {
             Some((*id, info))
         };
         ids.iter().filter_map(one).collect()
-    }
-
-    /// The groups that there should be, as far as they are not there yet.
-    pub(crate) fn missing_groups(&self, groups_per_node: usize) -> Vec<plan::Wanted> {
-        self.meta
-            .with_members(|members| plan::missing(members, groups_per_node))
     }
 }
 

@@ -39,7 +39,7 @@ impl Streams {
         loop {
             let told = match peers.is_connected(node) {
                 true => peers.ask_within::<Vec<StreamId>>(node, &question, SPREAD).await,
-                false if self.is_young() => Answered::NotLeader,
+                false if self.controller.is_young() => Answered::NotLeader,
                 false => return,
             };
             if matches!(told, Answered::Done(_)) {

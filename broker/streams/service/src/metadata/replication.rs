@@ -130,7 +130,7 @@ impl Streams {
         config.num_replicas = replicas;
         set_wanted(&mut config, replicas);
         let limits = self.stream_limits(&placed.account, &config);
-        if config.validate(&limits, false).is_err() || self.check_placement(&config).is_err() {
+        if config.validate(&limits, false).is_err() || self.controller.check_placement(&config).is_err() {
             return Ok(());
         }
         tracing::info!(

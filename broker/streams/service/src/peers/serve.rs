@@ -72,7 +72,7 @@ impl Handler for Desk {
                 send::<u64>(answer, &Answered::Done(leader));
             }
             Ok(Question::Hold { group }) => {
-                streams.hold(group);
+                streams.controller.hold(group);
                 send::<u64>(answer, &Answered::Done(u64::from(group)));
             }
             Ok(Question::Named(ids)) => {
@@ -83,12 +83,12 @@ impl Handler for Desk {
                     send::<Captures>(answer, &streams.captured(version, after, most).await);
                 });
             }
-            Ok(Question::Led) => send::<Vec<Led>>(answer, &Answered::Done(streams.led())),
+            Ok(Question::Led) => send::<Vec<Led>>(answer, &Answered::Done(streams.controller.led())),
             Ok(Question::Counts { group }) => {
                 tokio::spawn(async move { send::<u64>(answer, &streams.counts(group, from).await) });
             }
             Ok(Question::Join(node)) => {
-                tokio::spawn(async move { send::<u64>(answer, &streams.take_in(node).await) });
+                tokio::spawn(async move { send::<u64>(answer, &streams.controller.take_in(node).await) });
             }
             Err(error) => {
                 tracing::warn!(from, %error, "malformed request from peer");

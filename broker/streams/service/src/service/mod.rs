@@ -7,7 +7,6 @@ pub(crate) mod start;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use crate::api::turns::Turns;
 use crate::backup;
 use crate::clock::Clock;
+use crate::controller::Controller;
 use crate::error::Error;
 use crate::handle::{ConsumerRef, StreamRef};
 use crate::meta::{Changed, MetaCommand, MetaMachine, MetaOutcome, Placed};
@@ -42,9 +42,6 @@ use crate::types::{AccountLimits, Ack, PullRequest, Said};
 /// Until it is tried again what failed because the lead is being handed over.
 pub(crate) const HANDED_OVER: Duration = Duration::from_millis(20);
 
-/// For this long after its start a node counts as new. Joining takes less than a second, unless machines are busy.
-const JOINING: Duration = Duration::from_secs(10);
-
 /// How long a request waits for what its client published before it.
 const SETTLING: Duration = Duration::from_secs(1);
 
@@ -57,25 +54,18 @@ pub struct Streams {
     pub(crate) meta_way: Arc<Way>,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) standalone: Standalone,
-    pub(crate) pending: crate::controller::placement::Pending,
     pub(crate) registry: Arc<Registry>,
     pub(crate) outlet: Arc<dyn Outlet>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) readers: Readers,
-    /// When the node began.
-    began: Instant,
     pub(crate) log: Arc<dyn LogStore>,
     pub(crate) state: Arc<dyn StateStore>,
     /// Where other nodes reach this one; empty: there are none.
     pub(crate) own_address: Box<str>,
     /// The node is part of a cluster.
     pub(crate) peers: Option<Arc<Peers>>,
-    /// The others know of a later start of this node.
-    pub(crate) is_rolled_back: AtomicBool,
     /// An operator has this node go on alone, since its start.
     recovers: bool,
-    /// Groups that were handed over on request.
-    pub(crate) held: crate::replicas::groups::Held,
     /// Told when a stream begins or ends to move.
     pub(crate) moves_changed: Notify,
     pub(crate) leads_changed: watch::Sender<()>,
@@ -87,9 +77,8 @@ pub struct Streams {
     pub(crate) following: Mutex<()>,
     pub(crate) gate: Gate,
     pub(crate) handlers: Handlers,
+    pub(crate) controller: Controller,
     pub(crate) backups: backup::Backups,
-    /// Those that follow the cluster: they end first.
-    pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
     /// The one that opens and gives up groups, which ends by itself when the node is stopping.
     pub(crate) follower: Mutex<Option<JoinHandle<()>>>,
     pub(crate) stopping: watch::Sender<bool>,
@@ -97,6 +86,10 @@ pub struct Streams {
 }
 
 impl Streams {
+    pub fn controller(&self) -> &Controller {
+        &self.controller
+    }
+
     /// The stream of that name.
     pub fn find(&self, account: &str, stream: &str) -> Result<StreamRef, Error> {
         self.registry.find(account, stream).ok_or(Error::StreamNotFound)
@@ -123,11 +116,6 @@ impl Streams {
             }
         };
         let _ = tokio::time::timeout(SETTLING, settled).await;
-    }
-
-    /// The folder is an older one than the cluster has known of this node: it must not take part.
-    pub fn is_rolled_back(&self) -> bool {
-        self.is_rolled_back.load(Ordering::Relaxed)
     }
 
     /// So much waits to be looked at that clients who pull and acknowledge are to be held back.
@@ -236,14 +224,9 @@ impl Streams {
     /// state is made durable.
     #[crate::boxed]
     pub async fn shutdown(&self) {
-        self.hand_all_over().await;
+        self.controller.hand_all_over().await;
         self.stopping.send_replace(true);
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        for task in tasks {
-            task.abort();
-            // It ends where it waits for something.
-            let _ = task.await;
-        }
+        self.controller.stop().await;
         let follower = self
             .follower
             .lock()
@@ -278,11 +261,6 @@ impl Streams {
         let wanted = |placed: &Arc<Placed>| is_wanted(&placed.config).then_some(placed.id);
         let ids: Vec<_> = self.meta.with(|names| names.all().filter_map(wanted).collect());
         ids.into_iter().filter_map(|id| self.by_id(id)).collect()
-    }
-
-    /// The node has begun a moment ago: it, or others, may be about to become part of the cluster.
-    pub(crate) fn is_young(&self) -> bool {
-        self.began.elapsed() < JOINING
     }
 
     /// Returns when the node stops.

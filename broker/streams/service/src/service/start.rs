@@ -2,31 +2,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
 use mainstem_raft::{Circle, Groups};
 use mainstem_storage::{GroupId, Kept, Liveness, LogStore, StateStore, StorageError};
-use mainstem_transport::Transport;
+use mainstem_transport::{Service, Transport};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 use super::before;
 use crate::Streams;
 use crate::api::turns::Turns;
 use crate::clock::Clock;
+use crate::controller::Controller;
 use crate::engine::Desk;
 use crate::machine::GroupMachine;
 use crate::meta::{Members, MetaMachine, Start};
 use crate::options::Options;
 use crate::outlet::Outlet;
-use crate::peers::Peers;
+use crate::peers::{self, Peers};
 use crate::proposer::{Door, Way};
 use crate::readers::Readers;
 use crate::reads::heights::Heights;
 use crate::registry::Registry;
+use crate::replicas::Failed;
 use crate::replicas::availability::Alarms;
 use crate::replicas::cleaner::{self, Cleaner};
 use crate::replicas::lane::{self, Entrance, Lane};
@@ -163,20 +164,21 @@ impl Streams {
         }
         let registry = Registry::new(&options);
         let readers = Readers::start(options.reader_threads)?;
+        let meta_way = Way::new(lane::META, Some(Arc::clone(&meta_group)), peers.clone());
+        let lanes = Arc::default();
         let streams = Arc::new_cyclic(|streams| Self {
             options,
             groups,
-            meta_way: Way::new(lane::META, Some(Arc::clone(&meta_group)), peers.clone()),
+            controller: Controller::new(streams, &meta, &meta_group, &meta_way, &lanes, peers.clone()),
+            meta_way,
             meta,
             meta_group,
-            lanes: Arc::default(),
+            lanes,
             standalone: Standalone::new(Weak::clone(streams)),
-            pending: Default::default(),
             registry: Arc::new(registry),
             outlet,
             clock,
             readers,
-            began: Instant::now(),
             log,
             state,
             own_address: cluster
@@ -184,9 +186,7 @@ impl Streams {
                 .map(|cluster| cluster.address.clone())
                 .unwrap_or_default(),
             peers,
-            is_rolled_back: AtomicBool::new(false),
             recovers,
-            held: crate::replicas::groups::Held::default(),
             moves_changed: Notify::new(),
             leads_changed: tokio::sync::watch::Sender::default(),
             turns: Turns::new(),
@@ -195,7 +195,6 @@ impl Streams {
             gate: Default::default(),
             handlers: Default::default(),
             backups: Default::default(),
-            tasks: Mutex::default(),
             follower: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
@@ -217,6 +216,25 @@ impl Streams {
         let cleaner = streams.start_cleaner()?;
         *streams.cleaner.lock().unwrap_or_else(PoisonError::into_inner) = Some(cleaner);
         Ok(streams)
+    }
+
+    /// Starts what was known when the node stopped, and the tasks that keep it so. `is_announced`: the cluster knows of this
+    /// start.
+    async fn start_in(self: &Arc<Self>, cluster: Cluster, is_announced: bool) {
+        let desk = peers::Desk::new(Arc::downgrade(self));
+        cluster.transport.serve(Service::Ask, Arc::new(desk));
+        self.meta.take_changed();
+        self.follow_groups(&mut Failed::new()).await;
+        self.register_all();
+        let follower = tokio::spawn(crate::replicas::follow(
+            Arc::downgrade(self),
+            Arc::clone(&cluster.members_changed),
+        ));
+        *self
+            .follower
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(follower);
+        Controller::start(self, &cluster, is_announced);
     }
 
     fn start_cleaner(self: &Arc<Self>) -> std::io::Result<Cleaner> {

@@ -307,7 +307,11 @@ async fn what_one_publishes_stays_in_order_while_the_lead_is_handed_over() {
     until("the lead is handed over often enough", async || {
         let leads = leader(&nodes, "S").await;
         let placement = Placement::default();
-        let stepped = leads.streams().step_down(ACCOUNT, "S", &placement).await;
+        let stepped = leads
+            .streams()
+            .controller()
+            .step_down(ACCOUNT, "S", &placement)
+            .await;
         handed_over += u64::from(stepped.is_ok());
         handed_over == 8
     })
@@ -358,6 +362,7 @@ async fn hand_over<'a>(nodes: &'a [Node], stream: &str) -> &'a Node {
         let placement = Placement::default();
         if leads
             .streams()
+            .controller()
             .step_down(ACCOUNT, stream, &placement)
             .await
             .is_ok()
@@ -467,7 +472,12 @@ async fn a_node_without_a_replica_knows_who_leads_although_nobody_asks_through_i
         until("the lead is handed over", async || {
             let leads = leader(&nodes, "S").await;
             let placement = Placement::default();
-            leads.streams().step_down(ACCOUNT, "S", &placement).await.is_ok()
+            leads
+                .streams()
+                .controller()
+                .step_down(ACCOUNT, "S", &placement)
+                .await
+                .is_ok()
         })
         .await;
         until("it is known who leads", async || {
