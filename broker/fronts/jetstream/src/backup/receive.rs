@@ -1,7 +1,5 @@
 //! Receives an archive as requests, one chunk each. An empty one ends it, and gets the result.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use mainstem_streams::backup::{BackupError, Restore};
 use serde::{Deserialize, Serialize};
@@ -63,11 +61,13 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
                 return Err(ApiError::stream_name_with_separator());
             }
             let config = stream_create::checked(config)?.with_owner(session.requester.user());
-            Arc::clone(&session.streams)
+            session
+                .streams
+                .backups()
                 .restore_stream(&session.account.name, config)
                 .await
         }
-        None => Arc::clone(&session.streams).restore_cluster().await,
+        None => session.streams.backups().restore_cluster().await,
     };
     let restore = restore.map_err(failed)?;
     let ((chunk, chunks), deliver_subject) = (mpsc::channel(QUEUED_CHUNKS), session.new_subject("RESTORE"));

@@ -58,6 +58,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
     let (backup, response) = match &session.stream {
         Some(stream) => {
             let (backup, config, state) = streams
+                .backups()
                 .backup_stream(account, stream, !options.no_consumers)
                 .await
                 .map_err(failed)?;
@@ -68,6 +69,7 @@ pub(super) async fn start(mut session: Session, request: &Request) -> Result<(),
         }
         None => {
             let (backup, warnings) = streams
+                .backups()
                 .backup_cluster(options.skip_unavailable)
                 .await
                 .map_err(failed)?;

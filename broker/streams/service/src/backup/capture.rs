@@ -10,7 +10,7 @@ use mainstem_rpc::backup::{Cursor, Response, StreamState};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::lock;
+use super::{Backups, lock};
 use crate::api::streams::summary;
 use crate::command::{Command, Step, StreamId};
 use crate::error::Error;
@@ -35,21 +35,22 @@ pub(super) struct Capture {
     pause: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl Streams {
+impl Backups {
     pub(super) async fn capture_group(
-        self: &Arc<Self>,
+        &self,
         id: OperationId,
         group: u32,
         pauses: bool,
     ) -> Result<(), BackupError> {
-        let lane = self.leading_lane(group).ok_or(Error::NotAvailable)?;
+        let service = self.service()?;
+        let lane = service.leading_lane(group).ok_or(Error::NotAvailable)?;
         let pause = pauses.then(|| pause(&lane));
         let export = if pauses {
             timeout(MAX_PAUSE, export_drained(&lane))
                 .await
                 .map_err(|_| Error::NotAvailable)??
         } else {
-            self.confirm(&lane).await?;
+            service.confirm(&lane).await?;
             lane.group.export().await?
         };
         let capture = Capture {
@@ -58,9 +59,9 @@ impl Streams {
             machine: OnceLock::new(),
             pause: Mutex::new(pause),
         };
-        let mut captures = lock(&self.backups.captures);
+        let mut captures = lock(&self.captures);
         if !captures.contains_key(&id) {
-            tokio::spawn(release_when_abandoned(Arc::downgrade(self), id));
+            tokio::spawn(release_when_abandoned(Arc::downgrade(&service), id));
         }
         captures.entry(id).or_default().insert(group, Arc::new(capture));
         Ok(())
@@ -96,7 +97,7 @@ async fn release_when_abandoned(streams: Weak<Streams>, id: OperationId) {
         sleep(COORDINATOR_CHECK_INTERVAL).await;
         let Some(streams) = streams.upgrade() else { return };
         let is_held = lock(&streams.backups.captures).contains_key(&id);
-        if !is_held || !streams.is_running(id).await {
+        if !is_held || !streams.backups.is_running(id).await {
             lock(&streams.backups.captures).remove(&id);
             return;
         }

@@ -10,7 +10,7 @@ use mainstem_rpc::backup::request::Action;
 use mainstem_rpc::backup::{Cursor, Empty, ManifestEntry, StreamIds, StreamState};
 use tokio::time::{Instant, sleep};
 
-use super::{Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
+use super::{Backups, Operation, RETRY_DELAY, RETRY_TIMEOUT, retry};
 use crate::command::{Command, Step, Summary};
 use crate::config::{MAX_SEQ, StreamConfig};
 use crate::error::Error;
@@ -36,25 +36,26 @@ pub struct Backup {
     encoder: Option<Encoder>,
 }
 
-impl Streams {
+impl Backups {
     /// Starts a backup of one stream, which is not paused for it. Also returns what the archive will hold.
     #[crate::boxed]
     pub async fn backup_stream(
-        self: Arc<Self>,
+        &self,
         account: &str,
         name: &str,
         with_consumers: bool,
     ) -> Result<(Backup, Arc<StreamConfig>, StreamSummary), BackupError> {
-        self.look_up(account, name).await?;
+        let service = self.service()?;
+        service.look_up(account, name).await?;
         let find = || {
             self.meta
                 .with(|names| names.find(account, name))
                 .ok_or(Error::StreamNotFound)
         };
         retry(|| async {
-            let (mut backup, group) = (Backup::new(&self, with_consumers).await?, find()?.group);
+            let (mut backup, group) = (Backup::new(&service, with_consumers).await?, find()?.group);
             backup.holders.insert(group, backup.capture(group, false).await?);
-            self.barrier().await?;
+            service.barrier().await?;
             let placed = Some(find()?)
                 .filter(|placed| placed.group == group)
                 .ok_or(Error::NotAvailable)?;
@@ -80,14 +81,15 @@ impl Streams {
     /// Starts a backup of all streams of all accounts as they are at one instant. Also returns a warning for each stream it skips.
     #[crate::boxed]
     pub async fn backup_cluster(
-        self: Arc<Self>,
+        &self,
         skips_unavailable: bool,
     ) -> Result<(Backup, Vec<String>), BackupError> {
-        let mut backup = Backup::new(&self, true).await?;
+        let service = self.service()?;
+        let mut backup = Backup::new(&service, true).await?;
         let (mut groups, mut skipped) = (BTreeSet::new(), BTreeSet::new());
         let mut deadline = None;
         let streams = loop {
-            retry(|| self.barrier()).await?;
+            retry(|| service.barrier()).await?;
             groups.retain(|group| self.lanes.knows(*group));
             self.meta
                 .with(|names| groups.extend(names.all().map(|placed| placed.group)));
@@ -331,6 +333,7 @@ impl Drop for Backup {
             // A node that misses this notices by itself.
             self.operation.runtime.spawn(async move {
                 streams
+                    .backups
                     .ask_backup(node, id, 0, Action::Release(Empty {}))
                     .await
                     .is_ok()

@@ -8,7 +8,7 @@ mod restore;
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use mainstem_rpc::backup::request::Action;
@@ -20,8 +20,9 @@ pub use self::load::Permissions;
 pub use self::restore::{Restore, Restored};
 use crate::config::StreamConfig;
 use crate::error::Error;
-use crate::meta::OperationId;
+use crate::meta::{MetaMachine, OperationId};
 use crate::metadata::replication::is_managed;
+use crate::replicas::lanes::Lanes;
 use crate::{Level5, Streams};
 pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
 
@@ -29,8 +30,12 @@ pub use mainstem_streams_state::backup::{BackupError, Header, Verifier};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-#[derive(Default)]
-pub(crate) struct Backups {
+/// Starts backups and restores, and serves this node's part in those that other nodes coordinate.
+pub struct Backups {
+    /// The owner of this struct.
+    service: Weak<Streams>,
+    meta: Arc<MetaMachine>,
+    lanes: Arc<Lanes>,
     /// Tokens of the operations that this node coordinates.
     running: Mutex<HashSet<u64>>,
     /// Snapshots that this node holds for coordinators, by group.
@@ -40,6 +45,35 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
+    pub(crate) fn new(service: &Weak<Streams>, meta: &Arc<MetaMachine>, lanes: &Arc<Lanes>) -> Self {
+        Self {
+            service: Weak::clone(service),
+            meta: Arc::clone(meta),
+            lanes: Arc::clone(lanes),
+            running: Mutex::default(),
+            captures: Mutex::default(),
+            has_served_managed: AtomicBool::new(false),
+        }
+    }
+
+    /// Fails only while the service is being dropped.
+    fn service(&self) -> Result<Arc<Streams>, Error> {
+        self.service.upgrade().ok_or(Error::NotAvailable)
+    }
+
+    pub(crate) fn serve_backups(service: &Arc<Streams>) {
+        service.serve_call(service, |streams, request: Request| async move {
+            match streams.backups.answer_backup(request).await {
+                Ok(response) => Some(response),
+                Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
+                Err(error) => Some(Response {
+                    error: error.to_string(),
+                    ..Response::default()
+                }),
+            }
+        });
+    }
+
     pub(crate) fn note_served(&self, config: &StreamConfig) {
         self.has_served_managed
             .fetch_or(is_managed(config), Ordering::Relaxed);
@@ -59,7 +93,7 @@ struct Operation {
 
 impl Operation {
     async fn start(streams: &Arc<Streams>) -> Result<Self, BackupError> {
-        streams.backup_level().await?;
+        streams.backups.backup_level().await?;
         let id = OperationId {
             node: streams.node_id(),
             token: RandomState::new().hash_one(streams.wall_ns()),
@@ -73,7 +107,10 @@ impl Operation {
     }
 
     async fn ask(&self, node: u64, group: u32, action: Action) -> Result<Response, BackupError> {
-        self.streams.ask_backup(node, self.id, group, action).await
+        self.streams
+            .backups
+            .ask_backup(node, self.id, group, action)
+            .await
     }
 }
 
@@ -99,28 +136,15 @@ async fn retry<T, E: Into<BackupError>, F: Future<Output = Result<T, E>>>(
     }
 }
 
-impl Streams {
-    pub(crate) fn serve_backups(self: &Arc<Self>) {
-        self.serve_call(self, |streams, request: Request| async move {
-            match streams.answer_backup(request).await {
-                Ok(response) => Some(response),
-                Err(BackupError::Streams(Error::NotAvailable | Error::TooManyRequests)) => None,
-                Err(error) => Some(Response {
-                    error: error.to_string(),
-                    ..Response::default()
-                }),
-            }
-        });
-    }
-
+impl Backups {
     async fn backup_level(&self) -> Result<Level5, BackupError> {
-        self.level_5().await?.ok_or_else(|| {
+        self.service()?.level_5().await?.ok_or_else(|| {
             BackupError::failed("all nodes must support format version 5: finish the upgrade first")
         })
     }
 
     async fn ask_backup(
-        self: &Arc<Self>,
+        &self,
         node: u64,
         id: OperationId,
         group: u32,
@@ -132,14 +156,15 @@ impl Streams {
             group,
             action: Some(action),
         };
-        match node == self.node_id() {
-            true => Arc::clone(self).answer_backup(request).await,
+        match node == self.service()?.node_id() {
+            true => self.answer_backup(request).await,
             false => self.ask_backup_peer(node, &request).await,
         }
     }
 
     async fn ask_backup_peer(&self, node: u64, request: &Request) -> Result<Response, BackupError> {
         let response = self
+            .service()?
             .call(self.backup_level().await?.into(), node, request)
             .await?;
         match response.error.is_empty() {
@@ -149,13 +174,13 @@ impl Streams {
     }
 
     #[crate::boxed]
-    async fn answer_backup(self: Arc<Self>, request: Request) -> Result<Response, BackupError> {
+    async fn answer_backup(&self, request: Request) -> Result<Response, BackupError> {
         let id = OperationId {
             node: request.node,
             token: request.token,
         };
         let capture = || {
-            let capture = lock(&self.backups.captures)
+            let capture = lock(&self.captures)
                 .get(&id)
                 .and_then(|groups| groups.get(&request.group).cloned());
             capture.ok_or_else(|| {
@@ -164,11 +189,11 @@ impl Streams {
         };
         match request.action.ok_or(Error::BadRequest)? {
             Action::Capture(pauses) => self.capture_group(id, request.group, pauses).await?,
-            Action::Confirm(_) => capture()?.confirm(&self).await?,
+            Action::Confirm(_) => capture()?.confirm(&*self.service()?).await?,
             Action::Describe(streams) => return capture()?.describe(streams.ids).await,
             Action::Read(cursor) => return capture()?.read(cursor).await,
-            Action::Release(_) => drop(lock(&self.backups.captures).remove(&id)),
-            Action::CheckRunning(_) if lock(&self.backups.running).contains(&id.token) => {}
+            Action::Release(_) => drop(lock(&self.captures).remove(&id)),
+            Action::CheckRunning(_) if lock(&self.running).contains(&id.token) => {}
             Action::CheckRunning(_) => return Err(BackupError::failed("the operation has ended")),
             Action::CheckEmpty(_) => self.check_restorable()?,
         }
@@ -176,8 +201,9 @@ impl Streams {
     }
 
     async fn is_running(&self, id: OperationId) -> bool {
-        if id.node == self.node_id() || !self.is_clustered() {
-            return lock(&self.backups.running).contains(&id.token);
+        let Ok(service) = self.service() else { return false };
+        if id.node == service.node_id() || !service.is_clustered() {
+            return lock(&self.running).contains(&id.token);
         }
         let request = Request {
             node: id.node,
@@ -189,7 +215,7 @@ impl Streams {
     }
 
     fn check_restorable(&self) -> Result<(), BackupError> {
-        if self.backups.has_served_managed.load(Ordering::Relaxed) {
+        if self.has_served_managed.load(Ordering::Relaxed) {
             return Err(BackupError::failed(
                 "the cluster has had queues, topics or internal streams since it started: restart all nodes first",
             ));

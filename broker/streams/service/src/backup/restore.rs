@@ -9,7 +9,7 @@ use mainstem_rpc::backup::request::Action;
 use tokio::time::Instant;
 
 use super::load::{Loader, Permissions};
-use super::{Operation, retry};
+use super::{Backups, Operation, retry};
 use crate::Streams;
 use crate::command::{Command, Step};
 use crate::config::StreamConfig;
@@ -47,27 +47,29 @@ struct Staging {
     warnings: Vec<String>,
 }
 
-impl Streams {
+impl Backups {
     /// Starts to restore the archive of one stream as a new stream with this configuration.
     #[crate::boxed]
     pub async fn restore_stream(
-        self: Arc<Self>,
+        &self,
         account: &str,
         mut config: StreamConfig,
     ) -> Result<Restore, BackupError> {
-        self.prepare_config(account, &mut config, false).await?;
-        self.controller.await_nodes(&config).await;
-        self.barrier().await?;
+        let service = self.service()?;
+        service.prepare_config(account, &mut config, false).await?;
+        service.controller.await_nodes(&config).await;
+        service.barrier().await?;
         self.meta.with(|names| names.check_new(account, &config, -1))?;
-        self.controller.check_placement(&config)?;
-        self.check_room(account, &config, 0)?;
-        Restore::start(&self, Some((account.into(), Arc::new(config)))).await
+        service.controller.check_placement(&config)?;
+        service.check_room(account, &config, 0)?;
+        Restore::start(&service, Some((account.into(), Arc::new(config)))).await
     }
 
     /// Starts to restore the archive of a cluster. There must be no streams.
     #[crate::boxed]
-    pub async fn restore_cluster(self: Arc<Self>) -> Result<Restore, BackupError> {
-        Restore::start(&self, None).await
+    pub async fn restore_cluster(&self) -> Result<Restore, BackupError> {
+        let service = self.service()?;
+        Restore::start(&service, None).await
     }
 
     /// Discards restores into `group` whose coordinator is gone. Their data is then removed like any without a name.
@@ -93,7 +95,10 @@ impl Streams {
     }
 
     async fn change_restore(&self, command: RestoreCommand) -> Result<(), Error> {
-        self.change_names(&MetaCommand::Restore(command)).await.map(drop)
+        self.service()?
+            .change_names(&MetaCommand::Restore(command))
+            .await
+            .map(drop)
     }
 
     fn is_published(&self, staged: &Placed) -> bool {
@@ -102,7 +107,7 @@ impl Streams {
 
     /// Removes the data of streams that are no longer staged, unless they were published.
     async fn remove_unpublished(&self, streams: &[Arc<Placed>]) -> Result<(), Error> {
-        self.barrier().await?;
+        self.service()?.barrier().await?;
         for placed in streams {
             if !self.is_published(placed)
                 && let Some(entrance) = self.lanes.entrance(placed.group)
@@ -232,13 +237,14 @@ impl Staging {
                 .with(|names| names.staged().map(|staged| Arc::clone(&staged.placed)).collect());
             let number = header.moves.max(streams.meta.with(|names| names.last_restore)) + 1;
             streams
+                .backups
                 .change_restore(RestoreCommand::Begin {
                     number,
                     next_id: header.next_stream_id,
                 })
                 .await?;
             // A leader that is unavailable now removes its share later.
-            let _ = streams.remove_unpublished(&earlier).await;
+            let _ = streams.backups.remove_unpublished(&earlier).await;
             Ok::<_, Error>(number)
         })
         .await?;
@@ -352,7 +358,7 @@ impl Staging {
             count: self.staged.len() as u64,
             max_streams,
         };
-        let outcome = retry(|| streams.change_restore(command.clone())).await;
+        let outcome = retry(|| streams.backups.change_restore(command.clone())).await;
         retry(|| streams.barrier()).await.map_err(|_| {
             BackupError::failed("the cluster lost its quorum: check whether the streams exist")
         })?;
@@ -381,8 +387,11 @@ impl Drop for Staging {
         if !staged.is_empty() {
             // If this fails, reconciliation does it.
             self.operation.runtime.spawn(async move {
-                streams.change_restore(RestoreCommand::Discard { token }).await?;
-                streams.remove_unpublished(&staged).await
+                streams
+                    .backups
+                    .change_restore(RestoreCommand::Discard { token })
+                    .await?;
+                streams.backups.remove_unpublished(&staged).await
             });
         }
     }

@@ -89,7 +89,7 @@ impl Streams {
     }
 
     async fn remove_nameless(&self, lane: &Lane, held: Vec<StreamId>) {
-        self.discard_abandoned_restores(lane.number()).await;
+        self.backups.discard_abandoned_restores(lane.number()).await;
         // A restore can reuse an ID, but not with the same move number.
         let numbers: HashMap<_, _> = lane.machine.with(|view| {
             let held = held.iter().filter_map(|id| view.stream(*id));

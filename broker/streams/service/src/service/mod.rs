@@ -86,6 +86,10 @@ pub struct Streams {
 }
 
 impl Streams {
+    pub fn backups(&self) -> &backup::Backups {
+        &self.backups
+    }
+
     pub fn controller(&self) -> &Controller {
         &self.controller
     }

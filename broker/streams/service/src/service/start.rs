@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use super::before;
 use crate::Streams;
 use crate::api::turns::Turns;
+use crate::backup::Backups;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::engine::Desk;
@@ -170,6 +171,7 @@ impl Streams {
             options,
             groups,
             controller: Controller::new(streams, &meta, &meta_group, &meta_way, &lanes, peers.clone()),
+            backups: Backups::new(streams, &meta, &lanes),
             meta_way,
             meta,
             meta_group,
@@ -194,12 +196,11 @@ impl Streams {
             following: Mutex::default(),
             gate: Default::default(),
             handlers: Default::default(),
-            backups: Default::default(),
             follower: Mutex::default(),
             stopping: watch::Sender::new(false),
             cleaner: Mutex::default(),
         });
-        streams.serve_backups();
+        Backups::serve_backups(&streams);
         let level = streams.load_level();
         if level > crate::LEVEL {
             streams.meta_group.shutdown().await;
