@@ -48,6 +48,7 @@ impl fmt::Debug for Filters {
 }
 
 impl Filters {
+    #[inline]
     pub fn all() -> Self {
         Self::default()
     }
@@ -75,15 +76,18 @@ impl Filters {
     }
 
     /// Everything matches.
+    #[inline]
     pub fn is_all(&self) -> bool {
         self.filters.is_empty()
     }
 
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.filters.iter().map(|filter| &filter[..])
     }
 
     /// The one subject that matches, if there is no other.
+    #[inline]
     pub fn literal(&self) -> Option<&[u8]> {
         match &*self.filters {
             [one] if is_literal(one) => Some(one),
@@ -92,10 +96,12 @@ impl Filters {
     }
 
     /// Some subjects match, and they are named.
+    #[inline]
     pub fn are_literal(&self) -> bool {
         !self.is_all() && self.iter().all(is_literal)
     }
 
+    #[inline]
     pub fn matches(&self, subject: &[u8]) -> bool {
         let Some(index) = &self.index else {
             return self.is_all() || self.filters.iter().any(|filter| matches(subject, filter));
@@ -107,6 +113,7 @@ impl Filters {
 }
 
 /// Whether a subject, which has no wildcards, matches a filter.
+#[inline]
 pub fn matches(subject: &[u8], filter: &[u8]) -> bool {
     let mut subject = tokens(subject);
     for token in tokens(filter) {
@@ -132,6 +139,7 @@ pub fn overlap(one: &str, other: &str) -> bool {
 }
 
 /// What all subjects that match a filter begin with: its tokens before the first wildcard.
+#[inline]
 pub fn literal_prefix(filter: &[u8]) -> &[u8] {
     let mut end = 0;
     for token in tokens(filter) {

@@ -238,6 +238,7 @@ impl<'a> Decoded<'a> {
 }
 
 /// The message that a command of an entry stores; `None`: it stores none, or was left out.
+#[inline]
 pub fn record_in<'a>(
     entry: &EntryReader<'a>,
     ordinal: usize,
@@ -275,6 +276,7 @@ fn record_of(command: &[u8]) -> Result<Option<(StreamId, Record<'_>)>, InvalidCo
 }
 
 /// The stream that a command publishes to; `None`: it publishes nothing.
+#[inline]
 pub fn published_to(command: &[u8]) -> Option<StreamId> {
     let [
         PUBLISH | IMPORT | GROUP | WRITE | SHARE | CONDITIONAL_SHARE,

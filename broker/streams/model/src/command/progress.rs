@@ -96,6 +96,7 @@ impl Progress {
 }
 
 impl Pending {
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_varint(self.stream_seq);
         out.put_varint(self.consumer_seq);
@@ -103,6 +104,7 @@ impl Pending {
         out.put_varint(u64::from(self.count));
     }
 
+    #[inline]
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, InvalidCommand> {
         Ok(Self {
             stream_seq: reader.varint()?,

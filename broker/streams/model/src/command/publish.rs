@@ -57,15 +57,18 @@ pub struct SourceSeq {
 
 impl SourceSeq {
     /// Whether `other` is this message or an earlier one.
+    #[inline]
     pub fn covers(self, other: Self) -> bool {
         other.seq <= self.seq && other.stored_ns <= self.stored_ns
     }
 
+    #[inline]
     pub fn encode(self, out: &mut Vec<u8>) {
         out.put_varint(self.seq);
         out.put_varint(self.stored_ns);
     }
 
+    #[inline]
     pub fn decode(reader: &mut Reader<'_>) -> Result<Self, mainstem_record::Truncated> {
         Ok(Self {
             seq: reader.varint()?,
@@ -108,6 +111,7 @@ impl Storable for Publish<'_> {
 
 impl<'a> Publish<'a> {
     /// Appends the command.
+    #[inline]
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         super::begin(out, super::PUBLISH, stream);
         self.encode_body(out);
@@ -175,6 +179,7 @@ impl<'a> Conditions<'a> {
             | flag(self.expected_subject.is_some(), SUBJECT)
     }
 
+    #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self.cycle {
             Cycle::None => {}

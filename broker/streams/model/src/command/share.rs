@@ -19,11 +19,13 @@ pub struct Share<'a> {
     pub conditions: &'a [u8],
 }
 
+#[inline]
 pub fn is_share(command: &[u8]) -> bool {
     matches!(command, [SHARE | CONDITIONAL_SHARE, ..])
 }
 
 impl<'a> Share<'a> {
+    #[inline]
     pub fn encode(&self, stream: StreamId, out: &mut Vec<u8>) {
         if self.conditions.is_empty() {
             begin(out, SHARE, stream);
@@ -52,6 +54,7 @@ impl<'a> Share<'a> {
     }
 
     /// `None`: the command is no share.
+    #[inline]
     pub fn of(command: &'a [u8]) -> Option<(StreamId, Self)> {
         is_share(command).then(|| Self::decode(command).ok())?
     }
@@ -93,6 +96,7 @@ pub fn unshared<'a>(ordinal: usize, command: impl Fn(usize) -> Option<&'a [u8]>)
 }
 
 /// One of some commands that stand one after the other.
+#[inline]
 pub fn nth<'a>(commands: &'a [u8], ends: &[u32], ordinal: usize) -> Option<&'a [u8]> {
     let end = *ends.get(ordinal)?;
     let start = ordinal.checked_sub(1).map_or(0, |before| ends[before]);

@@ -124,6 +124,7 @@ impl ConsumerConfig {
     }
 
     /// Delivers to a subject of its own, instead of answering requests.
+    #[inline]
     pub fn is_push(&self) -> bool {
         !self.deliver_subject.is_empty()
     }
@@ -151,6 +152,7 @@ impl ConsumerConfig {
     }
 
     /// All filters; none: everything.
+    #[inline]
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         let one = Some(&*self.filter_subject).filter(|filter| !filter.is_empty());
         self.filter_subjects.iter().map(|filter| &**filter).chain(one)

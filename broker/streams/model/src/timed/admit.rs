@@ -33,6 +33,7 @@ fn invalid_rollup() -> Error {
     Error::api(400, 10192, "message schedules invalid rollup")
 }
 
+#[inline]
 pub fn invalid_scheduler() -> Error {
     Error::api(400, 10212, "message schedules invalid scheduler")
 }
@@ -101,6 +102,7 @@ pub fn prepare(
     }))
 }
 
+#[inline]
 pub fn is_subject(subject: &[u8]) -> bool {
     is_valid_literal(subject) && !is_reserved(subject) && !subject.iter().any(|byte| *byte <= b' ')
 }

@@ -50,6 +50,7 @@ impl StreamConfig {
         self.allow_msg_ttl || self.allow_msg_schedules
     }
 
+    #[inline]
     pub fn marker_ttl_s(&self) -> u64 {
         self.subject_delete_marker_ttl_ns.unsigned_abs() / SECOND_NS
     }
@@ -64,6 +65,7 @@ impl StreamConfig {
     }
 
     /// When a message expires by its own TTL. An invalid TTL, which only JetStream publishes are refused for, is ignored.
+    #[inline]
     pub fn expiry_ns(&self, block: &[u8], stored_ns: u64) -> Option<u64> {
         match parse_ttl(headers::value(block, TTL).filter(|_| self.allow_msg_ttl)?)? {
             0 => None,
@@ -101,6 +103,7 @@ impl<'a> Directive<'a> {
         out
     }
 
+    #[inline]
     pub fn decode(properties: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::new(properties.strip_prefix(&[Self::TAG])?);
         Some(Self {

@@ -67,6 +67,7 @@ fn without_expectations<'a>(conditions: &Conditions<'a>) -> Conditions<'a> {
 }
 
 /// The counter streams that an entry publishes to.
+#[inline]
 pub fn streams_in(machine: &GroupMachine, entry: &[u8]) -> HashSet<StreamId> {
     machine.with(|view| match EntryReader::new(entry) {
         Ok(entry) if view.may_have_counters() => (0..entry.count())

@@ -52,11 +52,13 @@ impl Recent {
 
 impl StreamState {
     /// Removals behind the first message, since the machine was opened.
+    #[inline]
     pub fn removals_inside(&self) -> u64 {
         self.deleted.recent.count
     }
 
     /// The sequences of the last `count` of them; `None`: these are too many to remember.
+    #[inline]
     pub fn removed_inside(&self, count: u64) -> Option<impl Iterator<Item = u64>> {
         let seqs = &self.deleted.recent.seqs;
         let from = seqs.len().checked_sub(usize::try_from(count).ok()?)?;

@@ -21,6 +21,7 @@ const MAX_EPOCHS: usize = 256;
 
 impl StreamState {
     /// Who reads from here on has missed nothing.
+    #[inline]
     pub fn start_seq(&self) -> u64 {
         self.ledger
             .as_ref()
@@ -28,6 +29,7 @@ impl StreamState {
     }
 
     /// The last sequence before any message of an open transaction. Readers go no further, unless they ask for that.
+    #[inline]
     pub fn stable_seq(&self) -> u64 {
         let open = self.ledger.iter().flat_map(|ledger| ledger.open.values());
         let first = open
@@ -139,11 +141,13 @@ impl Period {
 
 impl View {
     /// As [`StreamState::stable_seq`]; 0: there is no such stream.
+    #[inline]
     pub fn stable_seq(&self, id: StreamId) -> u64 {
         self.stream(id).map_or(0, StreamState::stable_seq)
     }
 
     /// The last message that matches and is stable.
+    #[inline]
     pub fn last_stable(&mut self, id: StreamId, filters: &Filters) -> Result<Option<Position>, StorageError> {
         match (self.last_match(id, filters)?, self.stable_seq(id)) {
             (_, 0) => Ok(None),

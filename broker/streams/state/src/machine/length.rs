@@ -33,6 +33,7 @@ pub struct Padding {
 }
 
 impl Padding {
+    #[inline]
     pub fn of(config: &StreamConfig) -> Self {
         Self {
             from: setting(config, PADDED_FROM_KEY),
@@ -48,6 +49,7 @@ impl Padding {
     }
 
     /// What a stored message counts towards the byte limit.
+    #[inline]
     pub fn weight(self, seq: u64, size: u32) -> u32 {
         size.saturating_sub(self.bytes(seq) as u32)
     }

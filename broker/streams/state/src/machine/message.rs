@@ -21,6 +21,7 @@ pub struct Message {
 impl Message {
     /// Finds the message in its entry; `None`: it is not there any more. Of a record that covers several messages, the
     /// payload is the record's.
+    #[inline]
     pub fn read(entry: &Bytes, position: &Position) -> Option<Self> {
         let (subject, headers, payload) = match record_at(entry, position)? {
             Record::Native(native) => (native.subject, native.headers, native.payload),

@@ -120,6 +120,7 @@ impl GroupMachine {
         }))
     }
 
+    #[inline]
     pub fn group(&self) -> GroupId {
         self.group
     }
@@ -130,11 +131,13 @@ impl GroupMachine {
     }
 
     /// An entry's data, for [`Message::read`].
+    #[inline]
     pub fn entry(&self, index: u64) -> Result<Bytes, StorageError> {
         Ok(payload(&self.log.get(self.group, index)?))
     }
 
     /// A message: slices of its entry. Not under the machine's lock.
+    #[inline]
     pub fn load(&self, position: &Position) -> Result<Message, StorageError> {
         let entry = self.entry(position.index)?;
         Message::read(&entry, position).ok_or(StorageError::Missing {
@@ -143,6 +146,7 @@ impl GroupMachine {
         })
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, View> {
         // A panic leaves a state that is marked as broken, so it is safe to look at.
         let view = self.state.lock().unwrap_or_else(PoisonError::into_inner);

@@ -214,11 +214,13 @@ impl StreamState {
     }
 
     /// It is in this group, and takes what clients want.
+    #[inline]
     pub fn is_here(&self) -> bool {
         self.passage == Passage::Here
     }
 
     /// All that it holds has arrived.
+    #[inline]
     pub fn is_whole(&self) -> bool {
         !matches!(self.passage, Passage::Arriving(_))
     }
@@ -270,14 +272,17 @@ impl StreamState {
     }
 
     /// In the order of their ids.
+    #[inline]
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &ConsumerState> + DoubleEndedIterator {
         self.consumers.values().map(Box::as_ref)
     }
 
+    #[inline]
     pub fn consumer(&self, id: ConsumerId) -> Option<&ConsumerState> {
         self.consumers.get(&id).map(Box::as_ref)
     }
 
+    #[inline]
     pub fn consumer_named(&self, name: &str) -> Option<&ConsumerState> {
         self.consumer(*self.consumer_names.get(name)?)
     }

@@ -39,15 +39,18 @@ type SubjectCount = (Box<[u8]>, u64);
 
 impl View {
     /// All streams, in no order that means something.
+    #[inline]
     pub fn streams(&self) -> impl ExactSizeIterator<Item = &StreamState> {
         self.streams.values().map(|stream| &**stream)
     }
 
+    #[inline]
     pub fn stream(&self, id: StreamId) -> Option<&StreamState> {
         self.streams.get(&id).map(|stream| &**stream)
     }
 
     /// Notes when a consumer was last at work.
+    #[inline]
     pub fn note_activity(&mut self, stream: StreamId, consumer: ConsumerId, activity: Activity) {
         let stream = self.streams.get_mut(&stream);
         if let Some(consumer) = stream.and_then(|stream| stream.consumers.get_mut(&consumer)) {
@@ -61,6 +64,7 @@ impl View {
     }
 
     /// Why nothing more is applied.
+    #[inline]
     pub fn broken(&self) -> Option<&StorageError> {
         self.broken.as_ref()
     }
@@ -87,11 +91,13 @@ impl View {
     }
 
     /// By how much accounts hold more or less than at the last call.
+    #[inline]
     pub fn take_grown(&mut self) -> Vec<Grown> {
         self.cx.held.take()
     }
 
     /// The state is about to go: nothing of it counts any more. Returns what [`take_grown`](View::take_grown) told in vain.
+    #[inline]
     pub fn give_up_held(&mut self) -> Vec<Grown> {
         let held = std::mem::take(&mut self.cx.held);
         self.cx.held.replace(&held);
@@ -105,6 +111,7 @@ impl View {
     }
 
     /// Where a message is; `None`: there is none with that sequence.
+    #[inline]
     pub fn position(&mut self, id: StreamId, seq: u64) -> Result<Option<Position>, StorageError> {
         match self.parts(id) {
             Some((stream, cx)) => stream.position(&cx.rows, seq),
@@ -136,6 +143,7 @@ impl View {
     }
 
     /// There is a message with that sequence, and it matches.
+    #[inline]
     pub fn is_match(&mut self, id: StreamId, filters: &Filters, seq: u64) -> Result<bool, StorageError> {
         let Some((stream, cx)) = self.parts(id) else {
             return Ok(false);
@@ -148,6 +156,7 @@ impl View {
 
     /// The first message at or after `from` that matches. For whoever asks once: one that goes on asks for
     /// [several](View::next_matches), and what was worked out for it is remembered.
+    #[inline]
     pub fn next_match(
         &mut self,
         id: StreamId,
@@ -192,6 +201,7 @@ impl View {
     }
 
     /// The last message of a subject.
+    #[inline]
     pub fn last_of_subject(
         &mut self,
         id: StreamId,
@@ -213,6 +223,7 @@ impl View {
     }
 
     /// What a queue's messages count towards its byte limit.
+    #[inline]
     pub fn weight(&mut self, id: StreamId) -> Result<u64, StorageError> {
         self.parts(id)
             .map_or(Ok(0), |(stream, cx)| stream.weight(&cx.rows))
@@ -303,6 +314,7 @@ impl View {
 
     /// The last message of each subject that matches, in order. With `up_to`, as it was when that sequence was the last,
     /// of those messages that are still there; 0: now.
+    #[inline]
     pub fn last_per_subject(
         &mut self,
         id: StreamId,
