@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use async_nats::{Request, RequestErrorKind};
 use clap::Args;
 use futures_util::StreamExt as _;
-use mainstem_streams::backup::Verifier;
+use mainstem_streams_state::backup::Verifier;
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;

@@ -1,7 +1,7 @@
 //! Keeps the stream commands from damaging a topic, a queue or the broker's own state.
 
 use anyhow::{Context as _, Result, bail};
-use mainstem_streams::{StreamKind, TOPIC_KEY};
+use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
 use serde_json::{Value, json};
 
 use crate::{Server, api_result};

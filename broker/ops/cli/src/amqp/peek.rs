@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use async_nats::jetstream::consumer::Info;
 use futures_util::StreamExt as _;
 use mainstem_queues::{CONSUMER, stream_of, urgent_subjects};
-use mainstem_streams::config::StreamConfig;
+use mainstem_streams_model::config::StreamConfig;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,8 +2,8 @@
 
 use anyhow::{Result, ensure};
 use mainstem_record::headers::value;
-use mainstem_streams::matching::{has_wildcard, overlap};
-use mainstem_streams::timed::{NEXT, ROLLUP, SCHEDULER};
+use mainstem_streams_model::matching::{has_wildcard, overlap};
+use mainstem_streams_model::timed::{NEXT, ROLLUP, SCHEDULER};
 use serde_json::{Value, json};
 
 use super::api::{self, items, number, text};

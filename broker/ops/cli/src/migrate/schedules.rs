@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use mainstem_record::headers::value;
-use mainstem_streams::timed::{NEXT, SCHEDULE, SCHEDULER};
+use mainstem_streams_model::timed::{NEXT, SCHEDULE, SCHEDULER};
 use serde_json::json;
 
 use super::api::nanos;

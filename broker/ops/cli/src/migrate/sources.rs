@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use mainstem_record::headers::value;
-use mainstem_streams::config::SubjectTransform;
-use mainstem_streams::matching::Filters;
+use mainstem_streams_model::config::SubjectTransform;
+use mainstem_streams_model::matching::Filters;
 use serde_json::{Value, json};
 
 use super::api::{self, items, nanos, number, text};
