@@ -33,6 +33,12 @@ pub struct Encoder {
 }
 
 // Writing to a vector cannot fail.
+impl Default for Encoder {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Encoder {
     pub fn new() -> Self {
         let mut frames = FrameEncoder::new(Vec::new());
