@@ -4,7 +4,6 @@
 
 mod admit;
 mod cron;
-pub mod duration;
 mod generated;
 mod pattern;
 
@@ -36,7 +35,7 @@ pub const NEVER: u64 = u64::MAX;
 
 /// Whole seconds, 0 for no TTL, or [`NEVER`]. `None` if the value is invalid.
 fn parse_ttl(value: &[u8]) -> Option<u64> {
-    match duration::parse(std::str::from_utf8(value).ok()?) {
+    match mainstem_text::duration::parse_unsigned(std::str::from_utf8(value).ok()?) {
         Some(ttl_ns) => Some(ttl_ns / SECOND_NS).filter(|seconds| *seconds > 0),
         None if value.eq_ignore_ascii_case(b"never") => Some(NEVER),
         None => Some(headers::number(value)).filter(|seconds| *seconds != u64::MAX),

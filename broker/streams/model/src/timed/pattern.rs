@@ -5,7 +5,7 @@ use jiff::tz::{Offset, TimeZone};
 use mainstem_record::headers;
 
 use super::cron::Cron;
-use super::{NEVER, SCHEDULE, SECOND_NS, TIME_ZONE, duration};
+use super::{NEVER, SCHEDULE, SECOND_NS, TIME_ZONE};
 use crate::error::Error;
 
 /// Times and intervals are in nanoseconds.
@@ -38,7 +38,7 @@ impl Pattern {
         let text = std::str::from_utf8(text).ok()?;
         match (text.split_once(' '), zone) {
             (Some(("@at", time)), None) => parse_rfc3339(time).map(Self::At),
-            (Some(("@every", interval)), None) => duration::parse(interval)
+            (Some(("@every", interval)), None) => mainstem_text::duration::parse_unsigned(interval)
                 .filter(|ns| *ns >= SECOND_NS)
                 .map(Self::Every),
             (_, zone) => Some(Self::Cron(Cron::parse(text)?, zone.unwrap_or(TimeZone::UTC))),
