@@ -47,11 +47,7 @@ pub fn is_valid_literal(subject: &[u8]) -> bool {
 /// publish nor subscribe there, and a leading wildcard does not match it.
 #[inline]
 pub fn is_internal(subject: &[u8]) -> bool {
-    subject.first() == Some(&b'$')
-        && matches!(
-            tokens(subject).next(),
-            Some(b"$MQTT" | b"$AMQP" | b"$STOMP" | b"$KAFKA" | b"$EXCHANGES" | b"$POLICIES" | b"$MAINSTEM")
-        )
+    subject.first() == Some(&b'$') && tokens(subject).next().is_some_and(crate::reserved::is_namespace)
 }
 
 /// Splits a subject below a queue, such as `$QUEUE.jobs.priority.2`, into the queue's subject and the rest.

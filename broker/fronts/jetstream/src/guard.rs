@@ -9,6 +9,7 @@
 use std::sync::{Arc, Weak};
 
 use mainstem_core::auth::{Guard, Principal, Reach};
+use mainstem_core::reserved;
 use mainstem_core::subject::{is_reserved, tokens};
 use mainstem_routing::permissions::{may_read, may_transform, subjects};
 use mainstem_routing::sources;
@@ -262,7 +263,7 @@ pub(super) fn lists_subjects(payload: &[u8]) -> bool {
 
 fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> bool {
     match stream
-        .strip_prefix("$QUEUE_")
+        .strip_prefix(reserved::QUEUE_PREFIX)
         .map(|queue| format!("$QUEUE.{queue}"))
     {
         // Delayed messages of all exchanges wait in such queues.
@@ -272,7 +273,7 @@ fn may_use_managed(principal: &Principal, stream: &str, only_reads: bool) -> boo
         // These hold clients' messages, and full access does not cover their `$` subjects.
         None if matches!(
             stream,
-            mainstem_routing::UNDELIVERABLE_STREAM | "$MQTT_msgs" | "$MQTT_rmsgs"
+            reserved::UNDELIVERABLE | reserved::MQTT_MESSAGES | reserved::MQTT_RETAINED
         ) =>
         {
             principal.has_full_access() && principal.may_receive_all(b">", Reach::All)

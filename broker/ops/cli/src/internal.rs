@@ -1,13 +1,12 @@
 //! Keeps the stream commands from damaging a topic, a queue or the broker's own state.
 
 use anyhow::{Context as _, Result, bail};
+use mainstem_core::reserved;
 use mainstem_streams_model::kind::{StreamKind, TOPIC_KEY};
 use serde_json::{Value, json};
 
 use crate::{Server, api_result};
 
-const UNDELIVERABLE: &str = "$MAINSTEM_undeliverable";
-const SCHEMAS: &str = "$MAINSTEM_schemas";
 const STREAM_NOT_FOUND: u64 = 10059;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,14 +85,16 @@ fn objection(stream: &str, kind: StreamKind, removal: Removal) -> Option<String>
 
 fn alternative(stream: &str, removal: Removal) -> Option<&'static str> {
     Some(match (stream, removal) {
-        (UNDELIVERABLE, Removal::Purge) | (SCHEMAS, Removal::Delete) => return None,
-        (UNDELIVERABLE, _) => "empty it with `mainstem stream purge`",
-        (SCHEMAS, _) => "reset the registry with `mainstem stream rm`",
-        ("$EXCHANGES", _) => "use `mainstem exchange delete` or `mainstem exchange unbind`",
-        ("$POLICIES", _) => "use `mainstem policy rm`",
-        ("$MQTT_sess" | "$MQTT_msgs", _) => "delete sessions with `mainstem mqtt kick --forget`",
-        ("$MQTT_rmsgs", _) => "use `mainstem mqtt retained --delete`",
-        ("$KAFKA_offsets", _) => {
+        (reserved::UNDELIVERABLE, Removal::Purge) | (reserved::SCHEMAS, Removal::Delete) => return None,
+        (reserved::UNDELIVERABLE, _) => "empty it with `mainstem stream purge`",
+        (reserved::SCHEMAS, _) => "reset the registry with `mainstem stream rm`",
+        (reserved::EXCHANGES, _) => "use `mainstem exchange delete` or `mainstem exchange unbind`",
+        (reserved::POLICIES, _) => "use `mainstem policy rm`",
+        (reserved::MQTT_SESSIONS | reserved::MQTT_MESSAGES, _) => {
+            "delete sessions with `mainstem mqtt kick --forget`"
+        }
+        (reserved::MQTT_RETAINED, _) => "use `mainstem mqtt retained --delete`",
+        (reserved::KAFKA_OFFSETS, _) => {
             "list groups with `mainstem kafka groups`, and delete them in the console or with kafka-consumer-groups.sh"
         }
         _ => "the broker maintains it",

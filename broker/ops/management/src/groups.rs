@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use mainstem_core::auth::{Actor, Principal, Role};
+use mainstem_core::reserved;
 use mainstem_topics::groups::lag::{self, GroupLag};
 use serde::{Deserialize, Serialize};
 use wire_kafka::ErrorCode;
@@ -12,7 +13,7 @@ use crate::calls::{NodeCall, Survey};
 use crate::model::{Group, GroupPartition, ListQuery, Page, U64};
 use crate::{Error, Result, Service};
 
-const STREAM: &str = "$KAFKA_offsets";
+const STREAM: &str = reserved::KAFKA_OFFSETS;
 
 impl Service {
     /// Topics that the actor may neither read nor write are left out of each group.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::auth::{Actor, Role};
+use mainstem_core::reserved;
 use mainstem_mqtt_store::admin::shown::{Shown, State};
 use mainstem_mqtt_store::admin::{directory, kick};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use crate::model::{ListQuery, MqttSession, MqttSubscription, Page};
 use crate::paging::MAX_LIMIT;
 use crate::{Result, Service};
 
-const STREAM: &str = "$MQTT_sess";
+const STREAM: &str = reserved::MQTT_SESSIONS;
 /// How long the backlogs of a page are counted, and that of a single session.
 const COUNTING: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(1)];
 

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use mainstem_core::reserved;
 use mainstem_record::{Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
@@ -16,7 +17,7 @@ use crate::question::Question;
 use crate::row::PREFIX;
 
 /// The stream of each account.
-pub const STREAM: &str = "$EXCHANGES";
+pub const STREAM: &str = reserved::EXCHANGES;
 
 /// How much an account may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use mainstem_core::Node;
 use mainstem_core::account::Account;
 use mainstem_core::address;
 use mainstem_core::auth::Access;
+use mainstem_core::reserved;
 use mainstem_record::{Native, Origin};
 use mainstem_routing::Routes;
 use mainstem_streams::command::{Conditions, Publish, StreamId};
@@ -35,24 +36,24 @@ pub struct Kept {
 
 /// Messages of QoS 1 and 2, each once, for all sessions.
 pub const MESSAGES: Kept = Kept {
-    name: "$MQTT_msgs",
+    name: reserved::MQTT_MESSAGES,
     prefix: "$MQTT.msgs.",
     is_last: false,
 };
 pub const RETAINED: Kept = Kept {
-    name: "$MQTT_rmsgs",
+    name: reserved::MQTT_RETAINED,
     prefix: "$MQTT.rmsgs.",
     is_last: true,
 };
 pub const SESSIONS: Kept = Kept {
-    name: "$MQTT_sess",
+    name: reserved::MQTT_SESSIONS,
     prefix: "$MQTT.sess.",
     is_last: true,
 };
 
 /// The retained values that bridges share with their peers. Created on first use, with format 5.
 pub const BRIDGES: Kept = Kept {
-    name: "$MQTT_bridges",
+    name: reserved::MQTT_BRIDGES,
     prefix: "$MQTT.bridges.",
     is_last: true,
 };

@@ -1,12 +1,13 @@
 //! What the stream of a queue is called, and what it captures.
 
 use mainstem_core::address;
+use mainstem_core::reserved;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::StreamConfig;
 use mainstem_text::url::percent_decode_stored as unescape;
 
 /// Stands before the name of a queue: in its stream's name, and in its subject.
-pub(crate) const STREAM: &str = "$QUEUE_";
+pub(crate) const STREAM: &str = reserved::QUEUE_PREFIX;
 const SUBJECT: &str = "$QUEUE.";
 /// Stands between the subject of a queue and those of topics that it gets a copy of.
 pub const TOPICS: &str = ".topic.";

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mainstem_core::auth::Principal;
+use mainstem_core::reserved;
 use mainstem_exchanges::Owners;
 use mainstem_streams::StreamRef;
 use mainstem_streams::config::{Metadata, StreamConfig};
@@ -26,7 +27,7 @@ use crate::queues::Queues;
 use crate::{delays, names};
 
 /// Where an account's policies are.
-pub(crate) const STREAM: &str = "$POLICIES";
+pub(crate) const STREAM: &str = reserved::POLICIES;
 /// The policy that a queue has, in the metadata of its stream, and before what it tells the queue.
 const APPLIED: &str = "mainstem.policy";
 const TOLD: &str = "mainstem.policy.";

@@ -1,12 +1,13 @@
 //! Virtual hosts of a broker without users: accounts that an empty stream marks as open to every client.
 
 use mainstem_core::auth::Principal;
+use mainstem_core::reserved;
 use mainstem_streams::Error;
 use mainstem_streams::config::StreamConfig;
 
 use crate::queues::Queues;
 
-pub const VHOST_STREAM: &str = "$MAINSTEM_VHOST";
+pub const VHOST_STREAM: &str = reserved::VHOST;
 const MAX_ACCOUNTS: usize = 1_024;
 
 #[derive(Debug, thiserror::Error)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use foldhash::HashSet;
+use mainstem_core::reserved;
 use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::StreamConfig;
@@ -14,7 +15,7 @@ use crate::dispatch::{flush, with_batch};
 use crate::outcomes::Waiter;
 use crate::{Message, Routes, lock};
 
-pub const UNDELIVERABLE_STREAM: &str = "$MAINSTEM_undeliverable";
+pub const UNDELIVERABLE_STREAM: &str = reserved::UNDELIVERABLE;
 const SUBJECT: &str = "$MAINSTEM.undeliverable";
 /// The stream gets the first size that the account can reserve. When it is full, its oldest messages are dropped.
 const SIZES: [i64; 3] = [64 << 20, 4 << 20, 256 << 10];

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use mainstem_core::reserved;
 use mainstem_record::{Origin, Truncated};
 use mainstem_rpc::registry::{ReadRequest, ReadResponse};
 use mainstem_rpc::{Call, Message};
@@ -18,7 +19,7 @@ use crate::row::Row;
 use crate::state::State;
 use crate::{Code, Error, compute, lock};
 
-pub const STREAM: &str = "$MAINSTEM_schemas";
+pub const STREAM: &str = reserved::SCHEMAS;
 /// Longer than an election.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(25);

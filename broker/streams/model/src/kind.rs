@@ -1,10 +1,9 @@
 //! Which streams belong to a queue, a topic or the broker. The admin API, the JetStream API and the command line share this rule.
 
+use mainstem_core::reserved::{INTERNAL_PREFIXES, QUEUE_PREFIX};
+
 /// Metadata key that marks a topic's partitions.
 pub const TOPIC_KEY: &str = "mainstem.topic";
-
-const QUEUE_PREFIX: &str = "$QUEUE_";
-const INTERNAL_PREFIXES: [&str; 5] = ["$MQTT_", "$KAFKA_", "$EXCHANGES", "$POLICIES", "$MAINSTEM_"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamKind {

@@ -10,6 +10,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use axum::response::IntoResponse;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use mainstem_core::reserved;
 use mainstem_record::Origin;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::table::{Expected, Schema};
@@ -23,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::session::remote::Operation;
 
 const TABLE: Schema = Schema {
-    stream: "$MAINSTEM_http_keys",
+    stream: reserved::HTTP_KEYS,
     origin: Origin::NATS,
     remote: None,
 };

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use mainstem_core::address;
+use mainstem_core::reserved;
 use mainstem_core::subject;
 use mainstem_record::{Origin, Reader, Truncated, Writer};
 use mainstem_streams::config::StreamConfig;
@@ -16,7 +17,7 @@ use super::Entry;
 use crate::error::of_coordinator;
 use crate::service::Topics;
 
-pub(crate) const STREAM: &str = "$KAFKA_offsets";
+pub(crate) const STREAM: &str = reserved::KAFKA_OFFSETS;
 const VERSION: u8 = 1;
 pub(crate) const TABLE: Schema = Schema {
     stream: STREAM,

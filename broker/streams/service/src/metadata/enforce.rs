@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use mainstem_core::reserved;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Streams;
@@ -18,7 +19,7 @@ const MARGIN: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The streams whose messages define routes. Every acknowledgement in their account depends on them.
-pub(crate) const ROUTE_STREAMS: [&str; 3] = ["$EXCHANGES", "$MQTT_sess", "$MAINSTEM_schemas"];
+pub(crate) const ROUTE_STREAMS: [&str; 3] = [reserved::EXCHANGES, reserved::MQTT_SESSIONS, reserved::SCHEMAS];
 
 impl Streams {
     /// Tells the other nodes of a stream's configuration, and enforces subjects that may be new. An account without

@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use mainstem_core::reserved;
 use serde::Serialize;
 
 use super::enforce::ROUTE_STREAMS;
@@ -19,12 +20,12 @@ pub(crate) const REPLICAS: i32 = 3;
 const WANTED_KEY: &str = "mainstem.replicas";
 /// Name prefixes of queues and internal streams. Earlier releases recorded no wanted count for them.
 const MANAGED: [&str; 6] = [
-    "$QUEUE_",
-    "$MQTT_",
-    "$KAFKA_offsets",
-    "$EXCHANGES",
-    "$POLICIES",
-    "$MAINSTEM_",
+    reserved::QUEUE_PREFIX,
+    reserved::MQTT_PREFIX,
+    reserved::KAFKA_OFFSETS,
+    reserved::EXCHANGES,
+    reserved::POLICIES,
+    reserved::MAINSTEM_PREFIX,
 ];
 /// Replicas of the [`ROUTE_STREAMS`] if there are enough nodes: they must survive whatever any stream of their account does.
 const MAX_REPLICAS: i32 = 5;
