@@ -1,12 +1,13 @@
 //! A group's machine as openraft wants it: applying, writing rows back, snapshots.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{Stream, TryStreamExt};
 use mainstem_storage::{Batch, GroupId, Kept, Pin, StateStore, StorageError};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, LogIdOptionExt, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 
 use crate::codec::{self, Applied};
 use crate::flusher::Flusher;
@@ -231,7 +232,7 @@ impl Applier {
         self.shared.set_applied(last.next_index());
         self.written = last;
         self.since_snapshot = 0;
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(meta(&applied));
+        *self.snapshot.lock() = Some(meta(&applied));
         self.applied = applied;
         Ok(())
     }
@@ -300,11 +301,7 @@ impl RaftStateMachine<Types> for Applier {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let meta = self
-            .snapshot
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let meta = self.snapshot.lock().clone();
         Ok(meta.map(|meta| Snapshot { meta, snapshot: () }))
     }
 }
@@ -325,7 +322,7 @@ impl Builder {
         if self.kept != Kept::Memory {
             self.flusher.flush().await?;
         }
-        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.meta.clone());
+        *self.snapshot.lock() = Some(self.meta.clone());
         Ok(self.meta.clone())
     }
 }

@@ -1,9 +1,10 @@
 //! Heartbeats to one peer, of all groups together.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_transport::{CallError, NodeId, Service, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::wire::{self, Answered, Appended, Ask, Beat};
@@ -30,7 +31,7 @@ impl Beats {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(Beat, Duration, oneshot::Sender<Outcome>)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Sends a beat with those that come soon, and waits for its answer. With `is_urgent` it goes at once, with all that

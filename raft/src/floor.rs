@@ -5,10 +5,10 @@
 //! as far as the disk allows: else it would need another one when it has installed this one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, LogIdOptionExt, TokioInstant};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::shared::Shared;
 use crate::types::{NodeId, Raft};
@@ -71,7 +71,7 @@ impl Follower {
 
 impl Followers {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// From now on the log is kept for all but these.

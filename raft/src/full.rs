@@ -11,13 +11,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use mainstem_storage::{GroupId, Kept, LogStore, StorageError};
 use mainstem_transport::Service;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::codec::{get_u64, get_version, versioned};
@@ -43,7 +43,7 @@ pub struct FullPeers(Mutex<BTreeMap<NodeId, (Instant, u64)>>);
 
 impl FullPeers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Instant, u64)>> {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         notices.retain(|_, (at, _)| at.elapsed() < NOTICE_TTL);
         notices
     }

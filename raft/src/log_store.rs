@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use mainstem_storage::log::Done;
@@ -11,6 +11,7 @@ use mainstem_storage::{Entry as StoredEntry, GroupId, Kept, LogStore, Note, Stor
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogIdOptionExt, LogState, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::codec::{self, Malformed};
@@ -138,7 +139,7 @@ impl GroupLog {
     }
 
     fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 
     fn set_note(&self, note: Note, value: bytes::Bytes, done: Done) {

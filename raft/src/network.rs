@@ -1,13 +1,14 @@
 //! All groups' way to other nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use mainstem_storage::GroupId;
 use mainstem_transport::{CallError, Service, Transport};
+use parking_lot::Mutex;
 
 use crate::beats::Beats;
 use crate::full::FullPeers;
@@ -100,13 +101,13 @@ impl Network {
     }
 
     pub fn beats(&self, peer: NodeId) -> Arc<Beats> {
-        let mut beats = self.beats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut beats = self.beats.lock();
         let new = || Beats::new(peer, self.transport.clone());
         beats.entry(peer).or_insert_with(new).clone()
     }
 
     pub fn window(&self, peer: NodeId) -> Arc<Window> {
-        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.windows.lock();
         windows.entry(peer).or_default().clone()
     }
 

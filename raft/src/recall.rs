@@ -11,12 +11,13 @@
 //! something is missing as well.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
 use openraft::raft::VoteRequest;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::log_store::GroupLog;
 use crate::members::Members;
@@ -131,15 +132,15 @@ impl Recall {
     }
 
     fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        self.phase.lock()
     }
 
     pub fn set_circle(&self, circle: Circle) {
-        *self.circle.lock().unwrap_or_else(PoisonError::into_inner) = circle;
+        *self.circle.lock() = circle;
     }
 
     pub fn circle(&self) -> Circle {
-        self.circle.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.circle.lock().clone()
     }
 
     pub fn is_blank(&self) -> bool {

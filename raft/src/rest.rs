@@ -9,13 +9,14 @@
 //! more, end it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_storage::GroupId;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::floor;
@@ -44,7 +45,7 @@ pub struct Rest {
 
 impl Rest {
     fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.lock()
     }
 
     pub fn is_on(&self) -> bool {

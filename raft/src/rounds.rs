@@ -1,7 +1,8 @@
 //! What many callers want at once is done once for all of them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// Callers that come while a round is under way share the next one.
@@ -14,7 +15,7 @@ struct Round<T> {
 
 impl<T> Rounds<T> {
     fn lock(&self) -> MutexGuard<'_, Round<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! What the parts of one group tell each other.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use mainstem_storage::{GroupId, StorageError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
@@ -82,12 +83,12 @@ impl Shared {
     }
 
     pub fn set_applied_leader(&self, term: u64, node: NodeId) {
-        *self.applied_leader.lock().unwrap_or_else(PoisonError::into_inner) = Some((term, node));
+        *self.applied_leader.lock() = Some((term, node));
         self.leader_moved.notify_waiters();
     }
 
     pub fn applied_leader(&self) -> Option<(u64, NodeId)> {
-        *self.applied_leader.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.applied_leader.lock()
     }
 
     /// Ends when an entry of another leader than before is applied, from the call on.

@@ -3,9 +3,10 @@
 //! The window holds what the link carries in about a second. That keeps the link busy, and one group's backlog delays the other
 //! groups' entries by no more than that.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -39,7 +40,7 @@ pub struct Permit {
 
 impl Window {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Forgets the measured rate: a new connection may take another path.

@@ -10,11 +10,12 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use mainstem_storage::{Done, Entry, GroupId, Kept, Liveness, LogStore, Options, Storage};
+use parking_lot::Mutex;
 
 const GROUPS: u32 = 24;
 const RECORD: usize = 1 << 10;
@@ -53,7 +54,7 @@ struct Needed(Mutex<Vec<u16>>);
 
 impl Liveness for Needed {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
-        let masks = self.0.lock().unwrap();
+        let masks = self.0.lock();
         let end = (range.end as usize).min(masks.len());
         let live = masks[range.start as usize..end]
             .iter()
@@ -63,7 +64,7 @@ impl Liveness for Needed {
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
-        let mask = *self.0.lock().unwrap().get(index as usize)?;
+        let mask = *self.0.lock().get(index as usize)?;
         // The entry's own header is its mask, as it was when it was stripped last.
         let had = u16::from_le_bytes([entry[0], entry[1]]);
         let mut stripped = BytesMut::from(&mask.to_le_bytes()[..]);
@@ -219,7 +220,7 @@ impl Records {
         let entries = (0..4).map(|k| {
             let mut data = BytesMut::from(&u16::MAX.to_le_bytes()[..]);
             data.extend_from_slice(&self.load.numbers.fill(RECORD * RECORDS));
-            self.needed.0.lock().unwrap().push(u16::MAX);
+            self.needed.0.lock().push(u16::MAX);
             Entry {
                 index: self.next + k,
                 data: data.freeze(),
@@ -253,7 +254,7 @@ fn mixed(folder: &Path, total: u64) {
             for bit in 0..RECORDS {
                 mask |= u16::from(records.load.numbers.next().is_multiple_of(10)) << bit;
             }
-            records.needed.0.lock().unwrap()[expired as usize] = mask;
+            records.needed.0.lock()[expired as usize] = mask;
             expired += 1;
         }
     }
@@ -271,7 +272,7 @@ fn kv(folder: &Path, total: u64) {
             for bit in 0..RECORDS as u8 {
                 let key = (records.load.numbers.next() % keys) as usize;
                 if let Some((entry, bit)) = places[key].replace((index as u32, bit)) {
-                    records.needed.0.lock().unwrap()[entry as usize] &= !(1 << bit);
+                    records.needed.0.lock()[entry as usize] &= !(1 << bit);
                 }
             }
         }

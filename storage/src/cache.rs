@@ -1,7 +1,8 @@
 //! Frames that were read from disk.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::frame::Frame;
 use crate::log::GroupId;
@@ -67,7 +68,7 @@ impl FrameCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Frames> {
-        self.frames.lock().unwrap_or_else(PoisonError::into_inner)
+        self.frames.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::directory::{Run, Runs};
 use crate::log::{Bounds, GroupId, Kept, Liveness, Note};
@@ -130,18 +131,15 @@ impl Group {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn liveness(&self) -> Option<Arc<dyn Liveness>> {
-        self.liveness
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.liveness.lock().clone()
     }
 
     pub fn set_liveness(&self, liveness: Arc<dyn Liveness>) {
-        *self.liveness.lock().unwrap_or_else(PoisonError::into_inner) = Some(liveness);
+        *self.liveness.lock() = Some(liveness);
     }
 
     pub fn bounds(&self) -> Bounds {

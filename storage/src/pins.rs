@@ -1,7 +1,9 @@
 //! What cleaning leaves alone for a while.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The pins of one group. Clones are the same ones.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +48,7 @@ impl Pins {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

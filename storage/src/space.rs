@@ -7,8 +7,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
@@ -112,7 +113,7 @@ impl Space {
     /// Looks at the disk. Called at intervals, and by who writes much: a fast writer fills it between two of them.
     pub fn look(&self) {
         // Whoever looks already does it for both.
-        let Ok(_looking) = self.looking.try_lock() else {
+        let Some(_looking) = self.looking.try_lock() else {
             return;
         };
         let Some(free) = self.free() else { return };

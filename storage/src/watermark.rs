@@ -12,9 +12,9 @@ use std::fs::{File, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Buf;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::log::{GroupId, StorageError};
 use crate::rocks::manifest;
@@ -161,7 +161,7 @@ impl Watermark {
 
     /// What was read from the file, or is written to it next.
     pub fn databases(&self) -> MutexGuard<'_, Databases> {
-        self.databases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.databases.lock()
     }
 
     fn fill(&self) -> std::io::Result<()> {
@@ -172,8 +172,8 @@ impl Watermark {
         Ok(())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Inner> {
+        self.inner.lock()
     }
 }
 

@@ -1,13 +1,14 @@
 //! All links of a node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_transport::{Answer, Handler, NodeId, Service, Transport};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::link::Link;
@@ -78,7 +79,7 @@ impl Cluster {
     /// Who the peers are, with their addresses for monitoring; how they are reached is told to the transport. Those that
     /// are not named any more are let go, and nothing is left of what they wanted. This node itself is left out.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, String>) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let before = self.shared.links.load_full();
         let own = self.shared.transport.node_id();
         let mut now = Links::new();

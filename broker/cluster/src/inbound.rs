@@ -1,11 +1,12 @@
 //! The receiving half of a link: what a peer sends.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::{Peer, PeerMessage, Wanted};
 use mainstem_transport::Answer;
+use parking_lot::Mutex;
 
 use crate::codec::{Malformed, Record, Status, decode};
 
@@ -54,7 +55,7 @@ struct Pending(Mutex<Option<Answer>>);
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        let answer = self.0.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let answer = self.0.get_mut().take();
         if let Some(answer) = answer {
             answer.send(Status::Good.encode());
         }
@@ -128,7 +129,7 @@ impl Inbound {
             State::Refused => answer.send(Status::Refused.encode()),
             State::Open if self.count == count => {
                 let pending = std::mem::take(&mut self.pending);
-                *pending.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+                *pending.0.lock() = Some(answer);
             }
             State::Open | State::Unknown => {
                 self.state = State::Unknown;

@@ -1,7 +1,8 @@
 //! Where clients reach the nodes of the cluster.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 type Callback = Box<dyn Fn(ClientUrls) + Send + Sync>;
@@ -60,12 +61,12 @@ impl Urls {
     }
 
     pub(crate) fn set_callback(&self, callback: Callback) {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).callback = Some(callback);
+        self.told.lock().callback = Some(callback);
     }
 
     /// Tells of a change, if there is one; what all are is asked for when it is this caller's turn.
     pub(crate) fn tell(&self, all: impl FnOnce() -> ClientUrls) {
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock();
         let all = all();
         if told.last != all {
             told.last.clone_from(&all);

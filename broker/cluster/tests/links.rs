@@ -5,7 +5,7 @@ mod common;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use mainstem_cluster::ClientUrls;
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{Entry, Forwarded, Injection, Run, Source, Span};
 use mainstem_transport::{Answer, Handler, Service, Transport};
+use parking_lot::Mutex;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_go_once_to_each_node_that_wants_them() {
@@ -294,7 +295,7 @@ impl Handler for Silent {
     fn message(&self, _from: u64, _body: Bytes) {}
 
     fn request(&self, _from: u64, _body: Bytes, answer: Answer) {
-        self.0.lock().unwrap().push(answer);
+        self.0.lock().push(answer);
     }
 }
 
@@ -323,7 +324,7 @@ type Kept = (u64, u64, u8, Vec<u8>);
 impl Forwarded for Keeper {
     fn take(&self, source: Source, channel: u8, run: &Run<'_>) {
         let bodies = run.entries.iter().map(|entry| run.body(entry).to_vec());
-        let mut kept = self.0.lock().unwrap();
+        let mut kept = self.0.lock();
         kept.extend(bodies.map(|body| (source.node, source.conn, channel, body)));
     }
 }
@@ -355,7 +356,7 @@ async fn forwarded_runs_and_injections_arrive() {
         shared: None,
     };
     nodes[0].node.forward(2, 3, source, &run).unwrap();
-    until(|| *keeper.0.lock().unwrap() == [(1, 77, 3, b"body".to_vec())]).await;
+    until(|| *keeper.0.lock() == [(1, 77, 3, b"body".to_vec())]).await;
 
     let mut subscriber = nodes[1].subscriber(0, "inbox", None);
     nodes[0].wants("inbox", true).await;

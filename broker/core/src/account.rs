@@ -1,10 +1,11 @@
 //! Accounts: every subject belongs to one, and nothing crosses from one to another.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 
 use crate::config::{AccountConfig, GLOBAL_ACCOUNT};
 use crate::counters::Counters;
@@ -222,13 +223,13 @@ impl Accounts {
 
     /// All accounts, those included that are being created: whoever creates one later sees what the caller did before.
     pub(crate) fn all_settled(&self) -> Arc<Vec<Arc<Account>>> {
-        let _turn = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.names.lock();
         self.all()
     }
 
     /// The account of this name.
     pub fn get_or_create(&self, name: &str) -> Arc<Account> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         let list = self.list.load();
         if let Some(account) = names.get(name).and_then(|id| list.get(id.0 as usize)) {
             return Arc::clone(account);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam::utils::CachePadded;
 use foldhash::HashMap;
+use parking_lot::Mutex;
 
 const MAX_NAMES: usize = 1000;
 /// Collects the counts of names beyond the limit.
@@ -54,22 +54,22 @@ impl Counters {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static SHARD: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS);
         let shard = &self.shards[SHARD.with(|shard| *shard)];
-        if let Some(totals) = lock(shard).get_mut(name) {
+        if let Some(totals) = shard.lock().get_mut(name) {
             return add(totals);
         }
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         if names.len() < MAX_NAMES {
             names.insert(name.into(), (Totals::default(), Instant::now()));
         }
         let name = if names.contains_key(name) { name } else { OTHER };
-        add(lock(shard).entry(name.into()).or_default());
+        add(shard.lock().entry(name.into()).or_default());
     }
 
     pub fn snapshot(&self, now: Instant) -> BTreeMap<String, Totals> {
-        let mut names = lock(&self.names);
+        let mut names = self.names.lock();
         let mut sums = BTreeMap::<String, Totals>::new();
         for shard in &self.shards {
-            for (name, totals) in lock(shard).iter() {
+            for (name, totals) in shard.lock().iter() {
                 let sum = sums.entry(String::from_utf8_lossy(name).into()).or_default();
                 sum.produced += totals.produced;
                 sum.consumed += totals.consumed;
@@ -87,15 +87,13 @@ impl Counters {
         });
         if is_full && names.len() < MAX_NAMES {
             for shard in &self.shards {
-                lock(shard).retain(|name, _| **name == *OTHER || names.contains_key(name));
+                shard
+                    .lock()
+                    .retain(|name, _| **name == *OTHER || names.contains_key(name));
             }
         }
         sums
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

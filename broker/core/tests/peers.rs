@@ -3,12 +3,13 @@
 
 mod common;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use common::cluster::{Group, said};
 use common::on_worker;
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{ForwardError, Forwarded, Injection, PeerError, Run, Source, Tap};
+use parking_lot::Mutex;
 
 #[test]
 fn a_message_goes_once_to_each_node_that_wants_it() {
@@ -296,14 +297,11 @@ struct Keeper {
 
 impl Keeper {
     fn keep(&self, source: Source, what: String) {
-        self.taken
-            .lock()
-            .unwrap()
-            .push((source.node, source.conn != 0, what));
+        self.taken.lock().push((source.node, source.conn != 0, what));
     }
 
     fn taken(&self) -> Vec<(u64, bool, String)> {
-        std::mem::take(&mut self.taken.lock().unwrap())
+        std::mem::take(&mut self.taken.lock())
     }
 }
 
@@ -490,7 +488,7 @@ fn receipts_come_back_when_all_workers_are_done() {
     struct Receipt(Arc<Mutex<usize>>);
     impl Drop for Receipt {
         fn drop(&mut self) {
-            *self.0.lock().unwrap() += 1;
+            *self.0.lock() += 1;
         }
     }
     let dropped = Arc::new(Mutex::new(0));
@@ -502,8 +500,8 @@ fn receipts_come_back_when_all_workers_are_done() {
     let [first, second] = workers;
     drop(first);
     on_worker(group.node(1), 0, |_| ());
-    assert_eq!(*dropped.lock().unwrap(), 0);
+    assert_eq!(*dropped.lock(), 0);
     drop(second);
     group.settle();
-    assert_eq!(*dropped.lock().unwrap(), 1);
+    assert_eq!(*dropped.lock(), 1);
 }

@@ -5,8 +5,8 @@ mod common;
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use common::{connect, connect_to, on_worker};
@@ -15,6 +15,7 @@ use mainstem_core::{
     BufferPool, Collector, Conn, ConnIo, Cut, Gate, Injection, Node, Outbound, Publisher, Run, Source, Tap,
     Worker,
 };
+use parking_lot::Mutex;
 
 /// Keeps what it takes.
 #[derive(Default)]
@@ -25,7 +26,7 @@ struct Keeper {
 
 impl Tap for Keeper {
     fn take(&self, source: Source, run: &Run<'_>) {
-        let mut taken = self.taken.lock().unwrap();
+        let mut taken = self.taken.lock();
         for entry in run.entries {
             let text = [run.subject, run.reply(entry), run.body(entry)].map(String::from_utf8_lossy);
             taken.push((source.conn, text.join(" ")));
@@ -39,7 +40,7 @@ impl Tap for Keeper {
 
 impl Keeper {
     fn texts(&self) -> Vec<String> {
-        let taken = self.taken.lock().unwrap();
+        let taken = self.taken.lock();
         taken.iter().map(|(_, text)| text.clone()).collect()
     }
 }
@@ -55,7 +56,7 @@ impl ConnIo for Seen {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         while out.pending() > 0 {
             let front = out.front().to_vec();
-            self.bytes.lock().unwrap().extend_from_slice(&front);
+            self.bytes.lock().extend_from_slice(&front);
             out.advance(front.len(), pool);
         }
     }
@@ -123,7 +124,7 @@ fn a_tap_takes_each_message_once_and_counts_as_a_responder() {
             .collect();
         request(worker, &conn, "orders.new");
         assert_eq!(keeper.texts(), ["orders.new reply body"]);
-        assert_eq!(keeper.taken.lock().unwrap()[0].0, conn.id());
+        assert_eq!(keeper.taken.lock()[0].0, conn.id());
         assert_eq!(seen.no_responders.get(), 1);
         assert!(!account.has_interest(b"orders.new"), "a tap is not a subscriber");
 
@@ -168,10 +169,7 @@ struct Noting(Log);
 
 impl Tap for Collecting {
     fn take(&self, _source: Source, run: &Run<'_>) {
-        self.1
-            .lock()
-            .unwrap()
-            .push(String::from_utf8_lossy(run.subject).into());
+        self.1.lock().push(String::from_utf8_lossy(run.subject).into());
     }
 
     fn collector(&self) -> Option<&Arc<dyn Collector>> {
@@ -181,7 +179,7 @@ impl Tap for Collecting {
 
 impl Collector for Noting {
     fn hand_on(&self) {
-        self.0.lock().unwrap().push("on".into());
+        self.0.lock().push("on".into());
     }
 }
 
@@ -201,7 +199,7 @@ fn what_taps_collect_goes_on_before_others_take_anything_and_with_the_batch() {
         account
             .add_tap(b"other", Arc::clone(&keeper) as Arc<dyn Tap>)
             .unwrap();
-        let taken = || std::mem::take(&mut *log.lock().unwrap()).join(" ");
+        let taken = || std::mem::take(&mut *log.lock()).join(" ");
         let conn = connect(worker);
         let mut publisher = Publisher::new(worker, &conn, b"onetwoother", None);
         for subject in [&b"one"[..], b"two", b"one"] {
@@ -281,7 +279,7 @@ fn injected_messages_reach_subscriptions_of_all_workers_in_order() {
     injection.push(b"api.x", b"api.x", b"r", b"h", b"b");
     assert_eq!(running.node.inject(injection).reached, 1);
     assert_eq!(keeper.texts(), ["api.x r hb"]);
-    assert_eq!(keeper.taken.lock().unwrap()[0].0, 0);
+    assert_eq!(keeper.taken.lock()[0].0, 0);
 }
 
 #[test]
@@ -340,7 +338,7 @@ fn bodies_that_stay_where_they_are_come_between_the_others() {
         seen.bytes
     });
     on_worker(&running.node, 0, |worker| worker.finish_batch());
-    let bytes = std::mem::take(&mut *bytes.lock().unwrap());
+    let bytes = std::mem::take(&mut *bytes.lock());
     let expected = [&b"h1first"[..], &vec![b'z'; 20_000], b"last"].concat();
     assert!(bytes == expected);
 }

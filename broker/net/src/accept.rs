@@ -4,10 +4,11 @@ use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 
@@ -268,10 +269,7 @@ impl<G: Greeter, F: Fn(Accepted<G::State>) + Send + Sync + 'static> Front<G, F> 
 
     fn admit(&self, limit: Option<u32>) -> bool {
         let Some(limit) = limit else { return true };
-        self.rate
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .admit(limit, Instant::now())
+        self.rate.lock().admit(limit, Instant::now())
     }
 }
 

@@ -1,10 +1,11 @@
 //! A connection in memory, between a frontend and a client in the same process.
 
 use std::io::{self, IoSlice};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 
 /// With this many unread bytes, a pipe is not writable.
 const CAPACITY: usize = 256 << 10;
@@ -39,9 +40,7 @@ impl Pipe {
     }
 
     fn written_by(&self, side: usize) -> MutexGuard<'_, Direction> {
-        self.directions[side]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.directions[side].lock()
     }
 
     /// Takes up to `limit` bytes; none if the other end is closed.

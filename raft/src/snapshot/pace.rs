@@ -1,8 +1,8 @@
 //! How fast snapshots leave a node.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// What was not sent may be made up for this long: timers are late, and pieces are read in bursts.
@@ -37,7 +37,7 @@ impl Pace {
     fn reserve(&self, bytes: usize) -> Instant {
         let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64);
         let now = Instant::now();
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut due = self.due.lock();
         let turn = now.checked_sub(BURST).unwrap_or(now).max(*due);
         *due = turn + takes;
         turn

@@ -1,11 +1,12 @@
 //! Answers to what came in on one stream.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use mainstem_rpc::Body;
 use mainstem_rpc::cluster::{Frames, Greeting};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::NodeId;
@@ -33,7 +34,7 @@ impl Answers {
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 
     /// A request is to be answered. Waits while more is open than may be: the peer is then held back by the stream.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use mainstem_rpc::cluster::{Frames, Greeting, Hello};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
@@ -39,14 +40,14 @@ impl Inbound {
 
     /// Ends all streams, also those that are being opened.
     pub fn close(&self) {
-        let readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let readers = self.readers.lock().take();
         readers.iter().flatten().for_each(|(_, task)| task.abort());
     }
 
     /// Reads a stream from now on. Another one of the same peer and service ends before anything of this one is taken:
     /// else what the peer sent last could come first. When all are closed, this one is as well.
     fn read(&self, reader: Reader, frames: Streaming<Frames>) {
-        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.readers.lock();
         let Some(readers) = readers.as_mut() else { return };
         readers.retain(|_, task| !task.is_finished());
         let key = (reader.from, reader.service);

@@ -1,9 +1,10 @@
 //! A peer, and the lanes to it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::calls::Calls;
@@ -70,15 +71,12 @@ impl Peer {
     }
 
     pub fn add_task(&self, task: AbortHandle) {
-        self.tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(task);
+        self.tasks.lock().push(task);
     }
 
     /// Ends all connections, for good.
     pub fn let_go(&self) {
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(AbortHandle::abort);
         self.lanes.iter().for_each(Lane::close);
     }

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use mainstem_rpc::Body;
 use mainstem_rpc::cluster::Greeting;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -135,7 +136,7 @@ impl Shared {
     /// A node has opened a stream, from this address: it may be one that nobody knew.
     pub fn meet(&self, greeting: &Greeting, from: Option<SocketAddr>) {
         if let Some(address) = peer_address(greeting, from) {
-            let mut met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut met = self.met.lock();
             if met.len() < MAX_MET {
                 met.insert(greeting.node_id, address);
             }
@@ -169,7 +170,7 @@ impl Shared {
 
     /// Something keeps this node from another: that is said now and then, while it goes on.
     pub fn complain(&self, line: &str) {
-        let mut said = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.said.lock();
         match said.is_due(line, Instant::now()) {
             true => tracing::warn!("{line}"),
             false => tracing::debug!("{line}"),
@@ -197,7 +198,7 @@ impl Shared {
     }
 
     pub fn hello(&self) -> Hello {
-        self.hello.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.hello.lock().clone()
     }
 
     /// A node that is gone may ask whether it is, and nothing else.
@@ -329,7 +330,7 @@ impl Transport {
     /// Where peers are. Those that are not named any more are let go. New ones are dialled in the background, with
     /// growing pauses, for ever. This node itself is left out.
     pub fn set_peers(self: &Arc<Self>, peers: BTreeMap<NodeId, String>) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let before = self.peers.load_full();
         let own = self.node_id();
         let kept = |id: &NodeId, address: &String| {
@@ -367,7 +368,7 @@ impl Transport {
 
     /// Nodes that opened streams to this one since the last call, and where they are reached.
     pub fn take_met(&self) -> BTreeMap<NodeId, String> {
-        std::mem::take(&mut *self.shared.met.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.shared.met.lock())
     }
 
     pub fn peers(&self) -> Vec<PeerStatus> {
@@ -446,7 +447,7 @@ impl Transport {
 
     /// What this node answers to whoever asks who it is.
     pub fn set_hello(&self, hello: Hello) {
-        *self.shared.hello.lock().unwrap_or_else(PoisonError::into_inner) = hello;
+        *self.shared.hello.lock() = hello;
     }
 
     /// These nodes are no part of the cluster any more, whatever they think: the streams that they open are refused, but for

@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_transport::{
     Answer, CallError, Handler, Hello, MeetError, NodeId, Options, SendError, Service, Transport,
 };
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
@@ -293,7 +294,7 @@ struct Hang(Mutex<std::sync::mpsc::Receiver<()>>);
 
 impl Handler for Hang {
     fn message(&self, _from: NodeId, _body: Bytes) {
-        let _ = self.0.lock().unwrap().recv();
+        let _ = self.0.lock().recv();
     }
     fn request(&self, _from: NodeId, body: Bytes, answer: Answer) {
         answer.send(body);

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use crossbeam::channel::{self, Sender};
+use parking_lot::Mutex;
 
 use super::db::LogDb;
 use super::op::Op;
@@ -172,7 +173,7 @@ impl RocksLog {
             (None, Ok(group)) => group,
             (Some(error), _) | (_, Err(error)) => return done(Err(error)),
         };
-        let order = group.order.lock().unwrap_or_else(PoisonError::into_inner);
+        let order = group.order.lock();
         let Next { op, tell } = change(&group, done);
         let unsent = op.and_then(|op| self.queue(op).err());
         drop(order);
@@ -220,7 +221,7 @@ impl Drop for RocksLog {
 
 impl LogStore for RocksLog {
     fn open_group(&self, group: GroupId, kept: Kept) -> Result<(), StorageError> {
-        let _adding = self.adding.lock().unwrap_or_else(PoisonError::into_inner);
+        let _adding = self.adding.lock();
         let groups = self.shared.groups.load_full();
         if let Some(group) = groups.get(&group) {
             group.open(kept);
@@ -432,7 +433,7 @@ impl LogStore for RocksLog {
         &self,
         checkpoint: &mut dyn FnMut() -> Result<(), StorageError>,
     ) -> Result<Cleaned, StorageError> {
-        let mut cleaner = self.cleaner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cleaner = self.cleaner.lock();
         let cleaned = cleaner.clean(self, checkpoint);
         cleaned.inspect_err(|error| self.shared.found(error))
     }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::codec::{self, ENTRY, NOTE, PURGE, RESET, RESTORED, Record, TRUNCATE, UNNOTE};
 use super::disk::{Disk, File};
@@ -124,7 +125,7 @@ impl SimLog {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Takes records in, and writes them down where the group is on disk.

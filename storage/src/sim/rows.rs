@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::codec::{self, BATCH, Record};
 use super::disk::{Disk, File};
@@ -36,7 +37,7 @@ impl SimState {
     }
 
     fn lock(&self) -> MutexGuard<'_, Arc<Map>> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rows.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! The simulated disk: crashes from a seed, and what must be there after them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mainstem_storage::sim::{Disk, File, SimStorage};
 use mainstem_storage::{Batch, Done, Entry, GroupId, Kept, LogStore, StateStore, StorageError};
+use parking_lot::Mutex;
 use proptest::prelude::*;
 
 use crate::suite::{A, append, check, data};
@@ -46,7 +47,7 @@ proptest! {
                 let durable = durable.clone();
                 Box::new(move |result| {
                     result.unwrap();
-                    *durable.lock().unwrap() = to;
+                    *durable.lock() = to;
                 })
             };
             match step {
@@ -67,7 +68,7 @@ proptest! {
                 }
                 Step::Sync => {
                     log.step();
-                    prop_assert_eq!(*durable.lock().unwrap(), log.bounds(A).next);
+                    prop_assert_eq!(*durable.lock(), log.bounds(A).next);
                     prop_assert_eq!(log.durable(A), log.bounds(A).next);
                     handed = vec![now];
                 }
@@ -88,7 +89,7 @@ proptest! {
                     let found = handed.iter().find(|writers| is(writers)).cloned();
                     prop_assert!(found.is_some(), "{} entries are none of {:?}", next, handed);
                     log.step();
-                    *durable.lock().unwrap() = next;
+                    *durable.lock() = next;
                     handed = found.into_iter().collect();
                 }
             }

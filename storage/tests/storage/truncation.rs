@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use mainstem_storage::{Done, Entry, GroupId, Kept, Liveness, LogStore, Options, Storage};
+use parking_lot::Mutex;
 
 use crate::suite::{A, B, Gate, WriterGate, append, check, wait};
 
@@ -222,7 +223,6 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
             let image = image(&folder);
             moments
                 .lock()
-                .unwrap()
                 .push(Moment(image, done, handed.load(Ordering::SeqCst)));
         }
     });
@@ -303,7 +303,7 @@ fn run(seed: u64) -> (Vec<Moment>, Vec<Model>) {
         drop(over);
     });
     drop(storage);
-    let moments = std::mem::take(&mut *moments.lock().unwrap());
+    let moments = std::mem::take(&mut *moments.lock());
     (moments, states)
 }
 

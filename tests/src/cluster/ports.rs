@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::net::Ipv4Addr;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, bail, ensure};
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 /// Ports that nodes listen on for each other: below those that the system gives to outgoing connections, so that a
@@ -30,7 +30,7 @@ fn probe(port: u16) -> io::Result<TcpSocket> {
 /// # Errors
 /// There are not so many.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut given = GIVEN.lock();
     let (mut ports, mut tries) = (Vec::new(), 0);
     while ports.len() < count {
         tries += 1;

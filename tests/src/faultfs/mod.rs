@@ -10,9 +10,9 @@ mod undo;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 
 use crate::random::Random;
 pub use errors::Errors;
@@ -92,7 +92,7 @@ impl Power {
 /// It can not be compiled.
 pub fn library(name: &'static str) -> Result<PathBuf> {
     static BUILT: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
-    let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut built = BUILT.lock();
     if let Some(library) = built.get(name) {
         return Ok(library.clone());
     }

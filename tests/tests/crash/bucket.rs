@@ -1,11 +1,12 @@
 //! Keys that several clients change by comparing and setting, and what their history must be.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::findings::{Findings, Wrong};
@@ -53,7 +54,7 @@ impl Bucket {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeMap<u64, Key>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     pub fn count(&self) -> u64 {

@@ -1,9 +1,10 @@
 //! What was wrong, and the table of a run.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use parking_lot::{Mutex, MutexGuard};
 
 /// How many findings end a run: more would say nothing new.
 const MANY: usize = 20;
@@ -28,7 +29,7 @@ pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
 
 impl Findings {
     fn all(&self) -> MutexGuard<'_, Vec<(Wrong, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn add(&self, wrong: Wrong, what: String) {

@@ -1,12 +1,13 @@
 //! Keys that clients at all nodes change by comparing and setting, and read.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::cas::History;
@@ -53,7 +54,7 @@ impl Bucket {
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// One client, at one node, until the run is over. Returns how often it was answered.

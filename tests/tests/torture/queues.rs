@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use mainstem_tests::amqp::{Client, Event, Login};
 use mainstem_tests::random::Random;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 
 use crate::world::{Findings, World, Wrong, within};
@@ -91,7 +92,7 @@ impl Queues {
     }
 
     fn known(&self, queue: usize) -> MutexGuard<'_, Known> {
-        self.known[queue].lock().unwrap_or_else(PoisonError::into_inner)
+        self.known[queue].lock()
     }
 
     async fn run(self, queue: usize, publishes: bool, mut random: Random) -> u64 {

@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::mqtt::{Login, Packet, Publish, Version, Wire};
 use mainstem_tests::random::Random;
+use parking_lot::Mutex;
 
 use crate::world::{Findings, World, Wrong, within};
 
@@ -55,10 +56,6 @@ pub struct Sessions {
     got: Arc<Mutex<BTreeMap<u64, Got>>>,
 }
 
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Sessions {
     /// Makes the sessions: what is published from now on is theirs.
     pub async fn begin(nodes: Arc<[SocketAddr]>, world: &Arc<World>, may_refuse: bool) -> Result<Sessions> {
@@ -77,7 +74,7 @@ impl Sessions {
                 "t/#"
             };
             ensure!(wire.subscribe(filter, 2).await? == 2, "QoS 2 is not granted");
-            lock(&sessions.got).insert(id, Got::default());
+            sessions.got.lock().insert(id, Got::default());
         }
         Ok(sessions)
     }
@@ -136,7 +133,7 @@ impl Sessions {
                 return Ok(());
             }
             within(PATIENCE, of.step(&mut wire)).await?;
-            lock(&self.sent).insert(of.id, of.number);
+            self.sent.lock().insert(of.id, of.number);
             self.world.acknowledged();
             *answers += 1;
             if of.number.is_multiple_of(RETAINED) {
@@ -221,7 +218,7 @@ impl Sessions {
     }
 
     fn got<R>(&self, id: u64, look: impl FnOnce(&mut Got) -> R) -> R {
-        look(lock(&self.got).entry(id).or_default())
+        look(self.got.lock().entry(id).or_default())
     }
 
     fn note(&self, id: u64, message: &Publish) {
@@ -255,7 +252,7 @@ impl Sessions {
         })
         .await;
         let shared = self.shared();
-        let (sent, got) = (lock(&self.sent), lock(&self.got));
+        let (sent, got) = (self.sent.lock(), self.got.lock());
         for (id, got) in got.range(..SUBSCRIBERS) {
             check(&sent, &got.numbers, *id, &self.world.findings);
         }
@@ -265,7 +262,7 @@ impl Sessions {
     /// What the members got together. It is sorted, because a shared subscription has no order.
     fn shared(&self) -> BTreeMap<u64, Vec<u64>> {
         let mut shared: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-        for (of, numbers) in lock(&self.got).range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
+        for (of, numbers) in self.got.lock().range(MEMBERS).flat_map(|(_, got)| &got.numbers) {
             shared.entry(*of).or_default().extend(numbers);
         }
         shared.values_mut().for_each(|numbers| numbers.sort_unstable());
@@ -293,7 +290,9 @@ impl Sessions {
                     .get(of)
                     .is_some_and(|numbers| numbers.binary_search(&number).is_ok())
             };
-            if lock(&self.sent)
+            if self
+                .sent
+                .lock()
                 .iter()
                 .all(|(of, last)| (1..=*last).all(|number| has(of, number)))
             {
@@ -316,7 +315,7 @@ impl Sessions {
 
     /// Messages that were acknowledged.
     pub fn count(&self) -> u64 {
-        lock(&self.sent).values().sum()
+        self.sent.lock().values().sum()
     }
 }
 

@@ -1,13 +1,14 @@
 //! A consumer whose clients, at different nodes, acknowledge and wait for the confirmation.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use mainstem_tests::jetstream::Api;
 use mainstem_tests::random::Random;
 use mainstem_tests::wire::Message;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 
 use crate::acks::{Acks, Moment};
@@ -62,7 +63,7 @@ impl Work {
     }
 
     fn acks(&self) -> MutexGuard<'_, Acks> {
-        self.acks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acks.lock()
     }
 
     /// The last sequence that a publisher was told.

@@ -2,12 +2,13 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use mainstem_tests::jetstream::Api;
+use parking_lot::{Mutex, MutexGuard};
 
 /// How long a node may take to accept a client. One that is paused accepts none.
 const LOGIN: Duration = Duration::from_secs(3);
@@ -61,7 +62,7 @@ pub struct Findings(Arc<Mutex<Vec<(Wrong, String)>>>);
 
 impl Findings {
     fn all(&self) -> MutexGuard<'_, Vec<(Wrong, String)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn add(&self, wrong: Wrong, what: String) {

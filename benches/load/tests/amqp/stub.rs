@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use mainstem_load::Target;
+use parking_lot::Mutex;
 use wire_amqp::{
     BasicAck, BasicConsumeOk, BasicDeliver, BasicNack, BasicQosOk, ChannelOpenOk, ConfirmSelectOk,
     ConnectionClose, ConnectionOpenOk, ConnectionStart, ConnectionTune, ExchangeDeclareOk, ExchangeDeleteOk,
@@ -107,7 +108,7 @@ impl Client {
 
     fn answer(&mut self, method: &Method<'_>) -> Option<()> {
         let queues = Arc::clone(&self.queues);
-        let mut queues = queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = queues.lock();
         match method {
             Method::ConnectionStartOk(_) if self.fault == Fault::RefuseLogin => {
                 let close = ConnectionClose {
@@ -170,7 +171,7 @@ impl Client {
     /// To one queue or, from an exchange, to all.
     fn publish(&mut self) -> Option<()> {
         let queues = Arc::clone(&self.queues);
-        let mut queues = queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = queues.lock();
         let (exchange, key, _) = &self.publish;
         for (name, reader) in queues.iter_mut() {
             if exchange.is_empty() && name != key {

@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::io::{BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use mainstem_load::Target;
+use parking_lot::Mutex;
 
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,13 +60,13 @@ fn serve(mut stream: &TcpStream, subscribers: &Subscribers, fault: Fault) -> Opt
                 }
             }
             5 => {
-                let _lock = subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+                let _lock = subscribers.lock();
                 stream.write_all(&answer(0x62)).ok()?;
             }
             6 => stream.write_all(&answer(0x70)).ok()?,
             8 => {
                 let (topic, qos) = body[4..].split_at(body[3].into());
-                let mut subscribers = subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut subscribers = subscribers.lock();
                 subscribers
                     .entry(topic.to_owned())
                     .or_default()
@@ -88,7 +89,7 @@ fn read_packet(mut input: impl Read) -> Option<Vec<u8>> {
 }
 
 fn publish(subscribers: &Subscribers, topic: &[u8], packet: &[u8], fault: Fault) {
-    let subscribers = subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+    let subscribers = subscribers.lock();
     for mut stream in subscribers.get(topic).into_iter().flatten() {
         // What fails is a client that has left.
         if fault == Fault::CutSubscriber {

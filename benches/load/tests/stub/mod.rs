@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use mainstem_load::Target;
+use parking_lot::Mutex;
 
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,7 +117,7 @@ impl Session {
         let mut stream = self.stream.try_clone().ok()?;
         // A server asks now and then whether the client is there. It must not count as a message.
         stream.write_all(b"PING\r\n").ok()?;
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         shared
             .subscribers
             .entry(subject.to_owned())
@@ -145,13 +146,13 @@ impl Session {
     }
 
     fn count(&self) -> u64 {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         shared.taken += 1;
         shared.taken
     }
 
     fn publish(&self, subject: &str, reply: &str, payload: &[u8]) -> Option<()> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         let wildcard = subject.rsplit_once('.').map(|(parent, _)| format!("{parent}.*"));
         for key in [Some(subject.to_owned()), wildcard].into_iter().flatten() {
             for (id, stream) in shared.subscribers.get_mut(&key).into_iter().flatten() {

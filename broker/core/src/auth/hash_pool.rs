@@ -1,10 +1,11 @@
 //! A small pool of threads for password hashes, which take up to a tenth of a second each.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use crossbeam::channel::{Sender, bounded};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::HashCheck;
@@ -32,7 +33,7 @@ impl HashPool {
         let waiting = Arc::new(Mutex::new(VecDeque::<Job>::new()));
         for index in 0..threads.max(1) {
             let (called, waiting) = (called.clone(), Arc::clone(&waiting));
-            let next = move || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_back();
+            let next = move || waiting.lock().pop_back();
             thread::Builder::new()
                 .name(format!("hash-{index}"))
                 .spawn(move || called.iter().filter_map(|()| next()).for_each(|job| job()))?;
@@ -54,7 +55,7 @@ impl HashPool {
                 let _ = answer.send(work());
             }
         });
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         waiting.push_back(job);
         // No place for another call: the new job takes over that of the oldest.
         let given_up = self.calls.try_send(()).is_err().then(|| waiting.pop_front());
@@ -96,7 +97,7 @@ mod tests {
         let done = Arc::new(Mutex::new(Vec::new()));
         let job = |number| {
             let done = Arc::clone(&done);
-            pool.run(move || done.lock().unwrap().push(number))
+            pool.run(move || done.lock().push(number))
         };
         let mut waiting: Vec<_> = (0..MAX_WAITING + 2).map(job).collect();
         for given_up in waiting.drain(..2) {
@@ -108,6 +109,6 @@ mod tests {
             answer.await.unwrap();
         }
         let newest_first: Vec<_> = (2..MAX_WAITING + 2).rev().collect();
-        assert_eq!(*done.lock().unwrap(), newest_first);
+        assert_eq!(*done.lock(), newest_first);
     }
 }

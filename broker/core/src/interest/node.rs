@@ -1,9 +1,10 @@
 //! Node-wide interest: which workers and which peers want a subject.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::members::Members;
 use super::places::{self, Places};
@@ -242,7 +243,7 @@ impl Shard {
 
     pub(super) fn turn(&self) -> MutexGuard<'_, Spare> {
         // A writer that panicked left the published trie as it was, and has taken the spare one with it.
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     /// A version to be changed, equal to the one that is read.

@@ -11,7 +11,9 @@ mod message;
 mod seat;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
 
 pub use self::arrival::Arrival;
 pub use self::link::Peer;
@@ -49,7 +51,7 @@ impl Peers {
 
     /// A place for a peer.
     fn take_place(&self, id: u64) -> Result<usize, PeerError> {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.lock();
         if self.place_of(id).is_some() {
             return Err(PeerError::Known);
         }

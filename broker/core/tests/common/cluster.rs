@@ -3,12 +3,13 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
 use mainstem_core::config::CoreLimits;
 use mainstem_core::{
     BufferPool, Conn, ConnIo, Cut, Node, Outbound, Peer, PeerMessage, PeerTraffic, Publisher, Run, Worker,
 };
+use parking_lot::Mutex;
 
 use super::on_worker;
 
@@ -20,7 +21,7 @@ impl ConnIo for Seen {
     fn flush(&self, out: &mut Outbound, pool: &mut BufferPool) {
         while out.pending() > 0 {
             let front = out.front().to_vec();
-            self.0.lock().unwrap().0.extend_from_slice(&front);
+            self.0.lock().0.extend_from_slice(&front);
             out.advance(front.len(), pool);
         }
     }
@@ -30,7 +31,7 @@ impl ConnIo for Seen {
     }
 
     fn no_responders(&self, _subject: &[u8], _reply: &[u8]) {
-        self.0.lock().unwrap().1 += 1;
+        self.0.lock().1 += 1;
     }
 }
 
@@ -292,12 +293,12 @@ impl Group {
 
     /// What a client got so far.
     pub fn received(&self, client: &Client) -> Vec<u8> {
-        client.seen.0.lock().unwrap().0.clone()
+        client.seen.0.lock().0.clone()
     }
 
     /// How often it was told that nobody was there.
     pub fn told(&self, client: &Client) -> usize {
-        client.seen.0.lock().unwrap().1
+        client.seen.0.lock().1
     }
 
     /// Messages delivered to all connections of a node.

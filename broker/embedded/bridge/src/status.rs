@@ -1,9 +1,10 @@
 //! How a bridge is, for monitoring.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 
 /// Messages that went one way since the start.
@@ -111,7 +112,7 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) fn now(&self) -> Now {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.now.lock().clone()
     }
 
     /// Notes how the bridge is. What was wrong before stays known until it is connected, or another node's.
@@ -131,7 +132,7 @@ impl Status {
     }
 
     pub(crate) fn refusals(&self) -> MutexGuard<'_, Vec<RefusedFilter>> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusals.lock()
     }
 
     pub(crate) fn clear_refusals(&self) {
@@ -166,7 +167,7 @@ impl Status {
     }
 
     fn change<R>(&self, state: State, change: impl FnOnce(&mut Now) -> R) -> R {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut now = self.now.lock();
         if now.state != state || now.since_ms == 0 {
             let since = SystemTime::now().duration_since(UNIX_EPOCH);
             now.since_ms = since.map_or(0, |since| since.as_millis() as u64);

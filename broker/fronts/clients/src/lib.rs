@@ -12,7 +12,7 @@ pub mod mqtt;
 pub mod nats;
 pub mod stomp;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -45,11 +45,6 @@ pub struct Clients {
     pub router: ArcSwapOption<Router>,
     /// Set on a cluster node without streams.
     pub guest: ArcSwapOption<Guest>,
-}
-
-/// Locks state that a panic cannot leave inconsistent.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn in_time<T>(operation: impl Future<Output = Result<T>>) -> Result<T> {

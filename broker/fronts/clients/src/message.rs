@@ -1,13 +1,11 @@
 //! Received messages, and the bounded buffer in which they wait.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
-
-use crate::lock;
 
 const BUFFER_BYTES: usize = 8 << 20;
 /// While the process holds more than [`PROCESS_BYTES`] of received messages, buffers shrink to this.
@@ -130,7 +128,7 @@ fn stored_bytes(message: &Message) -> usize {
 impl Inbox {
     pub(crate) fn push(&self, mut message: Message) {
         message.charge();
-        let mut unread = lock(&self.0);
+        let mut unread = self.0.lock();
         if stored_bytes(&message) == 0 && (unread.bytes >= buffer_limit() || held_bytes() > MAX_PROCESS_BYTES)
         {
             unread.has_gap = true;
@@ -146,7 +144,7 @@ impl Inbox {
     }
 
     pub fn pop_if(&self, is_wanted: impl FnOnce(&Message) -> bool) -> Option<Message> {
-        let mut unread = lock(&self.0);
+        let mut unread = self.0.lock();
         unread.messages.front().filter(|next| is_wanted(next))?;
         let message = unread.messages.pop_front()?;
         unread.bytes -= message.charge.0;
@@ -158,21 +156,21 @@ impl Inbox {
     }
 
     pub fn count(&self) -> usize {
-        lock(&self.0).messages.len()
+        self.0.lock().messages.len()
     }
 
     /// Whether the client should stop receiving until some messages are read.
     pub fn is_full(&self) -> bool {
-        lock(&self.0).stored_bytes >= buffer_limit()
+        self.0.lock().stored_bytes >= buffer_limit()
     }
 
     pub(crate) fn note_gap(&self) {
-        lock(&self.0).has_gap = true;
+        self.0.lock().has_gap = true;
     }
 
     /// Whether messages were missed since the last call.
     pub fn take_gap(&self) -> bool {
-        std::mem::take(&mut lock(&self.0).has_gap)
+        std::mem::take(&mut self.0.lock().has_gap)
     }
 }
 

@@ -3,13 +3,14 @@
 //! Users see their own account, those of the system account see all.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_core::account::{Account, AccountId};
 use mainstem_core::auth::{Guard, Principal};
 use mainstem_core::{Injection, Node, Run, Source, Tap};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc};
@@ -161,7 +162,7 @@ impl<C: Clerk> Desk<C> {
 
     /// Takes the requests of accounts that are new.
     pub fn attend(&self) {
-        let mut attended = self.attended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attended = self.attended.lock();
         let tap: Arc<dyn Tap> = Arc::new(DeskTap::<C> {
             queue: self.queue.clone(),
             clerk: std::marker::PhantomData,

@@ -1,11 +1,12 @@
 //! Connections of clients in this process, which act for a principal that is already authenticated.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use mainstem_core::auth::{AuthError, Connected, Principal};
 use mainstem_net::{Pipe, Transport};
+use parking_lot::Mutex;
 
 use crate::{Connection, Facts, Session};
 
@@ -28,7 +29,7 @@ impl Embedded {
 
     /// Destinations deduplicate the following publishes by `id`, unless it is empty. No publish may be in flight.
     pub fn set_message_id(&self, id: &[u8]) {
-        *self.message_id.lock().unwrap_or_else(PoisonError::into_inner) = id.to_vec();
+        *self.message_id.lock() = id.to_vec();
     }
 }
 
@@ -47,13 +48,9 @@ impl Facts {
     /// See [`Embedded::set_message_id`]; empty for other clients.
     #[inline]
     pub fn message_id(&self) -> Vec<u8> {
-        self.embedded.as_ref().map_or_else(Vec::new, |embedded| {
-            embedded
-                .message_id
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone()
-        })
+        self.embedded
+            .as_ref()
+            .map_or_else(Vec::new, |embedded| embedded.message_id.lock().clone())
     }
 }
 

@@ -28,7 +28,3 @@ pub use forward::{ForwardError, Relay, identity};
 pub use front::Front;
 pub use metrics::Metrics;
 pub use parsed::charge_json;
-
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}

@@ -1,7 +1,7 @@
 //! Authenticates a connection's requests. The connection counts against the account of its latest request.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::http::StatusCode;
 use base64::Engine as _;
@@ -10,12 +10,12 @@ use front_common::census::Registration;
 use front_common::login::Endpoint;
 use mainstem_core::auth::{AuthError, Connected, Credentials, Principal};
 use mainstem_net::tls::TlsInfo;
+use parking_lot::Mutex;
 
 use crate::app::Rejection;
 use crate::caller::Caller;
 use crate::config::HttpConfig;
 use crate::front::{Front, Lifecycle};
-use crate::lock;
 
 pub(crate) struct Client {
     pub(crate) front: Arc<Front>,
@@ -73,7 +73,7 @@ impl Client {
         principal: Principal,
         generation: u64,
     ) -> Result<Caller, Rejection> {
-        let mut connected = lock(&self.connected);
+        let mut connected = self.connected.lock();
         let is_same = |before: &Connected| {
             before.user() == principal.user() && before.account().id == principal.account().id
         };
@@ -100,7 +100,7 @@ impl Client {
     pub(crate) fn recheck(&self) -> bool {
         let config = self.front.config.load();
         let endpoint = self.endpoint(&config);
-        match &mut *lock(&self.connected) {
+        match &mut *self.connected.lock() {
             Some(connected) => endpoint.recheck(&self.front.access, connected).is_ok(),
             None => endpoint.is_pinned(),
         }

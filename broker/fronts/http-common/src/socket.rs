@@ -7,16 +7,15 @@ use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use front_common::census::Registration;
 use mainstem_net::{Accepted, Decoded, Transport, linger};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
-
-use crate::lock;
 
 /// The first byte of every response.
 const PROBE: &[u8] = b"H";
@@ -58,7 +57,7 @@ impl Socket {
 
     /// Lets a client that is still sending read the last response.
     pub(crate) async fn close(self) {
-        let closed = lock(&self.0).transport.close(0, "");
+        let closed = self.0.lock().transport.close(0, "");
         drop(self);
         if let Some((stream, place)) = closed {
             linger(stream, place).await;
@@ -67,7 +66,7 @@ impl Socket {
 
     /// Whether the client's input has ended. It does not look beyond bytes that have yet to be read.
     pub(crate) fn poll_input_end(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         if ready!(state.poll_fill::<512>(cx)).is_err() {
             state.is_closed = true;
             state.has_failed = true;
@@ -82,10 +81,10 @@ impl Socket {
     /// Completes when the client is known to have gone.
     pub(crate) async fn reset(&self) {
         poll_fn(|cx| self.poll_input_end(cx)).await;
-        if lock(&self.0).has_failed {
+        if self.0.lock().has_failed {
             return;
         }
-        let reset = lock(&self.0).transport.watch_reset();
+        let reset = self.0.lock().transport.watch_reset();
         if let Ok(reset) = reset {
             Box::pin(reset).await;
         }
@@ -97,7 +96,7 @@ impl Socket {
         if let Some(delay) = delay {
             sleep(delay).await;
         }
-        poll_fn(|cx| lock(&self.0).poll_probe(cx)).await;
+        poll_fn(|cx| self.0.lock().poll_probe(cx)).await;
         pending().await
     }
 }
@@ -161,7 +160,7 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let this = &mut *lock(&self.0);
+        let this = &mut *self.0.lock();
         if !this.transport.is_wrapped() && this.plain.is_empty() {
             let room = buffer.remaining();
             ready!(this.transport.poll_read_uninit(cx, buffer))?;
@@ -189,7 +188,7 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let this = &mut *lock(&self.0);
+        let this = &mut *self.0.lock();
         let count = if std::mem::take(&mut this.is_probed) {
             PROBE.len()
         } else {
@@ -208,7 +207,7 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let this = &mut *lock(&self.0);
+        let this = &mut *self.0.lock();
         if this.transport.has_wire_bytes() {
             this.poll_io(cx, Transport::flush_wire)
         } else {

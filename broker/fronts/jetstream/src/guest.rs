@@ -2,12 +2,13 @@
 //! handed to a node that has some, as if they were published there. Answers come by themselves.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use mainstem_core::account::Account;
 use mainstem_core::{Node, Run, Source, Tap, TapId};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Captured, Guest};
+use parking_lot::Mutex;
 
 use super::puller::Attributed;
 use super::subject::is_admin_route;
@@ -64,7 +65,7 @@ impl GuestFront {
         let Some(guest) = self.guest.get().filter(|guest| guest.host().is_some()) else {
             return;
         };
-        let mut taps = self.taps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taps = self.taps.lock();
         for account in self.front.node.accounts.all().iter() {
             self.tap_of(&mut taps, guest, account);
         }
@@ -74,7 +75,7 @@ impl GuestFront {
     pub fn captured(&self, of: &Captured) {
         let Some(guest) = self.guest.get() else { return };
         let account = self.front.node.accounts.get_or_create(&of.account);
-        let mut taps = self.taps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taps = self.taps.lock();
         let tap = self.tap_of(&mut taps, guest, &account);
         let mut had = taps.captures.remove(&of.stream).unwrap_or_default();
         let mut has = Vec::new();

@@ -49,8 +49,8 @@ mod status;
 mod subject;
 mod tap;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use mainstem_core::account::{Account, AccountId};
@@ -58,6 +58,7 @@ use mainstem_core::{Gate, Injection, Source, Tap, TapId};
 pub(crate) use mainstem_record::headers;
 use mainstem_routing::sources::Sources;
 use mainstem_streams::{Service, Streams};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -161,7 +162,7 @@ impl JetStream {
     /// Accounts that came to be since get their taps, and those of `enabled` have JetStream from now on. Returns those
     /// that have it although they are not among them: their streams stay until the process ends.
     pub fn tap_accounts(self: &Arc<Self>, enabled: &Enabled) -> Vec<String> {
-        let mut tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tapped = self.tapped.lock();
         let mut kept = Vec::new();
         for account in self.front.node.accounts.all().iter() {
             if account.name == self.front.system_account {
@@ -184,7 +185,7 @@ impl JetStream {
     /// Who takes what another node hands over.
     fn tap_of(&self, source: Source, subject: &[u8]) -> Option<Arc<dyn Tap>> {
         let account = self.front.node.accounts.get(source.account)?;
-        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let tapped = self.tapped.lock();
         let tapped = tapped.iter().find(|tapped| tapped.account == account.name)?;
         let is_api = subject.starts_with(subject::PREFIX.as_bytes());
         match (is_api, is_of_domain(subject)) {
@@ -196,14 +197,14 @@ impl JetStream {
 
     /// Names of accounts that have JetStream.
     pub fn enabled_accounts(&self) -> Vec<String> {
-        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let tapped = self.tapped.lock();
         let enabled = tapped.iter().filter(|tapped| tapped.is_enabled());
         enabled.map(|tapped| tapped.account.clone()).collect()
     }
 
     /// How often an account used the API.
     fn api_stats(&self, account: &str) -> ApiStats {
-        let tapped = self.tapped.lock().unwrap_or_else(PoisonError::into_inner);
+        let tapped = self.tapped.lock();
         let found = tapped.iter().find(|tapped| tapped.account == account);
         found.map(|tapped| tapped.counts.stats(0)).unwrap_or_default()
     }
@@ -219,7 +220,7 @@ impl JetStream {
     pub async fn retire(&self) {
         self.close();
         self.front.forget_jetstream();
-        let tapped = std::mem::take(&mut *self.tapped.lock().unwrap_or_else(PoisonError::into_inner));
+        let tapped = std::mem::take(&mut *self.tapped.lock());
         for Tapped { account, ids, .. } in tapped {
             let account = self.account(&account);
             ids.iter().for_each(|id| account.remove_tap(id));

@@ -1,8 +1,8 @@
 //! What all connections of the front share.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use mainstem_record::{Batch, Native};
 use mainstem_streams::{Asked, Published, Streams};
 use mainstem_topics::routes::TopicRoutes;
 use mainstem_topics::{Topics, calls, count, records};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -73,8 +74,7 @@ impl Front {
         let options = self.config.load().topic_options();
         let store = streams
             .map(|(streams, routes)| Topics::new(streams, routes, options, Arc::clone(&self.counts.topics)));
-        *self.tasks.lock().unwrap_or_else(PoisonError::into_inner) =
-            store.as_ref().map(Topics::start).unwrap_or_default();
+        *self.tasks.lock() = store.as_ref().map(Topics::start).unwrap_or_default();
         self.store.store(store);
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
@@ -12,6 +12,7 @@ use front_jetstream::{API_LEVEL, FrontContext, JetStream, Peers};
 use mainstem_core::auth::Access;
 use mainstem_core::config::SYSTEM_ACCOUNT;
 use mainstem_core::{Node, Run, Source};
+use parking_lot::Mutex;
 pub use wire_nats::NATS_VERSION;
 
 use crate::config::NatsConfig;
@@ -207,7 +208,7 @@ impl Front {
 
     /// Remembers a closed connection for monitoring.
     pub(crate) fn remember_closed(&self, snapshot: ConnSnapshot) {
-        let mut closed = self.closed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut closed = self.closed.lock();
         if closed.len() == MAX_CLOSED {
             closed.pop_front();
         }
@@ -216,12 +217,7 @@ impl Front {
 
     /// Connections that were closed lately, oldest first.
     pub fn closed(&self) -> Vec<ConnSnapshot> {
-        self.closed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .cloned()
-            .collect()
+        self.closed.lock().iter().cloned().collect()
     }
 }
 

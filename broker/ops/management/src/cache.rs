@@ -1,10 +1,10 @@
 //! Short-lived copies of large scans, so that an open console costs a bounded share of a core. Small results are never cached.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use front_clients::lock;
+use parking_lot::Mutex;
 
 use crate::catalog::Catalog;
 use crate::model::Totals;
@@ -30,24 +30,24 @@ pub(crate) struct Cache<T>(Arc<Mutex<HashMap<String, Arc<T>>>>);
 
 impl<T: Send + Sync + 'static> Cache<T> {
     pub(crate) fn get(&self, account: &str) -> Option<Arc<T>> {
-        lock(&self.0).get(account).cloned()
+        self.0.lock().get(account).cloned()
     }
 
     /// Offers the result of scanning so many items.
     pub(crate) fn offer(&self, account: &str, items: usize, value: T) -> Arc<T> {
         let value = Arc::new(value);
         if items >= MIN_ITEMS {
-            lock(&self.0).insert(account.to_owned(), Arc::clone(&value));
+            self.0.lock().insert(account.to_owned(), Arc::clone(&value));
             let (all, kept) = (Arc::clone(&self.0), Arc::downgrade(&value));
             tokio::spawn(async move {
                 tokio::time::sleep(LIFE_PER_ITEM.mul_f64(items as f64).min(MAX_LIFE)).await;
-                lock(&all).retain(|_, value| Arc::as_ptr(value) != kept.as_ptr());
+                all.lock().retain(|_, value| Arc::as_ptr(value) != kept.as_ptr());
             });
         }
         value
     }
 
     pub(crate) fn forget(&self, account: &str) {
-        lock(&self.0).remove(account);
+        self.0.lock().remove(account);
     }
 }

@@ -4,13 +4,13 @@
 //! fail them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use front_clients::lock;
 use mainstem_rpc::management::Request;
 use mainstem_streams::{Error, Streams};
+use parking_lot::Mutex;
 
 /// The name of the call for one chunk. Its request is `[ID, offset]`.
 pub(crate) const CHUNK: &str = "reply.chunk";
@@ -28,10 +28,10 @@ impl LargeReplies {
             return reply;
         }
         let (id, length, held) = (rand::random::<u64>(), reply.len(), Arc::clone(&self.0));
-        lock(&held).insert(id, reply);
+        held.lock().insert(id, reply);
         tokio::spawn(async move {
             tokio::time::sleep(LIFETIME).await;
-            lock(&held).remove(&id);
+            held.lock().remove(&id);
         });
         format!("[{id},{length}]").into()
     }
@@ -39,7 +39,7 @@ impl LargeReplies {
     /// The last chunk releases the reply.
     pub(crate) fn chunk(&self, request: &[u8]) -> Option<Bytes> {
         let (id, offset): (u64, usize) = serde_json::from_slice(request).ok()?;
-        let mut held = lock(&self.0);
+        let mut held = self.0.lock();
         let mut rest = held
             .get(&id)
             .filter(|reply| offset < reply.len())?

@@ -13,9 +13,10 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mainstem_config::options::{LogFormat, LogLevel, LogOptions};
+use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::{EnvFilter, filter_fn};
@@ -86,7 +87,7 @@ impl LogHandle {
     /// The file cannot be opened or the filter is none; the log stays as it was then.
     pub fn reload(&self, options: &LogOptions) -> Result<(), LogError> {
         let filter = filter_layer(options)?;
-        let mut current = self.options.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.options.lock();
         if options.file != current.file {
             self.writer.switch(open(options.file.as_deref())?);
         }
@@ -106,7 +107,7 @@ impl LogHandle {
     /// # Errors
     /// The file cannot be opened; lines go on into the old one then.
     pub fn reopen(&self) -> Result<bool, LogError> {
-        let current = self.options.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = self.options.lock();
         if let Some(path) = &current.file {
             self.writer.switch(open(Some(path))?);
         }

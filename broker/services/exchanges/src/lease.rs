@@ -4,11 +4,11 @@
 //! there before.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use foldhash::HashMap;
 use mainstem_streams::Lead;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -103,7 +103,7 @@ struct OfStream {
 
 impl Granted {
     fn all(&self) -> MutexGuard<'_, HashMap<Box<str>, OfStream>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn note(&self, account: &str, lead: Lead, node: u64) {

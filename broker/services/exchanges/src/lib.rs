@@ -42,8 +42,10 @@ mod topic;
 mod topology;
 mod view;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 pub use crate::matching::Message;
 use bytes::Bytes;
@@ -106,7 +108,7 @@ impl Topologies {
     }
 
     fn loaded(&self) -> Vec<Arc<Topology>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         known.values().cloned().collect()
     }
 
@@ -138,7 +140,7 @@ impl Topologies {
 
     /// Like [`of`](Self::of), but does not wait until they are read.
     pub fn follow(&self, account: &str) -> Arc<Topology> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if let Some(topology) = known.get(account) {
             return Arc::clone(topology);
         }
@@ -150,7 +152,7 @@ impl Topologies {
     }
 
     fn known(&self, account: &str) -> Option<Arc<Topology>> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.lock();
         known.get(account).cloned()
     }
 

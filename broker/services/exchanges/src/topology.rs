@@ -1,9 +1,11 @@
 //! The exchanges and bindings of one account, as this node knows them.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::matching::Message;
 use arc_swap::ArcSwap;
@@ -65,11 +67,11 @@ impl Topology {
     }
 
     pub(crate) fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.catalog.lock()
     }
 
     pub(crate) fn waste(&self) -> MutexGuard<'_, Waste> {
-        self.waste.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waste.lock()
     }
 
     pub(crate) fn authorize(&self, catalog: &mut Catalog, link: Place) -> Option<Change> {

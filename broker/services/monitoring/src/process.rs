@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Instant, SystemTime};
 
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::BoxFuture;
@@ -166,7 +167,7 @@ impl CpuPercent {
 
     /// Percent since the reading before, rounded to a tenth; within a second of it, that reading's result.
     pub fn read(&self, usage: &Usage) -> f64 {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let now = Instant::now();
         *last = last.next(now, usage.cpu_seconds);
         last.percent

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::BoxFuture;
 use crate::health::{self, HealthCheck};
@@ -93,17 +95,12 @@ pub struct RequestCounts(Mutex<BTreeMap<&'static str, u64>>);
 
 impl RequestCounts {
     pub(crate) fn add(&self, path: &'static str) {
-        *self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(path)
-            .or_default() += 1;
+        *self.0.lock().entry(path).or_default() += 1;
     }
 
     /// Path and number of requests, of all paths that were asked for.
     #[must_use]
     pub fn snapshot(&self) -> BTreeMap<&'static str, u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }

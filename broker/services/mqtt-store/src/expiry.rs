@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_streams::command::Conditions;
@@ -112,7 +112,6 @@ impl Store {
                 shelf
                     .last_heartbeats
                     .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
                     .extend(start.map(|start| (start, stored.timestamp_ns)));
                 self.forget(account, stored.seq).await;
             }
@@ -170,7 +169,7 @@ impl Store {
             return self.conclude(shelf, stored, &record, is_over).await;
         }
         let key = (shelf.sessions.id(), stored.seq);
-        let mut wills = self.wills.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wills = self.wills.lock();
         if wills.len() < MAX_WILLS && wills.insert(key) {
             // An unavailable destination must not hold up other sessions.
             let (store, shelf, stored) = (Arc::clone(self), Arc::clone(shelf), stored.clone());
@@ -178,11 +177,7 @@ impl Store {
                 if store.announce_stored(&shelf, &stored, &original).await {
                     store.conclude(&shelf, &stored, &record, is_over).await;
                 }
-                store
-                    .wills
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .remove(&key);
+                store.wills.lock().remove(&key);
             });
         }
     }

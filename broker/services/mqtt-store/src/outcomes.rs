@@ -2,13 +2,14 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use mainstem_core::Node;
 use mainstem_routing::Router;
 use mainstem_streams::error::Error;
 use mainstem_streams::{Asked, Published, Stored, StreamRef};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::Connections;
@@ -114,7 +115,7 @@ impl Tickets {
     pub fn take(&self) -> (Ticket, oneshot::Receiver<Result<Stored, Error>>) {
         let (sender, outcome) = oneshot::channel();
         let number = self.last.fetch_add(1, Ordering::Relaxed);
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         tasks.insert(number, sender);
         let ticket = Ticket {
             worker: 0,
@@ -134,7 +135,7 @@ impl Tickets {
                 continue;
             };
             if ticket.conn == 0 {
-                let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut tasks = self.tasks.lock();
                 if let Some(task) = tasks.remove(&ticket.number) {
                     // Who gave up waiting wants no answer.
                     let _ = task.send(result);

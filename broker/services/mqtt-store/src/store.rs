@@ -1,8 +1,8 @@
 //! What outlives connections: the streams that the front keeps in each account.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -17,6 +17,7 @@ use mainstem_streams::command::{Conditions, Publish, StreamId};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::error::Error;
 use mainstem_streams::{FrontId, PublishBatch, Publishing, Stored, StreamRef, Streams};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 
 use crate::message::{Message, now_ms};
@@ -205,22 +206,22 @@ impl Store {
 
     /// Whoever comes back to these sessions waits until they are written, or removed.
     pub fn parting(&self) -> MutexGuard<'_, HashMap<(StreamId, Vec<u8>), u64>> {
-        self.parting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parting.lock()
     }
 
     pub fn shelves(&self) -> Vec<Arc<Shelf>> {
-        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        let shelves = self.shelves.lock();
         shelves.values().cloned().collect()
     }
 
     /// One of the account's streams is gone: they are looked for anew.
     pub(crate) fn forget_shelf(&self, account: &str) {
-        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shelves = self.shelves.lock();
         shelves.remove(account);
     }
 
     pub(crate) fn known_shelf(&self, account: &str) -> Option<Arc<Shelf>> {
-        let shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        let shelves = self.shelves.lock();
         shelves.get(account).cloned()
     }
 
@@ -230,7 +231,7 @@ impl Store {
             return Ok(shelf);
         }
         let turn = {
-            let mut opening = self.opening.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut opening = self.opening.lock();
             Arc::clone(opening.entry(account.name.as_str().into()).or_default())
         };
         let _one_at_a_time = turn.lock().await;
@@ -269,7 +270,7 @@ impl Store {
         self.runtime.spawn(lives);
         self.runtime
             .spawn(feed::run(Arc::downgrade(self), Arc::clone(&shelf), from));
-        let mut shelves = self.shelves.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shelves = self.shelves.lock();
         shelves.insert(account.name.as_str().into(), Arc::clone(&shelf));
         self.runtime
             .spawn(maintenance::run(Arc::downgrade(self), Arc::downgrade(&shelf)));

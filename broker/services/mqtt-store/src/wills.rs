@@ -1,6 +1,5 @@
 //! Publishing wills. A will stays in its session's record until every destination has it or it is set aside.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use mainstem_routing::{is_permanent, is_transient};
@@ -81,12 +80,7 @@ impl Store {
             return Ok(Some(0));
         };
         let was_held = record.attached != 0 || record.conn != 0 || record.detached_ms < self.started_ms;
-        let last_heartbeat_ns = shelf
-            .last_heartbeats
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&record.attached)
-            .copied();
+        let last_heartbeat_ns = shelf.last_heartbeats.lock().get(&record.attached).copied();
         // What was written through the failed process is older than the failure, whatever its time.
         let is_newer = value.timestamp_ns > session.timestamp_ns.max(last_heartbeat_ns.unwrap_or(0))
             && publish::writer(&value.headers).is_some_and(|process| process != record.attached);

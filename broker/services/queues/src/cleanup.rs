@@ -1,12 +1,12 @@
 //! Deleting queues whose last consumer or exclusive connection is gone.
 
 use std::collections::HashMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use mainstem_core::account::Account;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef, Streams};
+use parking_lot::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::names;
@@ -103,7 +103,7 @@ impl Backend {
 impl Queues {
     /// When each auto-delete queue that this node leads was last declared, by [`clock_us`].
     pub(crate) fn declared(&self) -> MutexGuard<'_, HashMap<StreamId, u64>> {
-        self.declared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.declared.lock()
     }
 
     /// When an auto-delete queue was last declared, under this leader or an earlier one.

@@ -4,8 +4,8 @@
 //! What is not known to be stored is published again, under the same message id: the streams keep one of them.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use mainstem_streams::error::Error;
 use mainstem_streams::{
     Cause, DeadLetter, DeadLetters, FrontId, PublishBatch, Published, StreamRef, Streams,
 };
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use wire_amqp::Properties;
 
@@ -69,8 +70,8 @@ impl UnderWay {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<u64, oneshot::Sender<Result<(), Error>>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, HashMap<u64, oneshot::Sender<Result<(), Error>>>> {
+        self.waiting.lock()
     }
 }
 

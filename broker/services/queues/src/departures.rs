@@ -4,10 +4,11 @@
 //! is going, and lose it with all that it has sent there.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 /// How long departures are waited for, and time between two looks.
@@ -51,7 +52,7 @@ impl Departures {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<Key>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+        self.under_way.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! How queues are made, found and removed.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{AckPolicy, ConsumerConfig, Retention, StreamConfig};
 use mainstem_streams::error::Error;
 use mainstem_streams::{Action, Asked, Level2, OWNED_KEY, PublishBatch, Sharing, StreamRef, Streams};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 

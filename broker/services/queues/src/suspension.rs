@@ -2,7 +2,7 @@
 //! own configuration, at the start and after a reload.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use mainstem_core::Node;
@@ -12,6 +12,7 @@ use mainstem_streams::StreamRef;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Metadata, StreamConfig};
 use mainstem_streams::error::Error;
+use parking_lot::Mutex;
 
 use crate::arguments::{Arguments, DEAD_LETTER_EXCHANGE, DEAD_LETTER_ROUTING_KEY};
 use crate::orders::Order;
@@ -64,7 +65,7 @@ impl Suspended {
 
     /// `decide` gets the old state. It runs under the lock, so that an older decision never replaces a newer one.
     fn update(&self, queue: StreamId, decide: impl FnOnce(bool) -> bool) -> bool {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = self.writer.lock();
         let was_suspended = self.contains(queue);
         let is_suspended = decide(was_suspended);
         if is_suspended != was_suspended {
@@ -91,7 +92,7 @@ impl Suspensions {
 
     /// The owners who still have access to the account.
     pub(crate) fn principals(&self, account: &str, owners: &Owners) -> Vec<Principal> {
-        let mut cache = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.principals.lock();
         let look_up = |(_, user): &(String, String)| {
             self.access
                 .owner(user, &self.node.accounts.get_or_create(account), None)
@@ -175,11 +176,7 @@ impl Queues {
 
     /// Applies reloaded permissions to all that has owners.
     pub async fn reauthorize(&self) {
-        self.suspensions
-            .principals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.suspensions.principals.lock().clear();
         self.review_queues();
         if let Ok(topologies) = self.topologies() {
             topologies.reauthorize().await;

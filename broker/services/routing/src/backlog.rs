@@ -1,16 +1,17 @@
 //! Messages that cannot be dispatched on their publisher's thread. They stay in order.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use mainstem_streams::{Error, GetMessage, StreamRef};
+use parking_lot::Mutex;
 
 use crate::dispatch::flush;
 use crate::message::OwnedMessage;
 use crate::outcomes::Waiter;
 use crate::pressure::Client;
-use crate::{Message, Routes, lock};
+use crate::{Message, Routes};
 
 /// Buffered bytes of an account above which its publishers are paused, and above which messages are refused.
 const PAUSE_BYTES: usize = 16 << 20;
@@ -78,7 +79,7 @@ impl Buffered {
     pub(crate) fn enqueue(self, select: Select, waiter: Waiter<'static>) {
         let routes = Arc::clone(&self.routes);
         let backlog = select(&routes);
-        let mut queue = lock(&backlog.queue);
+        let mut queue = backlog.queue.lock();
         queue.push_back((self, waiter));
         if !backlog.is_active.swap(true, Ordering::AcqRel) {
             routes.shared.runtime.spawn(Arc::clone(&routes).drain(select));
@@ -119,7 +120,7 @@ impl Routes {
         loop {
             // Taken first: the table must be current at some time after a message arrived.
             let mut taken = {
-                let mut queue = lock(&backlog.queue);
+                let mut queue = backlog.queue.lock();
                 if queue.is_empty() {
                     return backlog.is_active.store(false, Ordering::Release);
                 }

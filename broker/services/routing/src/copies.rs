@@ -1,10 +1,9 @@
 //! The destinations that already have a message, so that a publisher's retry reaches only the others.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mainstem_streams::command::StreamId;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The destinations that have committed a message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +31,7 @@ impl From<Committed> for Copies {
 
 impl Copies {
     pub fn committed(&self) -> Committed {
-        let mut committed = lock(&self.0).clone();
+        let mut committed = self.0.lock().clone();
         if let Committed::Streams(streams) = &mut committed {
             streams.sort_unstable();
         }
@@ -40,7 +39,7 @@ impl Copies {
     }
 
     pub(crate) fn add(&self, stream: StreamId) {
-        if let Committed::Streams(streams) = &mut *lock(&self.0) {
+        if let Committed::Streams(streams) = &mut *self.0.lock() {
             streams.push(stream);
         }
     }

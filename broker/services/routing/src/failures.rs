@@ -1,12 +1,10 @@
 //! Counting and logging copies that were not stored.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use mainstem_streams::Error;
 use mainstem_streams::error::StoreRefusal;
-
-use crate::lock;
+use parking_lot::Mutex;
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -60,7 +58,7 @@ pub(crate) struct Failures(Mutex<[(u64, Option<Instant>); LABELS.len()]>);
 impl Failures {
     /// `stream` is `None` if the message failed before it had destinations.
     pub(crate) fn record(&self, account: &str, stream: Option<&str>, error: &Error) {
-        let (total, logged) = &mut lock(&self.0)[Reason::of(error) as usize];
+        let (total, logged) = &mut self.0.lock()[Reason::of(error) as usize];
         *total += 1;
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
@@ -74,6 +72,6 @@ impl Failures {
     }
 
     pub(crate) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        LABELS.into_iter().zip(lock(&self.0).map(|(total, _)| total))
+        LABELS.into_iter().zip(self.0.lock().map(|(total, _)| total))
     }
 }

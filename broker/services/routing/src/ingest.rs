@@ -13,7 +13,7 @@ use crate::backlog::Buffered;
 use crate::capture::{Path, publish_of};
 use crate::dispatch::with_batch;
 use crate::outcomes::member_ticket;
-use crate::{Message, Routes, lock};
+use crate::{Message, Routes};
 
 /// A stream, as the destination of the NATS messages that it captures.
 #[derive(Clone)]
@@ -127,7 +127,7 @@ impl Ingest {
         with_batch(|batch| {
             let bytes = messages.iter().map(|(message, _)| message.bytes()).sum();
             let mut publishing = batch.to(&self.stream, count, bytes)?;
-            let id = lock(&shared.in_flight).collect(Collecting {
+            let id = shared.in_flight.lock().collect(Collecting {
                 receipts: vec![Err(Error::OutcomeUnknown); awaited],
                 remaining: awaited,
                 done: Box::new(done),

@@ -24,8 +24,6 @@ pub mod sources;
 mod table;
 mod undeliverable;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use capture::Admission;
 pub use copies::{Committed, Copies};
 pub use destination::{BoxFuture, Destination, Overflow, Sessions, Source, Target};
@@ -38,7 +36,3 @@ pub use republish::Republisher;
 pub use router::Router;
 pub use routes::Routes;
 pub use undeliverable::{UNDELIVERABLE_STREAM, Undeliverable};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -7,11 +7,11 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::{DeadLetter, Error, FrontId, Published, Stored, StreamRef};
 use tokio::sync::oneshot;
 
+use crate::Copies;
 use crate::backlog::Buffered;
 use crate::failures::{Reason, is_permanent};
 use crate::ingest::{Collecting, Receipt};
 use crate::router::Shared;
-use crate::{Copies, lock};
 
 pub(crate) type Outcome = Result<Stored, Error>;
 
@@ -232,7 +232,7 @@ impl Shared {
             Waiter::Front(front, ticket) if count == 1 => Ticket::Single(front, &ticket).encode(),
             waiter => {
                 let waiter = waiter.into_owned();
-                let id = lock(&self.in_flight).join(waiter, count, copies.cloned());
+                let id = self.in_flight.lock().join(waiter, count, copies.cloned());
                 Ticket::Joined(id, None).encode()
             }
         }
@@ -240,7 +240,7 @@ impl Shared {
 
     /// The ticket for the first step of a JetStream publish.
     pub(crate) fn stage(&self, staged: Staged) -> Vec<u8> {
-        let mut in_flight = lock(&self.in_flight);
+        let mut in_flight = self.in_flight.lock();
         in_flight.last_id += 1;
         let id = in_flight.last_id;
         in_flight.staged.insert(id, staged);
@@ -248,7 +248,7 @@ impl Shared {
     }
 
     pub(crate) fn overflowing(&self, ticket: &[u8], queue: &StreamRef, letter: DeadLetter) -> Vec<u8> {
-        let mut in_flight = lock(&self.in_flight);
+        let mut in_flight = self.in_flight.lock();
         in_flight.last_id += 1;
         let id = in_flight.last_id;
         in_flight.overflowing.insert(id, (queue.clone(), letter));
@@ -302,11 +302,11 @@ impl Shared {
             ),
             Ticket::Joined(id, copy) => {
                 let outcome = self.review(account, stream, result);
-                let join = lock(&self.in_flight).settle(id, copy, outcome)?;
+                let join = self.in_flight.lock().settle(id, copy, outcome)?;
                 self.unless_member(answer(join.waiter, join.outcome)?)
             }
             Ticket::Overflowing(id, ticket) => {
-                let (queue, letter) = lock(&self.in_flight).overflowing.remove(&id)?;
+                let (queue, letter) = self.in_flight.lock().overflowing.remove(&id)?;
                 if let (Err(Error::StoreFailed(_)), Some(overflow)) = (&result, self.overflow()) {
                     self.runtime.spawn(overflow.take(queue, letter));
                 }
@@ -321,7 +321,7 @@ impl Shared {
                 )
             }
             Ticket::Staged(id) => {
-                let staged = lock(&self.in_flight).staged.remove(&id)?;
+                let staged = self.in_flight.lock().staged.remove(&id)?;
                 self.unless_member(staged.resume(result, total.into())?)
             }
             Ticket::Member(id, at) => {
@@ -341,7 +341,7 @@ impl Shared {
     }
 
     fn receive(&self, id: u64, at: u32, receipt: Receipt) {
-        let complete = lock(&self.in_flight).receive(id, at, receipt);
+        let complete = self.in_flight.lock().receive(id, at, receipt);
         if let Some(Collecting { receipts, done, .. }) = complete {
             done(receipts);
         }

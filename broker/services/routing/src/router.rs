@@ -1,18 +1,19 @@
 //! The routing tables of a node, and their connection to the stream service.
 
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use foldhash::HashMap;
 use mainstem_core::Node;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Error, Outlet, Published, ROUTE_LEASE, StreamRef, Streams};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use crate::failures::Failures;
 use crate::outcomes::InFlight;
 use crate::undeliverable::Tally;
-use crate::{Admission, BoxFuture, Overflow, Routes, lock};
+use crate::{Admission, BoxFuture, Overflow, Routes};
 
 /// There is one for each start of the stream service. It is created first, to learn of the existing streams.
 pub struct Router {
@@ -83,7 +84,7 @@ impl Router {
 
     /// Streams were turned off while the broker keeps running.
     pub fn close(&self) {
-        let accounts = std::mem::take(&mut *lock(&self.accounts));
+        let accounts = std::mem::take(&mut *self.accounts.lock());
         accounts.values().for_each(|routes| routes.close());
     }
 
@@ -95,7 +96,7 @@ impl Router {
                 self.shared.node.accounts.get_or_create(account),
             ))
         };
-        Arc::clone(lock(&self.accounts).entry(account.into()).or_insert_with(new))
+        Arc::clone(self.accounts.lock().entry(account.into()).or_insert_with(new))
     }
 
     /// Where tasks that maintain routes run.

@@ -1,7 +1,7 @@
 //! An account's routing table: changing it, and keeping the core's taps in step.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use foldhash::HashMap;
@@ -9,13 +9,14 @@ use mainstem_core::account::Account;
 use mainstem_core::{Tap, TapId, subject};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StreamRef};
+use parking_lot::Mutex;
 
 use crate::backlog::Backlog;
 use crate::capture::{RouteTap, StreamTap};
 use crate::lease::Lease;
 use crate::router::Shared;
 use crate::table::Table;
-use crate::{Destination, Message, Sessions, Source, Target, lock};
+use crate::{Destination, Message, Sessions, Source, Target};
 
 /// The durable routes of one account on this node. Matching takes no lock.
 pub struct Routes {
@@ -264,7 +265,7 @@ impl Routes {
     }
 
     fn change(&self, change: impl FnOnce(&mut Registry, &mut Table)) {
-        let mut registry = lock(&self.registry);
+        let mut registry = self.registry.lock();
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut table = Table::clone(&self.table.load());
             change(&mut registry, &mut table);

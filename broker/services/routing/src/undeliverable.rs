@@ -1,7 +1,6 @@
 //! Each account's stream of messages that can never be delivered, so that they block nothing and an operator can find them.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use foldhash::HashSet;
 use mainstem_core::reserved;
@@ -9,11 +8,12 @@ use mainstem_record::{Native, Record};
 use mainstem_streams::command::{Conditions, Publish};
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Error, StreamRef, Streams};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::dispatch::{flush, with_batch};
 use crate::outcomes::Waiter;
-use crate::{Message, Routes, lock};
+use crate::{Message, Routes};
 
 pub const UNDELIVERABLE_STREAM: &str = reserved::UNDELIVERABLE;
 const SUBJECT: &str = "$MAINSTEM.undeliverable";
@@ -56,8 +56,8 @@ impl Tally {
         } else {
             "stored"
         };
-        *lock(&self.counts).entry((source, outcome)).or_default() += 1;
-        let mut logged = lock(&self.logged);
+        *self.counts.lock().entry((source, outcome)).or_default() += 1;
+        let mut logged = self.logged.lock();
         if logged.len() >= MAX_CAUSES {
             logged.clear();
         }
@@ -79,7 +79,7 @@ impl Tally {
 
     /// Includes zeros: Prometheus cannot see the first increase of a series that starts at 1.
     pub(crate) fn counts(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let mut counts = lock(&self.counts);
+        let mut counts = self.counts.lock();
         for source in ["bridge", "mqtt"] {
             for outcome in ["discarded", "stored"] {
                 counts.entry((source, outcome)).or_default();

@@ -2,12 +2,13 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{Code, Error, lock};
+use crate::{Code, Error};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -19,7 +20,7 @@ static JOBS: LazyLock<mpsc::Sender<Job>> = LazyLock::new(|| {
     let receiver = Arc::new(Mutex::new(receiver));
     for number in 0..threads {
         let receiver = Arc::clone(&receiver);
-        let jobs = std::iter::from_fn(move || lock(&receiver).blocking_recv());
+        let jobs = std::iter::from_fn(move || receiver.lock().blocking_recv());
         let builder = thread::Builder::new()
             .name(format!("schema-{number}"))
             .stack_size(mainstem_schema::STACK_SIZE);

@@ -19,11 +19,12 @@ mod validator;
 mod view;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use mainstem_core::auth::Principal;
 pub use mainstem_schema::{Format, Guid, Policy, Schema, SchemaId, schema_id};
 use mainstem_streams::Streams;
+use parking_lot::Mutex;
 
 pub use self::compute::{compute, set_compute_threads};
 pub use self::error::{Code, Error};
@@ -62,15 +63,11 @@ impl Registry {
     }
 
     fn store(&self, account: &str) -> Arc<Store> {
-        let mut stores = lock(&self.stores);
+        let mut stores = self.stores.lock();
         Arc::clone(
             stores
                 .entry(account.into())
                 .or_insert_with(|| Arc::new(Store::new(&self.streams, account))),
         )
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,16 +1,17 @@
 //! Parsing a definition with its references, through a cache. Runs on the compute threads.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 use aws_lc_rs::digest;
 use mainstem_core::auth::Principal;
 use mainstem_schema::{Dependency, MAX_DEPENDENCY_BYTES};
+use parking_lot::Mutex;
 
 use crate::access::Right;
 use crate::model::split_context;
 use crate::state::State;
-use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId, lock};
+use crate::{Code, Definition, Error, Guid, Reference, Schema, Version, VersionId};
 
 /// Direct and indirect references of one schema.
 pub const MAX_REFERENCES: usize = 500;
@@ -82,7 +83,7 @@ impl State {
             .iter()
             .flat_map(|dependency| [&*dependency.name, &*dependency.text]);
         let key = fingerprint(texts.chain([definition.format.as_str(), &definition.schema]));
-        if let Some(schema) = lock(&CACHE).schemas.get(&key) {
+        if let Some(schema) = CACHE.lock().schemas.get(&key) {
             return Ok(Arc::clone(schema));
         }
         let schema = Arc::new(Schema::parse(
@@ -90,7 +91,7 @@ impl State {
             &definition.schema,
             &dependencies.ordered,
         )?);
-        lock(&CACHE).insert(key, Arc::clone(&schema));
+        CACHE.lock().insert(key, Arc::clone(&schema));
         Ok(schema)
     }
 

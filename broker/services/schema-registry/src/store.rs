@@ -1,7 +1,7 @@
 //! Reading an account's stream into its [`State`], and writing to it conditionally.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,11 +13,12 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::table::{Expected, Page, Query, Remote, Schema};
 use mainstem_streams::{CAPTURES_KEY, Error as StreamError, StoredMessage, Streams};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::row::Row;
 use crate::state::State;
-use crate::{Code, Error, compute, lock};
+use crate::{Code, Error, compute};
 
 pub const STREAM: &str = reserved::SCHEMAS;
 /// Longer than an election.
@@ -157,9 +158,9 @@ impl Store {
     /// Usually without a round trip, and even without a quorum. Confirm a miss with [`current`](Self::current).
     pub async fn recent(&self) -> Result<Arc<State>, Error> {
         self.streams()?;
-        if *lock(&self.recent_until) <= Instant::now() {
+        if *self.recent_until.lock() <= Instant::now() {
             let is_available = timeout(MAX_STALENESS, self.current()).await.is_ok();
-            *lock(&self.recent_until) =
+            *self.recent_until.lock() =
                 Instant::now() + if is_available { MAX_STALENESS } else { READ_TIMEOUT };
         }
         Ok(self.state.load_full())
@@ -274,10 +275,10 @@ impl Store {
         };
         if let Some(stream) = stream
             && self.followers.load(Ordering::SeqCst) > 0
-            && *lock(&self.enforced) != Some((stream, seq))
+            && *self.enforced.lock() != Some((stream, seq))
         {
             self.streams()?.enforce(stream, Instant::now()).await;
-            *lock(&self.enforced) = Some((stream, seq));
+            *self.enforced.lock() = Some((stream, seq));
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! What an account uses of streams, and what it may use.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::config::Storage;
 use crate::types::AccountLimits;
@@ -32,7 +33,7 @@ impl AccountUsage {
     }
 
     pub(crate) fn limits(&self) -> AccountLimits {
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.limits.lock()
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -45,7 +46,7 @@ impl AccountUsage {
             .store(limits.max_memory_bytes, Ordering::Relaxed);
         self.max_store_bytes
             .store(limits.max_store_bytes, Ordering::Relaxed);
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = limits;
+        *self.limits.lock() = limits;
     }
 
     pub(crate) fn add(&self, storage: Storage, bytes: i64) {

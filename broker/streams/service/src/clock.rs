@@ -72,9 +72,10 @@ mod alarms {
     //! Timers of the kernel's: tokio's tick once a millisecond.
 
     use std::os::fd::OwnedFd;
-    use std::sync::{Arc, Mutex, PoisonError};
+    use std::sync::Arc;
     use std::time::Duration;
 
+    use parking_lot::Mutex;
     use rustix::io::read;
     use rustix::time::{
         Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
@@ -95,7 +96,7 @@ mod alarms {
     impl Alarms {
         /// `None`: there is no timer to be had.
         pub fn after(&self, rest: Duration) -> Option<Sleep> {
-            let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let kept = self.0.lock().pop();
             let timer = match kept {
                 Some(timer) => timer,
                 None => new()?,
@@ -162,7 +163,7 @@ mod alarms {
     impl Drop for Set {
         fn drop(&mut self) {
             let Some(timer) = self.timer.take() else { return };
-            let mut kept = self.alarms.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = self.alarms.0.lock();
             let is_still = self.has_rung || set(&timer, Duration::ZERO).is_some();
             if is_still && kept.len() < KEPT {
                 kept.push(timer);

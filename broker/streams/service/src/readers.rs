@@ -1,12 +1,13 @@
 //! Threads that read the disk, so that the streams runtime never waits for it.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use arc_swap::ArcSwapOption;
 use crossbeam::channel::{Sender, bounded};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::error::Error;
@@ -69,7 +70,7 @@ impl Readers {
     /// Takes nothing more. Returns when all that was asked for is read.
     pub(crate) async fn close(&self) {
         self.0.reads.store(None);
-        let ended = std::mem::take(&mut *self.0.ended.lock().unwrap_or_else(PoisonError::into_inner));
+        let ended = std::mem::take(&mut *self.0.ended.lock());
         for ended in ended {
             let _ = ended.await;
         }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::account::AccountUsage;
 use crate::command::StreamId;
@@ -108,11 +109,11 @@ impl Registry {
 
     /// Streams that are not registered yet because their group is not known.
     pub(crate) fn deferred(&self) -> MutexGuard<'_, BTreeSet<StreamId>> {
-        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deferred.lock()
     }
 
     pub(crate) fn insert(&self, stream: &StreamRef) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let (account, name) = (stream.account(), stream.name());
         change(&self.names[name_shard(account, name)], |names| {
             names.insert((Arc::clone(account), Arc::clone(name)), stream.clone());
@@ -123,7 +124,7 @@ impl Registry {
     }
 
     pub(crate) fn remove(&self, stream: &StreamRef) {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.changing.lock();
         let key = (Arc::clone(stream.account()), Arc::clone(stream.name()));
         change(&self.names[name_shard(&key.0, &key.1)], |names| {
             if names.get(&key).is_some_and(|of| of.id() == stream.id()) {
@@ -156,7 +157,7 @@ impl Registry {
         for (name, limits) in limits {
             self.usage(name).set_limits(*limits);
         }
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let accounts = self.accounts.lock();
         for (name, usage) in accounts.iter() {
             if !limits.iter().any(|(named, _)| **named == **name) {
                 usage.set_limits(default);
@@ -170,7 +171,7 @@ impl Registry {
 
     /// An account's name, which all of its streams share, and what it uses.
     pub(crate) fn account(&self, name: &str) -> (Arc<str>, Arc<AccountUsage>) {
-        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.accounts.lock();
         if let Some((name, usage)) = accounts.get_key_value(name) {
             return (Arc::clone(name), Arc::clone(usage));
         }

@@ -1,10 +1,11 @@
 //! A machine that keeps a list of numbers.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_raft::{Machine, Reply};
 use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
+use parking_lot::Mutex;
 
 use super::Disk;
 
@@ -36,11 +37,11 @@ impl Ledger {
 
     /// From now on checkpoints fail half-way.
     pub fn fail_checkpoints(&self, fails: bool) {
-        self.inner.lock().unwrap().fails = fails;
+        self.inner.lock().fails = fails;
     }
 
     pub fn numbers(&self) -> Vec<u64> {
-        self.inner.lock().unwrap().numbers.clone()
+        self.inner.lock().numbers.clone()
     }
 }
 
@@ -76,7 +77,7 @@ fn key(group: GroupId, at: u64) -> Vec<u8> {
 
 impl Machine for Ledger {
     fn apply(&self, index: u64, data: &Bytes) -> Result<Reply, StorageError> {
-        let mut inner = self.inner.lock().unwrap();
+        let mut inner = self.inner.lock();
         assert!(index > inner.last_index, "entry {index} is applied twice");
         inner.last_index = index;
         let number = u64::from_le_bytes(data[..8].try_into().unwrap());
@@ -85,7 +86,7 @@ impl Machine for Ledger {
     }
 
     fn checkpoint(&self, batch: &mut Batch) -> Result<(), StorageError> {
-        let mut inner = self.inner.lock().unwrap();
+        let mut inner = self.inner.lock();
         assert_eq!(inner.handed, None, "a checkpoint before the last one was written");
         for at in inner.written..inner.numbers.len() {
             batch.put(
@@ -101,17 +102,17 @@ impl Machine for Ledger {
     }
 
     fn written(&self) {
-        let mut inner = self.inner.lock().unwrap();
+        let mut inner = self.inner.lock();
         inner.written = inner.handed.take().expect("nothing was handed over");
     }
 
     fn dirty_bytes(&self) -> usize {
-        let inner = self.inner.lock().unwrap();
+        let inner = self.inner.lock();
         (inner.numbers.len() - inner.written) * 21
     }
 
     fn restored(&self) -> Result<(), StorageError> {
-        *self.inner.lock().unwrap() = Inner::read(self.group, &self.disk);
+        *self.inner.lock() = Inner::read(self.group, &self.disk);
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ mod rows;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use mainstem_storage::state::Op as RowOp;
 use mainstem_storage::{
     Batch, Bounds, Entry, GroupId, Kept, LiveEntries, LogStore, Note, Pin, Pins, StorageError,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 #[derive(Clone)]
@@ -197,13 +198,13 @@ impl Disk {
     /// The same in tokio's time: what waits becomes durable together, each time after `sync`.
     pub fn timed(remains: Remains, sync: Duration) -> Disk {
         let world = World::of(remains);
-        world.lock().unwrap().sync = sync;
+        world.lock().sync = sync;
         let (writer, mut queue) = mpsc::channel(1 << 16);
         let writing = world.clone();
         tokio::spawn(async move {
             let mut waiting = Vec::new();
             while queue.recv_many(&mut waiting, 1 << 16).await > 0 {
-                let sync = writing.lock().unwrap().sync;
+                let sync = writing.lock().sync;
                 tokio::time::sleep(sync).await;
                 waiting.drain(..).for_each(|waiting| write(&writing, waiting));
             }
@@ -227,7 +228,7 @@ impl Disk {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap_or_else(PoisonError::into_inner)
+        self.world.lock()
     }
 
     /// Stops the disk at the given step from now: nothing takes effect or completes after that.
@@ -338,7 +339,7 @@ impl Disk {
 
 /// Nobody is told of anything after a crash, not even that nothing will come.
 fn leave(world: &Mutex<World>, done: Done) {
-    let mut world = world.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut world = world.lock();
     if let Some(unanswered) = &mut world.unanswered {
         unanswered.push(done);
     }
@@ -354,7 +355,7 @@ fn write(world: &Mutex<World>, (count, done): Waiting) {
 
 /// Makes the next operations durable; `false`: the disk has crashed.
 fn finish(world: &Mutex<World>, count: usize) -> bool {
-    let mut world = world.lock().unwrap();
+    let mut world = world.lock();
     if !world.step() {
         return false;
     }

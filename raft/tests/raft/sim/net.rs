@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, stream};
 use mainstem_transport::{Network, Wire};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -42,7 +43,7 @@ struct Way {
 
 impl Way {
     fn delay(&self) -> Duration {
-        let slow = self.shared.slow.lock().unwrap();
+        let slow = self.shared.slow.lock();
         let delays = self.ends.iter().flatten().filter_map(|end| slow.get(end));
         delays.copied().max().unwrap_or(self.shared.delay)
     }
@@ -71,18 +72,18 @@ impl Net {
 
     /// From now on everything takes this long from and to a node.
     pub fn slow_down(&self, node: SocketAddr, delay: Duration) {
-        self.shared.slow.lock().unwrap().insert(node, delay);
+        self.shared.slow.lock().insert(node, delay);
     }
 
     /// All are as fast as at first.
     pub fn heal(&self) {
-        self.shared.slow.lock().unwrap().clear();
+        self.shared.slow.lock().clear();
     }
 
     /// Connections that come to an address. Who listened there before does not any more.
     pub fn listen(&self, address: SocketAddr) -> impl Stream<Item = io::Result<DuplexStream>> + use<> {
         let (arrived, arriving) = mpsc::channel(100);
-        self.shared.listeners.lock().unwrap().insert(address, arrived);
+        self.shared.listeners.lock().insert(address, arrived);
         stream::unfold(arriving, |mut arriving| async {
             let next = arriving.recv().await?;
             Some((Ok(next), arriving))
@@ -93,7 +94,7 @@ impl Net {
 impl Network for Net {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Wire>>> {
         let address: SocketAddr = address.parse().unwrap();
-        let listener = self.shared.listeners.lock().unwrap().get(&address).cloned();
+        let listener = self.shared.listeners.lock().get(&address).cloned();
         let way = Way {
             ends: [self.own, Some(address)],
             shared: self.shared.clone(),

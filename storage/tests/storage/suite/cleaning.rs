@@ -1,10 +1,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_storage::log::Liveness;
 use mainstem_storage::{Kept, LogStore, StorageError};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -25,11 +26,11 @@ impl Needs {
 
 impl Liveness for Needs {
     fn live_bytes(&self, range: Range<u64>) -> u64 {
-        self.indexes.lock().unwrap().range(range).count() as u64 * self.len
+        self.indexes.lock().range(range).count() as u64 * self.len
     }
 
     fn strip(&self, index: u64, entry: &Bytes) -> Option<Bytes> {
-        let needed = self.indexes.lock().unwrap().contains(&index);
+        let needed = self.indexes.lock().contains(&index);
         needed.then(|| {
             if index % 2 == 1 {
                 entry.slice(..entry.len().min(50))

@@ -1,7 +1,8 @@
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_storage::{Bounds, Done, Entry, GroupId, Kept, Note, StorageError};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -216,12 +217,10 @@ pub fn an_async_group_is_complete_at_once_and_durable_after_sync(mut store: Box<
         index: 0,
         data: data(A, 0, 50),
     };
-    opened.log.append(
-        A,
-        vec![entry],
-        Box::new(move |_| *told_too.lock().unwrap() = true),
-    );
-    assert!(*told.lock().unwrap());
+    opened
+        .log
+        .append(A, vec![entry], Box::new(move |_| *told_too.lock() = true));
+    assert!(*told.lock());
     wait(|done| opened.log.sync(A, done)).unwrap();
     assert_eq!(opened.log.durable(A), 1);
     drop(opened);
@@ -254,7 +253,7 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
         let order = order.clone();
         Box::new(move |result| {
             result.unwrap();
-            order.lock().unwrap().push(n);
+            order.lock().push(n);
         })
     };
     for n in 0..200 {
@@ -276,7 +275,7 @@ pub fn completions_come_in_order(mut store: Box<dyn Factory>) {
         }
     }
     wait(|done| opened.log.sync(A, done)).unwrap();
-    assert_eq!(*order.lock().unwrap(), (0..200).collect::<Vec<_>>());
+    assert_eq!(*order.lock(), (0..200).collect::<Vec<_>>());
     check(&*opened.log, A, 0..opened.log.bounds(A).next, 90);
 }
 

@@ -1,10 +1,9 @@
 //! Paths to a stored message after the route is removed: the stream's configuration no longer names the protected subject.
 
-use std::sync::{Mutex, PoisonError};
-
 use anyhow::{Context, Result, ensure};
 use mainstem_tests::protocols::{Client, Kafka, Message, Mqtt, Nats, Protocol, retry};
 use mainstem_tests::server::PATIENCE;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::Table;
@@ -148,7 +147,7 @@ fn requests(cell: &Cell) -> Result<bool> {
 /// A node runs few transfers at once, and refuses further ones.
 fn snapshot(client: &mut Nats, stream: &str) -> Result<String> {
     static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TURN.lock();
     client.snapshot(stream)
 }
 

@@ -5,12 +5,13 @@
 
 mod ledger;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 use mainstem_tests::protocols::{Client, Endpoint, Message, Protocol, pause, retry};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::ledger::{Ledger, Received};
 use crate::nodes::Nodes;
@@ -124,7 +125,7 @@ fn set_up(node: &Endpoint, protocol: Protocol) -> Result<()> {
 
 impl Shared {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     /// Moves to the next node after each error.

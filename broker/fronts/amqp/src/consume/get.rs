@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use front_queues::consumers::Options;
@@ -10,6 +9,7 @@ use mainstem_core::Conn;
 use mainstem_queues::{Backend, permissions};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Place, StreamRef};
+use parking_lot::Mutex;
 use wire_amqp::{BasicGet, BasicGetEmpty, MethodId};
 
 use crate::connection::dispatch::with_streams;
@@ -38,7 +38,7 @@ impl Returning {
         if store.streams.place_of(queue) == Place::Here {
             return;
         }
-        let mut ended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ended = self.0.lock();
         if ended.len() >= MAX_RETURNING {
             ended.retain(|_, at| at.elapsed() < RETURNING);
         }
@@ -65,7 +65,7 @@ impl Returning {
     }
 
     fn is_one(&self, queue: &StreamRef) -> bool {
-        let ended = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.0.lock();
         ended.get(&queue.id()).is_some_and(|at| at.elapsed() < RETURNING)
     }
 }

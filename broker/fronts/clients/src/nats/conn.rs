@@ -1,15 +1,16 @@
 //! The client's connection on a worker.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_core::{BufferPool, ConnIo, Cut, Encoder, Entry, Outbound, Picked, Run};
 use mainstem_message::{nats, reply};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{Inbox, Message, lock, text};
+use crate::{Inbox, Message, text};
 
 // The first bytes of subscription IDs.
 pub(super) const LIVE: u8 = b'l';
@@ -48,7 +49,7 @@ impl Io {
                     ack["seq"].is_u64() && ack["stream"].is_string() || ack["error"]["err_code"].is_u64()
                 })
         };
-        let mut requests = lock(&self.0.requests);
+        let mut requests = self.0.requests.lock();
         if requests
             .get(to)
             .is_some_and(|request| !request.expects_pub_ack || is_pub_ack())

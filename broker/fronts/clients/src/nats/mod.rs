@@ -17,7 +17,7 @@ use tokio::sync::{oneshot, watch};
 use self::conn::{Io, LIVE, NO_RESPONDERS, NoFrames, RESPONSE, Request, Shared, status};
 pub use self::publish::{Pending, Publish, Receipt};
 pub use self::pull::{Pull, Start};
-use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length, lock};
+use crate::{Clients, Error, Inbox, Kind, Message, Result, check_length};
 
 /// JetStream does not answer when an outcome is unknown.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,7 +78,7 @@ impl Response {
 
 impl Drop for Response {
     fn drop(&mut self) {
-        lock(&self.shared.requests).remove(self.inbox.as_bytes());
+        self.shared.requests.lock().remove(self.inbox.as_bytes());
         self.seat.unsubscribe(subscription_id(RESPONSE, &self.inbox));
     }
 }
@@ -221,7 +221,7 @@ impl Client {
 
     async fn begin_request(&self, message: &Publish<'_>, expects_pub_ack: bool) -> Result<Response> {
         let (inbox, (response, receiver)) = (self.new_inbox(), oneshot::channel());
-        lock(&self.shared.requests).insert(
+        self.shared.requests.lock().insert(
             inbox.clone().into_bytes(),
             Request {
                 response,

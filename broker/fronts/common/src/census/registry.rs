@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::Principal;
 use mainstem_core::{Node, Traffic};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{Client, Profile, Totals, Visitor, shorten};
@@ -54,7 +55,7 @@ impl Registry {
             kicked: Notify::new(),
             state: Mutex::default(),
         });
-        lock(&self.0).open.insert(id, Arc::clone(&entry));
+        self.0.lock().open.insert(id, Arc::clone(&entry));
         Registration {
             registry: Arc::clone(self),
             id,
@@ -65,14 +66,14 @@ impl Registry {
     /// Of one account, or of all.
     pub fn totals(&self, account: Option<AccountId>) -> Totals {
         let is_wanted = |id: AccountId| account.is_none_or(|wanted| wanted == id);
-        let (connections, mut sum) = (lock(&self.0), Totals::default());
+        let (connections, mut sum) = (self.0.lock(), Totals::default());
         connections
             .past
             .iter()
             .filter(|(id, _)| is_wanted(**id))
             .for_each(|(_, past)| sum.traffic.add(past));
         for entry in connections.open.values() {
-            let state = lock(&entry.state);
+            let state = entry.state.lock();
             if state
                 .principal
                 .as_ref()
@@ -87,7 +88,7 @@ impl Registry {
 
     pub(super) fn visit(&self, ids: Option<&[u64]>, visit: Visitor<'_>) {
         let show = |(&id, entry): (&u64, &Arc<Entry>)| {
-            let state = lock(&entry.state);
+            let state = entry.state.lock();
             if let Some(principal) = &state.principal {
                 visit(&Client {
                     id,
@@ -107,7 +108,7 @@ impl Registry {
                 });
             }
         };
-        let connections = lock(&self.0);
+        let connections = self.0.lock();
         match ids {
             Some(ids) => ids
                 .iter()
@@ -118,7 +119,7 @@ impl Registry {
     }
 
     pub(super) fn kick(&self, id: u64) {
-        if let Some(entry) = lock(&self.0).open.get(&id) {
+        if let Some(entry) = self.0.lock().open.get(&id) {
             entry.kicked.notify_one();
         }
     }
@@ -127,13 +128,13 @@ impl Registry {
 impl Registration {
     /// Lists the connection from now on. If it had another user, that user's traffic stays with its account.
     pub fn identify(&self, principal: &Principal, name: &str) {
-        let mut connections = lock(&self.registry.0);
+        let mut connections = self.registry.0.lock();
         let mut state = self.retire(&mut connections);
         (state.principal, state.name) = (Some(principal.clone()), shorten(name).to_owned());
     }
 
     pub fn count(&self, add: impl FnOnce(&mut Traffic)) {
-        add(&mut lock(&self.entry.state).traffic);
+        add(&mut self.entry.state.lock().traffic);
     }
 
     /// Completes when an operator disconnects the client. Cancel safe.
@@ -142,7 +143,7 @@ impl Registration {
     }
 
     fn retire(&self, connections: &mut Connections) -> MutexGuard<'_, State> {
-        let mut state = lock(&self.entry.state);
+        let mut state = self.entry.state.lock();
         if let Some(principal) = state.principal.take() {
             connections
                 .past
@@ -156,12 +157,8 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut connections = lock(&self.registry.0);
+        let mut connections = self.registry.0.lock();
         drop(self.retire(&mut connections));
         connections.open.remove(&self.id);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,12 @@
 //! A node's subscriptions or transactions, by user.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::http::StatusCode;
-use front_clients::lock;
 use mainstem_core::account::AccountId;
 use mainstem_core::auth::Principal;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::error::{Error, Result};
@@ -71,7 +71,7 @@ impl<T: Clone> Registry<T> {
         name: Option<String>,
         value: T,
     ) -> Result<Registration<T>> {
-        let (owner, mut state) = (owner(principal), lock(&self.0));
+        let (owner, mut state) = (owner(principal), self.0.lock());
         if state.count >= MAX_PER_NODE
             || state
                 .entries
@@ -97,13 +97,13 @@ impl<T: Clone> Registry<T> {
     }
 
     pub(crate) fn get(&self, principal: &Principal, id: u64) -> Option<T> {
-        let (owner, state) = (owner(principal), lock(&self.0));
+        let (owner, state) = (owner(principal), self.0.lock());
         let open = state.entries.get(&owner).and_then(|own| own.get(&id));
         open.or_else(|| state.retired.get(&(owner, id))).cloned()
     }
 
     pub(crate) fn named(&self, principal: &Principal, name: &str) -> Option<T> {
-        let id = *lock(&self.0).names.get(&(owner(principal), name.to_owned()))?;
+        let id = *self.0.lock().names.get(&(owner(principal), name.to_owned()))?;
         self.get(principal, id)
     }
 }
@@ -111,7 +111,7 @@ impl<T: Clone> Registry<T> {
 impl<T> Registration<T> {
     /// The entry can still be found, but no longer counts towards the limits. Drop the registration when the result resolves.
     pub(crate) fn retire(&self) -> oneshot::Receiver<()> {
-        let ((eviction, evicted), mut state) = (oneshot::channel(), lock(&self.registry.0));
+        let ((eviction, evicted), mut state) = (oneshot::channel(), self.registry.0.lock());
         if let Some(value) = state.remove(&self.owner, self.id) {
             state.retired.insert((self.owner.clone(), self.id), value);
         }
@@ -125,7 +125,7 @@ impl<T> Registration<T> {
 
 impl<T> Drop for Registration<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.registry.0);
+        let mut state = self.registry.0.lock();
         if state.remove(&self.owner, self.id).is_none() {
             state.retired.remove(&(self.owner.clone(), self.id));
         }
@@ -147,7 +147,7 @@ mod tests {
     fn retired_entries_do_not_count_and_are_bounded() {
         let registry = Registry::<()>::new();
         let register = |id: u64| {
-            let (owner, mut state) = ((AccountId(0), None::<String>), lock(&registry.0));
+            let (owner, mut state) = ((AccountId(0), None::<String>), registry.0.lock());
             state.count += 1;
             state.entries.entry(owner.clone()).or_default().insert(id, ());
             Registration {
@@ -158,7 +158,7 @@ mod tests {
             }
         };
         let sizes = || {
-            let state = lock(&registry.0);
+            let state = registry.0.lock();
             (state.count, state.entries.len(), state.retired.len())
         };
         let first = register(0);

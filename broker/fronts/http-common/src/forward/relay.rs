@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -15,6 +15,7 @@ use mainstem_core::Node;
 use mainstem_core::auth::{Access, AuthError, Principal};
 use mainstem_rpc::http::{ForwardRequest, ForwardResponse, HttpRequest, Identity};
 use mainstem_streams::Streams;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -22,7 +23,6 @@ use tokio::time::{sleep, timeout};
 use super::{decode, encode};
 use crate::caller::Caller;
 use crate::front::Front;
-use crate::lock;
 
 /// A pull is answered within this time, well before the call times out.
 const PULL_WAIT: Duration = Duration::from_secs(6);
@@ -81,29 +81,31 @@ impl Relay {
     }
 
     pub(crate) fn register(&self, front: &Arc<Front>) {
-        lock(&self.fronts).insert(front.config.load().api.section(), Arc::downgrade(front));
+        self.fronts
+            .lock()
+            .insert(front.config.load().api.section(), Arc::downgrade(front));
     }
 
     fn pull(self: &Arc<Self>, call: ForwardRequest) -> Option<oneshot::Receiver<ForwardResponse>> {
         let id = call.exchange;
         if call.cancel {
-            lock(&self.exchanges).remove(&id);
+            self.exchanges.lock().remove(&id);
         } else if let Some(request) = call.request
-            && lock(&self.exchanges).len() < MAX_EXCHANGES
+            && self.exchanges.lock().len() < MAX_EXCHANGES
         {
-            let front = lock(&self.fronts).get(&*request.api)?.upgrade()?;
+            let front = self.fronts.lock().get(&*request.api)?.upgrade()?;
             let in_progress = front.forwarded.subscribe();
             let (response, relay) = (self.run(front, request)?, Arc::clone(self));
             let (sender, pulls) = mpsc::channel(1);
-            lock(&self.exchanges).insert(id, sender);
+            self.exchanges.lock().insert(id, sender);
             self.runtime.spawn(async move {
                 answer(pulls, Box::pin(response).map(parts).flatten_stream()).await;
-                lock(&relay.exchanges).remove(&id);
+                relay.exchanges.lock().remove(&id);
                 drop(in_progress);
             });
         }
         let (pull, part) = oneshot::channel();
-        lock(&self.exchanges).get(&id)?.try_send(pull).ok()?;
+        self.exchanges.lock().get(&id)?.try_send(pull).ok()?;
         Some(part)
     }
 

@@ -7,7 +7,7 @@ mod receive;
 mod send;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use mainstem_core::account::{Account, AccountId};
 use mainstem_core::{Injection, Run, Source, Tap, TapId};
 use mainstem_streams::backup::BackupError;
 use mainstem_streams::{Error, Streams};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -42,7 +43,7 @@ pub(super) struct Slots(Mutex<HashMap<AccountId, Arc<Semaphore>>>);
 
 impl Slots {
     fn take(&self, account: AccountId) -> Result<OwnedSemaphorePermit, Error> {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         let slots = slots
             .entry(account)
             .or_insert_with(|| Arc::new(Semaphore::new(MAX_TRANSFERS)));

@@ -9,7 +9,7 @@ use mainstem_streams::command::{Conditions, StreamId};
 use tokio::time::Instant;
 
 use super::open::Open;
-use super::{Batches, MAX_ID_BYTES, limit, lock, number, without_level};
+use super::{Batches, MAX_ID_BYTES, limit, number, without_level};
 use crate::error::ApiError;
 use crate::tap::wants_newer;
 use crate::{advisory, headers, publish};
@@ -121,7 +121,7 @@ impl Batches {
             .seq
             .and_then(number)
             .ok_or_else(|| ApiError::new(400, 10175, "atomic publish sequence is missing"))?;
-        let mut staging = lock(&self.atomic);
+        let mut staging = self.atomic.lock();
         if seq == 1 {
             self.begin(&mut staging, to, headers.id)?;
         }
@@ -265,7 +265,7 @@ impl Batches {
         let mut wait = self.timeout();
         loop {
             tokio::time::sleep(wait).await;
-            let mut staging = lock(&self.atomic);
+            let mut staging = self.atomic.lock();
             let Some((id, oldest)) = staging.open.iter().min_by_key(|(_, batch)| batch.active_at) else {
                 staging.has_timer = false;
                 return;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
 use super::fast_reply::{Operation, Reply};
-use super::{Batches, MAX_ID_BYTES, lock, without_level};
+use super::{Batches, MAX_ID_BYTES, without_level};
 use crate::error::ApiError;
 use crate::tap::{REQUIRED_API_LEVEL, wants_newer};
 use crate::{headers, publish};
@@ -84,7 +84,7 @@ impl Batches {
             operation: parsed.operation,
             is_too_new: block.is_some() && wants_newer(message.headers),
         });
-        let (stream, mut open) = (to.stream().id(), lock(&self.fast));
+        let (stream, mut open) = (to.stream().id(), self.fast.lock());
         if parsed.seq == 1 && open.get(stream, parsed.id).is_none() {
             if open.is_full(stream, &self.limits, DEFAULT_MAX_OPEN) {
                 return Err(ApiError::new(429, 10211, "batch publish too many inflight"));
@@ -287,7 +287,7 @@ impl Batch {
         let intervals = (self.seq - self.acknowledged) / self.interval;
         if intervals > 0 {
             self.acknowledged += intervals * self.interval;
-            let batches = lock(&self.batches.fast).count_of(self.to.stream().id());
+            let batches = self.batches.fast.lock().count_of(self.to.stream().id());
             let share = (WINDOW / batches.max(1)).clamp(1, self.max_interval);
             self.interval = share.clamp(self.interval / 2, self.interval * 2);
         }
@@ -334,6 +334,6 @@ impl Batch {
     }
 
     fn close(&self) {
-        lock(&self.batches.fast).remove(self.to.stream().id(), &self.id);
+        self.batches.fast.lock().remove(self.to.stream().id(), &self.id);
     }
 }

@@ -6,12 +6,13 @@ mod fast;
 mod fast_reply;
 mod open;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_core::{Injection, Node};
 use mainstem_routing::{Ingest, Message};
 use mainstem_streams::Stored;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use self::open::Open;
@@ -114,10 +115,6 @@ fn limit(configured: i64, default: u64) -> u64 {
     } else {
         default
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn number(text: &[u8]) -> Option<u64> {

@@ -1,13 +1,13 @@
 //! Where clients reach the nodes that speak Kafka. Each says its own address; the others ask, and remember it for a moment.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mainstem_streams::{Error, Streams};
 pub(crate) use mainstem_topics::broker_id as id_of;
 use mainstem_topics::calls::{self, Advertised};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout};
 
 use crate::connection::Context;
@@ -101,7 +101,7 @@ impl Brokers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

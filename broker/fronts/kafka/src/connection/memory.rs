@@ -1,10 +1,10 @@
 //! Charges the decoded form of a request, and then its response, to the node's request budget. The socket charges its raw bytes.
 
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use mainstem_core::budget::Charge;
+use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::{Api, Reader};
 
 use crate::admin::topics::MAX_DESCRIBED;
@@ -71,7 +71,7 @@ impl Memory {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,14 +1,15 @@
 //! One node's report about one message, in nats-server's JSON. It is published when nobody has anything to add.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use front_jetstream::API_PREFIX;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Missed, Subscription, Tap, Witness};
 use mainstem_text::time::timestamp;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::request::Request;
@@ -176,8 +177,8 @@ impl Report {
         self.told().events.push(Event { r#type, ts, what });
     }
 
-    fn told(&self) -> std::sync::MutexGuard<'_, Told> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn told(&self) -> parking_lot::MutexGuard<'_, Told> {
+        self.told.lock()
     }
 }
 

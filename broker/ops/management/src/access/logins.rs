@@ -3,13 +3,12 @@
 //! A token is `ID.SECRET`. Nodes exchange only the ID, and a fingerprint of the user's credentials that the secret keys.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use front_clients::lock;
 use front_http_common::{Api, Rejection, Sessions};
 use futures_util::future::BoxFuture;
 use mainstem_core::auth::Principal;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -52,7 +51,7 @@ impl Default for Logins {
 impl Logins {
     /// Combines another node's copy, if there is one, with this node's.
     fn merge(&self, id: &str, other: Option<Session>) -> Option<Session> {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if let Some((own, _)) = sessions.get_mut(id) {
             own.has_ended |= other.is_some_and(|other| other.has_ended);
             return Some(own.clone());
@@ -126,7 +125,7 @@ impl Service {
         let Some((id, secret)) = split(token) else {
             return Ok(None);
         };
-        let known = lock(&self.logins.sessions).get(id).cloned();
+        let known = self.logins.sessions.lock().get(id).cloned();
         let session = match known {
             Some((session, reconciled)) if reconciled.elapsed() < RECONCILE_AFTER => Some(session),
             Some(_) => self.reconcile_login(id, None).await,
@@ -158,7 +157,7 @@ impl Service {
         for copy in self.survey().ok()?.ask(&call).await {
             self.logins.merge(id, copy);
         }
-        let mut sessions = lock(&self.logins.sessions);
+        let mut sessions = self.logins.sessions.lock();
         let (session, reconciled) = sessions.get_mut(id)?;
         *reconciled = Instant::now();
         Some(session.clone())
@@ -212,7 +211,7 @@ mod tests {
         for id in 0..2 * MAX_PER_USER {
             logins.merge(&id.to_string(), Some(session("a", false)));
         }
-        assert_eq!(lock(&logins.sessions).len(), MAX_PER_USER + 1);
+        assert_eq!(logins.sessions.lock().len(), MAX_PER_USER + 1);
         assert!(logins.merge("other", None).is_some());
     }
 }

@@ -1,10 +1,9 @@
 //! Message rates, from the counters that earlier requests saw. Nothing is sampled while nobody asks.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use front_clients::lock;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -39,7 +38,7 @@ impl Rates {
         counters: Counters,
     ) -> Option<[f64; 3]> {
         let (mut samples, key, sample) = (
-            lock(&self.0),
+            self.0.lock(),
             (account.to_owned(), kind, name.to_owned()),
             (now, counters),
         );

@@ -1,11 +1,12 @@
 //! Which nodes there are, and where: by asking addresses, and by what the cluster has written down.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mainstem_cluster::Cluster;
 use mainstem_config::options::ClusterOptions;
 use mainstem_transport::{NodeId, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 /// Tells transport and links of the other nodes.
@@ -78,7 +79,7 @@ impl Members {
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// Who answered first. Whoever looked longer knows more.

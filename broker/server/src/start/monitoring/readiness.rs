@@ -1,12 +1,13 @@
 //! `/readyz` and `/livez`, for those who look after many processes: whether clients should be sent here, and whether this one is
 //! still at work.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mainstem_core::Node;
 use mainstem_monitoring::{Registry, Reply, Unhealthy, handler};
 use mainstem_streams::Streams;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -84,7 +85,7 @@ struct Progress {
 
 impl Progress {
     fn check(&self, now: Instant) -> Result<(), Unhealthy> {
-        let mut ping = self.ping.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ping = self.ping.lock();
         ping.take_if(|(task, _)| task.is_finished());
         let (_, since) = ping.get_or_insert_with(|| (self.runtime.spawn(async {}), now));
         match now - *since < STUCK {

@@ -3,7 +3,7 @@
 mod settings;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use front_jetstream::{GuestFront, JetStream};
@@ -16,6 +16,7 @@ use mainstem_queues::{Backend, Inboxes, Queues};
 use mainstem_routing::{Republisher, Router};
 use mainstem_storage::{Storage, StorageError};
 use mainstem_streams::{Guest, Parts, Service, Streams, SystemClock};
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 
 use self::settings::{
@@ -51,7 +52,7 @@ pub(super) struct Shown(Arc<Mutex<Option<Live>>>);
 
 impl Shown {
     pub(super) fn set(&self, running: Option<&Running>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = running.map(|running| Live {
+        *self.0.lock() = running.map(|running| Live {
             store: Arc::clone(&running.store),
             streams: Arc::clone(&running.streams),
             router: Arc::clone(&running.router),
@@ -59,7 +60,7 @@ impl Shown {
     }
 
     pub(super) fn now(&self) -> Option<Live> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// A damaged store is no good place to publish to.

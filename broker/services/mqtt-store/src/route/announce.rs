@@ -13,8 +13,8 @@ use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::SessionRoute;
 use super::levels::{ANNOUNCED_FOR, ANY, Levels};
-use super::{SessionRoute, lock};
 use crate::message::now_ms;
 use crate::store::{SESSIONS, Store};
 
@@ -50,7 +50,7 @@ impl SessionRoute {
             Some(_) => Levels::ALL.into(),
             None => some.iter().map(|filter| self.levels.load().key(filter)).collect(),
         };
-        let (mut announcements, mut pending) = (lock(&self.announcements), Vec::new());
+        let (mut announcements, mut pending) = (self.announcements.lock(), Vec::new());
         for mut key in keys {
             if announcements.len() >= MAX_SLOW_LEVELS
                 && !announcements.contains_key(key)

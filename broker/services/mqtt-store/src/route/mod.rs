@@ -6,7 +6,7 @@ mod levels;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -14,6 +14,7 @@ use mainstem_core::account::Account;
 use mainstem_routing::{BoxFuture, Router, Sessions, Source, Target};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Error, StoredMessage, StreamRef};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use wire_mqtt::QoS;
@@ -25,10 +26,6 @@ use crate::store::{MESSAGES, SESSIONS, Store};
 
 const BATCH: usize = 1_024;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The session routes of all accounts.
 pub(crate) struct SessionRoutes {
@@ -92,7 +89,7 @@ impl SessionRoutes {
             routes.set_sessions(Arc::<SessionRoute>::clone(&route));
             route
         };
-        Arc::clone(lock(&self.accounts).entry(account.into()).or_insert_with(new))
+        Arc::clone(self.accounts.lock().entry(account.into()).or_insert_with(new))
     }
 
     pub(crate) fn stream_changed(&self, stream: &StreamRef, exists: bool) {
@@ -103,15 +100,15 @@ impl SessionRoutes {
                 false => known.clone().filter(|known| known.id() != stream.id()),
             });
         } else if !exists {
-            lock(&self.followers).remove(&stream.id());
+            self.followers.lock().remove(&stream.id());
         } else if &**stream.name() == SESSIONS.name {
-            lock(&self.followers).entry(stream.id()).or_insert_with(|| {
+            self.followers.lock().entry(stream.id()).or_insert_with(|| {
                 let (route, mut task) = (self.of(stream.account()), JoinSet::new());
                 route.progress.send_modify(|progress| {
                     *progress = Progress::default();
                     route.is_loading.store(true, Ordering::Release);
                 });
-                lock(&route.announcements).clear();
+                route.announcements.lock().clear();
                 self.router
                     .routes(stream.account())
                     .set_source(stream, Arc::<SessionRoute>::clone(&route));
@@ -123,8 +120,8 @@ impl SessionRoutes {
 
     /// Releases the streams.
     pub(crate) fn close(&self) {
-        lock(&self.followers).clear();
-        lock(&self.accounts).clear();
+        self.followers.lock().clear();
+        self.accounts.lock().clear();
     }
 }
 

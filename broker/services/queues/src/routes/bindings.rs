@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use mainstem_core::account::Account;
@@ -11,9 +11,10 @@ use mainstem_exchanges::{TopicChange, Topology};
 use mainstem_message::amqp::Stored;
 use mainstem_routing::{BoxFuture, Destination, Message, Source, Target};
 use mainstem_streams::{Error, StreamRef, Streams};
+use parking_lot::Mutex;
 use wire_amqp::Properties;
 
-use super::{lock, presence};
+use super::presence;
 use crate::queues::Queues;
 use crate::{names, subject_by_priority, topics};
 
@@ -39,7 +40,10 @@ impl Queues {
 
     /// Loads the bindings of the accounts that were found while the streams started.
     pub(crate) fn load_bindings(&self) {
-        let all: Vec<_> = lock(&self.routes.bindings)
+        let all: Vec<_> = self
+            .routes
+            .bindings
+            .lock()
             .values()
             .filter_map(Weak::upgrade)
             .collect();
@@ -55,7 +59,7 @@ impl Queues {
     }
 
     fn bindings(&self, account: &str) -> Arc<Bindings> {
-        let mut all = lock(&self.routes.bindings);
+        let mut all = self.routes.bindings.lock();
         all.get(account).and_then(Weak::upgrade).unwrap_or_else(|| {
             let bindings = Arc::new(Bindings {
                 account: account.into(),
@@ -77,7 +81,7 @@ impl Queues {
 impl Bindings {
     /// Returns the filters that were added, and those that were removed.
     fn apply(&self, changes: &[TopicChange]) -> (Vec<Vec<u8>>, Vec<Vec<u8>>) {
-        let (mut filters, mut added, mut removed) = (lock(&self.filters), Vec::new(), Vec::new());
+        let (mut filters, mut added, mut removed) = (self.filters.lock(), Vec::new(), Vec::new());
         for change in changes {
             match change {
                 TopicChange::Reset => removed.extend(filters.drain().map(|(filter, _)| filter)),

@@ -4,13 +4,14 @@ mod bindings;
 mod presence;
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use mainstem_core::account::Account;
 use mainstem_routing::{Destination, Message, Router, Routes, Target};
 use mainstem_streams::command::StreamId;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{Error, StreamRef};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::bindings::Bindings;
@@ -27,10 +28,6 @@ pub(crate) struct QueueRoutes {
     /// When this node learned of each durable subscription.
     subscriptions: Mutex<HashMap<StreamId, Instant>>,
     consumed: Mutex<HashMap<StreamId, Weak<Presence>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl QueueRoutes {
@@ -91,14 +88,14 @@ impl Queues {
             return self.route_bindings(stream);
         }
         if config.is_none() {
-            lock(&self.routes.consumed).remove(&stream.id());
+            self.routes.consumed.lock().remove(&stream.id());
         }
         let filters = config
             .filter(|_| names::is_queue(stream))
             .map(names::collected_topics)
             .unwrap_or_default();
         let key = || format!("subscription/{}", stream.id().0);
-        let mut subscriptions = lock(&self.routes.subscriptions);
+        let mut subscriptions = self.routes.subscriptions.lock();
         if !filters.is_empty() {
             let filters = filters.into_iter().filter(|filter| !filter.starts_with(b"$"));
             let subscription = Subscription {
@@ -116,7 +113,7 @@ impl Queues {
 
     /// Returns when no node acknowledges a message without the durable subscription.
     pub(crate) async fn enforce_subscription(&self, queue: &StreamRef) -> Result<(), Error> {
-        let since = lock(&self.routes.subscriptions).get(&queue.id()).copied();
+        let since = self.routes.subscriptions.lock().get(&queue.id()).copied();
         self.streams()?
             .enforce(queue.id(), since.unwrap_or_else(Instant::now))
             .await;

@@ -7,7 +7,6 @@ use mainstem_core::interest::Value;
 use mainstem_core::{Run, Source, Tap, TapId};
 use mainstem_streams::StreamRef;
 
-use super::lock;
 use crate::queues::Queues;
 
 /// Interest in a subject that nobody publishes to. A node's consumers of a queue share one.
@@ -40,7 +39,7 @@ pub(super) fn has_consumer(account: &Account, queue: &StreamRef) -> bool {
 
 impl Queues {
     pub fn presence(&self, queue: &StreamRef) -> Arc<Presence> {
-        let mut consumed = lock(&self.routes.consumed);
+        let mut consumed = self.routes.consumed.lock();
         let known = consumed.entry(queue.id()).or_default();
         known.upgrade().unwrap_or_else(|| {
             let account = Arc::clone(self.routes(queue.account()).account());

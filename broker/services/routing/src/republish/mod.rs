@@ -2,7 +2,7 @@
 
 mod pump;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -13,6 +13,7 @@ use mainstem_streams::command::{SourceSeq, StreamId};
 use mainstem_streams::config::{StreamConfig, is_republish_target};
 use mainstem_streams::{Outgoing, StoredMessage, StreamRef, Streams};
 use mainstem_text::time;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 
@@ -136,7 +137,7 @@ impl Republisher {
     }
 
     fn configs(&self) -> MutexGuard<'_, Configs> {
-        self.configs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.configs.lock()
     }
 }
 

@@ -7,7 +7,7 @@ mod rules;
 mod status;
 mod supervisor;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use mainstem_core::Node;
@@ -17,6 +17,7 @@ use mainstem_streams::command::StreamId;
 use mainstem_streams::config::{Retention, StreamConfig, StreamSource};
 use mainstem_streams::matching::Filters;
 use mainstem_streams::{StreamRef, Streams};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
@@ -26,7 +27,6 @@ pub use self::rewind::rewind_added;
 pub(crate) use self::rules::conditions;
 pub use self::rules::{filters, hold_name, imported_conditions, may_request, source_id};
 use crate::failures::Failures;
-use crate::lock;
 
 /// Batches in flight on a node, of about 512 KiB each.
 const NODE_BATCHES: usize = 128;
@@ -85,21 +85,21 @@ impl Sources {
         streams.serve_call(&service, Service::answer_position);
         streams.serve_call(&service, Service::answer_status);
         let task = runtime.spawn(Arc::clone(&service).run());
-        *lock(&self.running) = Some((service, task.abort_handle()));
+        *self.running.lock() = Some((service, task.abort_handle()));
     }
 
     pub fn close(&self) {
-        if let Some((_, task)) = lock(&self.running).take() {
+        if let Some((_, task)) = self.running.lock().take() {
             task.abort();
         }
         // A stream's handle keeps the outlet alive, which owns this.
-        lock(&self.destinations).clear();
+        self.destinations.lock().clear();
         self.feeds.send_replace(Feeds::default());
     }
 
     /// See [`Outlet::stream_changed`](mainstem_streams::Outlet::stream_changed).
     pub fn stream_changed(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
-        let mut destinations = lock(&self.destinations);
+        let mut destinations = self.destinations.lock();
         let before = match config.filter(|config| config.origins().next().is_some()) {
             Some(config) => destinations.insert(stream.id(), (stream.clone(), Arc::clone(config))),
             None => destinations.remove(&stream.id()),
@@ -117,7 +117,9 @@ impl Sources {
 
     /// The names of a stream's mirrors, in order.
     pub fn mirrors(&self, account: &str, origin: &str) -> Vec<Box<str>> {
-        let mut names: Vec<_> = lock(&self.destinations)
+        let mut names: Vec<_> = self
+            .destinations
+            .lock()
             .values()
             .filter(|destination| mirror_of(destination, account, origin).is_some())
             .map(|(_, config)| config.name.clone())
@@ -133,7 +135,7 @@ impl Sources {
             let mirror = mirror_of(destination, account, origin).filter(|_| config.mirror_direct)?;
             Some((!filters(mirror).is_empty(), stream.clone()))
         };
-        let mut mirrors: Vec<_> = lock(&self.destinations).values().filter_map(candidate).collect();
+        let mut mirrors: Vec<_> = self.destinations.lock().values().filter_map(candidate).collect();
         mirrors.sort_by_key(|(is_partial, stream)| (*is_partial, stream.id()));
         mirrors.into_iter().map(|(_, stream)| stream).collect()
     }
@@ -146,7 +148,7 @@ impl Sources {
                 && source.external.is_none()
                 && Filters::new(filters(source)).matches(subject)
         };
-        let (destinations, mut copies) = (lock(&self.destinations), Vec::new());
+        let (destinations, mut copies) = (self.destinations.lock(), Vec::new());
         for (stream, config) in destinations
             .values()
             .filter(|(stream, _)| stream.account() == origin.account())

@@ -13,7 +13,6 @@ use tokio::time::timeout;
 
 use super::feed::{Fault, Feed};
 use super::{Destination, Feeds, Service, Sources, source_id};
-use crate::lock;
 
 /// Leaves time to answer before a client's default timeout.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +37,9 @@ impl Sources {
         let is_fed = |(stream, config): &&Destination| {
             **stream.account() == *account && config.origins().any(|source| *source.name == *origin)
         };
-        let fed: Vec<_> = lock(&self.destinations)
+        let fed: Vec<_> = self
+            .destinations
+            .lock()
             .values()
             .filter(is_fed)
             .cloned()
@@ -53,7 +54,9 @@ impl Sources {
                 "origins in other accounts or domains are not supported",
             ));
         }
-        let service = lock(&self.running)
+        let service = self
+            .running
+            .lock()
             .as_ref()
             .map(|(service, _)| Arc::clone(service));
         let ask = async {

@@ -13,7 +13,6 @@ use tokio::time::sleep;
 
 use super::feed::Feed;
 use super::{Destination, Feeds, Service, rules};
-use crate::lock;
 
 /// Changes come in bursts.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -31,7 +30,7 @@ impl Service {
         let mut volatile = HashMap::default();
         loop {
             let (mut obsolete, led) = (std::mem::take(&mut running), std::mem::take(&mut volatile));
-            let destinations: Vec<_> = lock(&self.sources.destinations).values().cloned().collect();
+            let destinations: Vec<_> = self.sources.destinations.lock().values().cloned().collect();
             for destination in &destinations {
                 let (stream, config) = destination;
                 let is_volatile =

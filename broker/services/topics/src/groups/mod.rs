@@ -13,13 +13,14 @@ mod positions;
 mod requests;
 mod stored;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use foldhash::HashMap;
 use mainstem_streams::command::StreamId;
 use mainstem_streams::{Lead, StreamRef};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use wire_kafka::ErrorCode;
 
@@ -210,7 +211,7 @@ impl Topics {
 
 impl Coordinator {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Account>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -245,7 +246,7 @@ impl Account {
 impl Entry {
     /// Who is in the group by now.
     pub(crate) fn members(&self) -> MutexGuard<'_, Members> {
-        let mut members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut members = self.members.lock();
         members.pass(Instant::now());
         members
     }

@@ -4,12 +4,13 @@
 //! again: so nothing overtakes it. One that does not come within a few seconds was taken by another node, or given up.
 
 use std::hash::BuildHasher as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
 use mainstem_streams::{Chain, Error, StreamRef, Streams};
+use parking_lot::{Mutex, MutexGuard};
 use wire_kafka::ErrorCode;
 
 use crate::error::code;
@@ -157,7 +158,7 @@ impl Sequences {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Place, Line>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

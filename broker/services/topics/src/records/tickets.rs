@@ -1,9 +1,8 @@
 //! Who waits for what becomes of records.
 
-use std::sync::{Mutex, PoisonError};
-
 use foldhash::HashMap;
 use mainstem_streams::{Error, Published, Stored};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 type Outcome = Result<Stored, Error>;
@@ -22,7 +21,7 @@ impl Tickets {
     /// A number for a record, and where its outcome comes.
     pub(crate) fn new_one(&self) -> ([u8; 8], oneshot::Receiver<Outcome>) {
         let (tell, outcome) = oneshot::channel();
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         waiting.last += 1;
         let number = waiting.last;
         waiting.all.insert(number, tell);
@@ -31,7 +30,7 @@ impl Tickets {
 
     /// Each number comes back once.
     pub(crate) fn published(&self, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         for published in outcomes {
             let number = published.ticket.try_into().map(u64::from_le_bytes);
             let tell = number.ok().and_then(|number| waiting.all.remove(&number));

@@ -12,7 +12,7 @@ pub(crate) mod rules;
 mod stats;
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use foldhash::HashMap;
 use mainstem_core::Node;
@@ -22,6 +22,7 @@ use mainstem_rpc::http::Identity;
 use mainstem_schema_registry::Registry;
 use mainstem_streams::config::StreamConfig;
 use mainstem_streams::{StreamRef, Streams};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 
 use self::capture::Capture;
@@ -319,7 +320,7 @@ impl TopicRoutes {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, Entries>> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accounts.lock()
     }
 }
 

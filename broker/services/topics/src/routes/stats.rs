@@ -1,8 +1,9 @@
 //! Counting and logging what routes forward and skip.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Each reason is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,8 +38,7 @@ pub(super) struct Stats {
 
 impl Stats {
     pub(super) fn skip(&self, account: &str, stream: &str, offset: u64, reason: Skip, count: u64) {
-        let (total, logged) =
-            &mut self.skipped.lock().unwrap_or_else(PoisonError::into_inner)[reason as usize];
+        let (total, logged) = &mut self.skipped.lock()[reason as usize];
         *total += count;
         if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
@@ -57,12 +57,7 @@ impl Stats {
     pub(super) fn skipped(&self) -> Vec<(&'static str, u64)> {
         LABELS
             .into_iter()
-            .zip(
-                self.skipped
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .map(|(total, _)| total),
-            )
+            .zip(self.skipped.lock().map(|(total, _)| total))
             .collect()
     }
 }

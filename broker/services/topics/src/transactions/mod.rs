@@ -10,11 +10,12 @@ mod record;
 pub(crate) mod requests;
 mod turn;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use foldhash::HashMap;
 use futures_util::StreamExt as _;
 use mainstem_streams::{Lead, StreamRef};
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use wire_kafka::ErrorCode;
 
@@ -61,16 +62,12 @@ struct Known {
     is_ahead: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Topics {
     /// # Errors
     /// This node does not coordinate the account, or not yet.
     pub(crate) async fn book(&self, account: &str) -> Result<Arc<Book>, ErrorCode> {
         let book = {
-            let mut books = lock(&self.transactions.0);
+            let mut books = self.transactions.0.lock();
             let Ok((stream, lead)) = self.coordinated(account) else {
                 books.remove(account);
                 return Err(ErrorCode::NOT_COORDINATOR);
@@ -115,7 +112,7 @@ impl Topics {
 impl Coordinator {
     /// When each of the open transactions began.
     pub(crate) fn open(&self) -> Vec<i64> {
-        let books: Vec<_> = lock(&self.0).values().cloned().collect();
+        let books: Vec<_> = self.0.lock().values().cloned().collect();
         let open = books
             .iter()
             .flat_map(|book| book.select(|known| known.transaction.state.is_open()));
@@ -137,8 +134,8 @@ impl Book {
                 tracing::warn!(seq = message.seq, "cannot decode stored transaction state");
                 continue;
             };
-            let slot = Arc::clone(lock(&self.slots).entry(id).or_default());
-            *lock(&slot.known) = Known {
+            let slot = Arc::clone(self.slots.lock().entry(id).or_default());
+            *slot.known.lock() = Known {
                 transaction: Arc::new(read),
                 seq: message.seq,
                 ..Known::default()
@@ -148,7 +145,7 @@ impl Book {
     }
 
     fn slot(&self, id: &str) -> Result<Arc<Slot>, ErrorCode> {
-        let mut slots = lock(&self.slots);
+        let mut slots = self.slots.lock();
         if slots.len() >= MAX_IDS && !slots.contains_key(id) {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
@@ -157,15 +154,15 @@ impl Book {
 
     fn select(&self, is_wanted: impl Fn(&Known) -> bool) -> Vec<(String, Arc<Transaction>)> {
         let one = |(id, slot): (&String, &Arc<Slot>)| {
-            let known = lock(&slot.known);
+            let known = slot.known.lock();
             is_wanted(&known).then(|| (id.clone(), Arc::clone(&known.transaction)))
         };
-        lock(&self.slots).iter().filter_map(one).collect()
+        self.slots.lock().iter().filter_map(one).collect()
     }
 
     fn due(&self, now_ms: i64) -> Vec<String> {
-        lock(&self.slots).retain(|_, slot| {
-            let known = lock(&slot.known);
+        self.slots.lock().retain(|_, slot| {
+            let known = slot.known.lock();
             known.seq != 0 || known.is_doubtful || Arc::strong_count(slot) > 1
         });
         let due = self.select(|known| {

@@ -13,7 +13,6 @@ use wire_kafka::messages::{
     ProducersTopic, TxnMarker, WriteTxnMarkersRequest, WriteTxnMarkersResponse, WrittenMarker,
 };
 
-use super::lock;
 use super::record::{State, Transaction};
 use super::requests::writer;
 use crate::admin::Operation;
@@ -73,8 +72,8 @@ impl Scope<'_> {
         let book = self.store.book(self.account()).await;
         let describe = |transactional_id: String| {
             let found = book.clone().and_then(|book| {
-                let slot = lock(&book.slots).get(&transactional_id).cloned();
-                let found = slot.map(|slot| Arc::clone(&lock(&slot.known).transaction));
+                let slot = book.slots.lock().get(&transactional_id).cloned();
+                let found = slot.map(|slot| Arc::clone(&slot.known.lock().transaction));
                 found
                     .filter(|it| it.is_known())
                     .ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use wire_kafka::ErrorCode;
 
 use super::record::{State, Transaction};
-use super::{Book, Known, Slot, is_idle, lock};
+use super::{Book, Known, Slot, is_idle};
 use crate::error::of_coordinator;
 use crate::groups::offsets;
 use crate::service::{Topics, count};
@@ -58,7 +58,7 @@ impl<'a> Turn<'a> {
             turn.book.load(store, &offsets::token(id)).await?;
             if turn.known().is_doubtful {
                 // Nothing is stored.
-                *lock(&turn.slot.known) = Known::default();
+                *turn.slot.known.lock() = Known::default();
             }
         }
         turn.complete().await?;
@@ -66,7 +66,7 @@ impl<'a> Turn<'a> {
     }
 
     fn known(&self) -> Known {
-        lock(&self.slot.known).clone()
+        self.slot.known.lock().clone()
     }
 
     /// Changes what is known and stores it. What it decides is carried out, now or later.
@@ -97,7 +97,7 @@ impl<'a> Turn<'a> {
             return Err(ErrorCode::POLICY_VIOLATION);
         }
         let message = offsets::TABLE.row(&subject, &payload, Expected::Row(self.known().seq));
-        lock(&self.slot.known).is_doubtful = true;
+        self.slot.known.lock().is_doubtful = true;
         let stored =
             self.store
                 .streams
@@ -110,7 +110,7 @@ impl<'a> Turn<'a> {
                 _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
             })?
             .seq;
-        *lock(&self.slot.known) = Known {
+        *self.slot.known.lock() = Known {
             transaction,
             seq,
             ..Known::default()
@@ -163,7 +163,7 @@ impl<'a> Turn<'a> {
             },
             1,
         );
-        let mut known = lock(&self.slot.known);
+        let mut known = self.slot.known.lock();
         Arc::make_mut(&mut known.transaction).complete();
         known.is_ahead = true;
         Ok(())
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
                 below_seq: known.seq + 1,
                 ..PurgeOptions::default()
             };
-            lock(&self.slot.known).is_doubtful = true;
+            self.slot.known.lock().is_doubtful = true;
             let purged = self.store.streams.purge(account, offsets::STREAM, purge).await;
             purged.map_err(|error| of_coordinator(&error))?;
         } else if known.is_ahead {

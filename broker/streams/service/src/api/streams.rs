@@ -1,6 +1,6 @@
 //! Streams: changed, removed, purged, described.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::consumers::check_consumers;
 use super::deletion::DeletionIntent;
@@ -103,7 +103,7 @@ impl Streams {
     /// Passes a stream's configuration, or its deletion, to the frontends and to the log, which all streams share.
     pub(crate) fn announce_config(&self, stream: &StreamRef, config: Option<&Arc<StreamConfig>>) {
         self.outlet.stream_changed(stream, config);
-        let mut compressed = self.compressed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut compressed = self.compressed.lock();
         match config
             .is_some_and(|config| config.compression == Compression::S2 && config.storage == Storage::File)
         {

@@ -1,16 +1,17 @@
 //! A snapshot of one group, which its leader holds while a backup reads it.
 
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::Export;
 use mainstem_rpc::backup::cursor::Section;
 use mainstem_rpc::backup::{Cursor, Response, StreamState};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::{Backups, lock};
+use super::Backups;
 use crate::api::streams::summary;
 use crate::command::{Command, Step, StreamId};
 use crate::error::Error;
@@ -59,7 +60,7 @@ impl Backups {
             machine: OnceLock::new(),
             pause: Mutex::new(pause),
         };
-        let mut captures = lock(&self.captures);
+        let mut captures = self.captures.lock();
         if !captures.contains_key(&id) {
             tokio::spawn(release_when_abandoned(Arc::downgrade(&service), id));
         }
@@ -96,9 +97,9 @@ async fn release_when_abandoned(streams: Weak<Streams>, id: OperationId) {
     loop {
         sleep(COORDINATOR_CHECK_INTERVAL).await;
         let Some(streams) = streams.upgrade() else { return };
-        let is_held = lock(&streams.backups.captures).contains_key(&id);
+        let is_held = streams.backups.captures.lock().contains_key(&id);
         if !is_held || !streams.backups.is_running(id).await {
-            lock(&streams.backups.captures).remove(&id);
+            streams.backups.captures.lock().remove(&id);
             return;
         }
     }
@@ -107,7 +108,7 @@ async fn release_when_abandoned(streams: Weak<Streams>, id: OperationId) {
 impl Capture {
     /// Succeeds only if the snapshot was still the group's committed state when this was called.
     pub(super) async fn confirm(&self, streams: &Streams) -> Result<(), Error> {
-        let _pause = lock(&self.pause).take();
+        let _pause = self.pause.lock().take();
         streams.confirm(&self.lane).await?;
         (self.lane.group.metrics().last_index == self.export.applied)
             .then_some(())

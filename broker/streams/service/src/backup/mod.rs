@@ -8,11 +8,12 @@ mod restore;
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_rpc::backup::request::Action;
 use mainstem_rpc::backup::{Empty, Request, Response};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 pub use self::create::Backup;
@@ -80,10 +81,6 @@ impl Backups {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A running backup or restore. Other nodes keep its snapshots and staged streams only while it exists.
 struct Operation {
     streams: Arc<Streams>,
@@ -98,7 +95,7 @@ impl Operation {
             node: streams.node_id(),
             token: RandomState::new().hash_one(streams.wall_ns()),
         };
-        lock(&streams.backups.running).insert(id.token);
+        streams.backups.running.lock().insert(id.token);
         Ok(Self {
             streams: Arc::clone(streams),
             id,
@@ -116,7 +113,7 @@ impl Operation {
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        lock(&self.streams.backups.running).remove(&self.id.token);
+        self.streams.backups.running.lock().remove(&self.id.token);
     }
 }
 
@@ -180,7 +177,9 @@ impl Backups {
             token: request.token,
         };
         let capture = || {
-            let capture = lock(&self.captures)
+            let capture = self
+                .captures
+                .lock()
                 .get(&id)
                 .and_then(|groups| groups.get(&request.group).cloned());
             capture.ok_or_else(|| {
@@ -192,8 +191,8 @@ impl Backups {
             Action::Confirm(_) => capture()?.confirm(&*self.service()?).await?,
             Action::Describe(streams) => return capture()?.describe(streams.ids).await,
             Action::Read(cursor) => return capture()?.read(cursor).await,
-            Action::Release(_) => drop(lock(&self.captures).remove(&id)),
-            Action::CheckRunning(_) if lock(&self.running).contains(&id.token) => {}
+            Action::Release(_) => drop(self.captures.lock().remove(&id)),
+            Action::CheckRunning(_) if self.running.lock().contains(&id.token) => {}
             Action::CheckRunning(_) => return Err(BackupError::failed("the operation has ended")),
             Action::CheckEmpty(_) => self.check_restorable()?,
         }
@@ -203,7 +202,7 @@ impl Backups {
     async fn is_running(&self, id: OperationId) -> bool {
         let Ok(service) = self.service() else { return false };
         if id.node == service.node_id() || !service.is_clustered() {
-            return lock(&self.running).contains(&id.token);
+            return self.running.lock().contains(&id.token);
         }
         let request = Request {
             node: id.node,

@@ -14,11 +14,12 @@ mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mainstem_raft::Group;
 use mainstem_storage::Kept;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -123,17 +124,12 @@ impl Controller {
                 service.standalone_groups(),
             )));
         }
-        service
-            .controller
-            .tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(tasks);
+        service.controller.tasks.lock().extend(tasks);
     }
 
     /// Cancels the controller's tasks and waits until they have ended.
     pub(crate) async fn stop(&self) {
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();
             // It ends where it waits for something.

@@ -1,9 +1,10 @@
 //! Which group a stream belongs to, and which streams are in one where they do not.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Controller;
@@ -45,7 +46,7 @@ impl Pending {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, i64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

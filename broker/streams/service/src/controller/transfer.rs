@@ -1,10 +1,10 @@
 //! Leadership transfers that an operator requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use mainstem_raft::Group;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Controller;
@@ -50,12 +50,12 @@ pub(super) struct Held(Mutex<BTreeMap<u32, Instant>>);
 
 impl Held {
     fn hold(&self, group: u32) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.lock();
         held.insert(group, Instant::now() + HOLD);
     }
 
     pub(super) fn is_held(&self, group: u32) -> bool {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.lock();
         let now = Instant::now();
         held.retain(|_, until| *until > now);
         held.contains_key(&group)

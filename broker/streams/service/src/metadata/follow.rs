@@ -1,7 +1,7 @@
 //! Following the group of names: what other nodes created, changed and removed is known here as well.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -85,7 +85,7 @@ impl Streams {
     /// Consumers start only when all of the streams are registered: they may dead-letter to each other.
     pub(crate) fn follow_all(&self, changed: impl FnOnce() -> BTreeSet<StreamId>) {
         // One after the other: what was taken by one call is done before another one says that there is nothing.
-        let _following = self.following.lock().unwrap_or_else(PoisonError::into_inner);
+        let _following = self.following.lock();
         let new: Vec<_> = changed().into_iter().filter_map(|id| self.follow(id)).collect();
         new.iter().for_each(start_consumers);
     }
@@ -140,7 +140,7 @@ impl Streams {
     /// Streams of a group that came to be known after their names.
     pub(crate) fn register_group(&self, group: u32) {
         let of_group = |placed: &&Arc<Placed>| placed.group == group;
-        let _following = self.following.lock().unwrap_or_else(PoisonError::into_inner);
+        let _following = self.following.lock();
         let placed: Vec<_> = self
             .meta
             .with(|names| names.all().filter(of_group).cloned().collect());

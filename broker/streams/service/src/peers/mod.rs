@@ -9,10 +9,11 @@ mod serve;
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_transport::{CallError, NodeId, Service, Transport};
+use parking_lot::Mutex;
 
 pub(crate) use self::codec::{Answered, Body, Question};
 pub(crate) use self::guest::Captures;
@@ -157,8 +158,8 @@ impl Peers {
         })
     }
 
-    fn leaders(&self) -> std::sync::MutexGuard<'_, HashMap<u32, (NodeId, u64)>> {
-        self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leaders(&self) -> parking_lot::MutexGuard<'_, HashMap<u32, (NodeId, u64)>> {
+        self.leaders.lock()
     }
 }
 

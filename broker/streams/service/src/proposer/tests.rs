@@ -1,8 +1,9 @@
 //! Each ticket comes back once, whatever happens.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::answers::Answers;
 use super::chunk::{Chunk, Waiters};
@@ -25,7 +26,7 @@ struct Ear(Mutex<Vec<Vec<Told>>>);
 
 impl Ear {
     fn take(&self) -> Vec<Vec<Told>> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -49,7 +50,7 @@ impl Outlet for Ear {
             let ticket = String::from_utf8_lossy(published.ticket).into_owned();
             (front, ticket, published.result.map(|stored| stored.seq))
         });
-        self.0.lock().unwrap().push(told.collect());
+        self.0.lock().push(told.collect());
     }
 
     fn confirmed(&self, _account: &str, _reply: Bytes) {}

@@ -1,9 +1,10 @@
 //! The data groups that this node knows.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::lane::{Entrance, Lane};
@@ -124,14 +125,14 @@ fn with<T>(map: &BTreeMap<u32, Arc<T>>, number: u32, value: Option<Arc<T>>) -> B
 }
 
 fn put(tasks: &Tasks, number: u32, task: JoinHandle<()>) {
-    let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tasks = tasks.lock();
     tasks.insert(number, task);
 }
 
 /// Waits for the task of one group, or for all.
 async fn join(tasks: &Tasks, number: Option<u32>) {
     let ending: Vec<_> = {
-        let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = tasks.lock();
         match number {
             Some(number) => tasks.remove(&number).into_iter().collect(),
             None => std::mem::take(&mut *tasks).into_values().collect(),

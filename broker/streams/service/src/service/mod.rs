@@ -7,12 +7,13 @@ pub(crate) mod start;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mainstem_raft::{Group, GroupMetrics, Groups, ProposeError};
 use mainstem_storage::{LogStore, StateStore};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -231,18 +232,14 @@ impl Streams {
         self.controller.hand_all_over().await;
         self.stopping.send_replace(true);
         self.controller.stop().await;
-        let follower = self
-            .follower
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let follower = self.follower.lock().take();
         if let Some(follower) = follower {
             let _ = follower.await;
         }
         drop(self.standalone.creating.lock().await);
         self.lanes.close().await;
         self.readers.close().await;
-        let cleaner = self.cleaner.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let cleaner = self.cleaner.lock().take();
         if let Some(cleaner) = cleaner {
             cleaner.stop().await;
         }

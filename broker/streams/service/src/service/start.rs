@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use mainstem_raft::{Circle, Groups};
 use mainstem_storage::{GroupId, Kept, Liveness, LogStore, StateStore, StorageError};
 use mainstem_transport::{Service, Transport};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -215,7 +216,7 @@ impl Streams {
         }
         streams.watch_elections(&streams.meta_group);
         let cleaner = streams.start_cleaner()?;
-        *streams.cleaner.lock().unwrap_or_else(PoisonError::into_inner) = Some(cleaner);
+        *streams.cleaner.lock() = Some(cleaner);
         Ok(streams)
     }
 
@@ -231,10 +232,7 @@ impl Streams {
             Arc::downgrade(self),
             Arc::clone(&cluster.members_changed),
         ));
-        *self
-            .follower
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(follower);
+        *self.follower.lock() = Some(follower);
         Controller::start(self, &cluster, is_announced);
     }
 
@@ -246,10 +244,7 @@ impl Streams {
                 return Vec::new();
             };
             // Checked with each cleaning, so that it needs no timer of its own.
-            alarms
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .check(&streams);
+            alarms.lock().check(&streams);
             streams.groups_here()
         };
         let parts = cleaner::Parts {

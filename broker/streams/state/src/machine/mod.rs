@@ -47,11 +47,12 @@ mod view;
 mod writers;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_raft::{Machine, Reply, payload};
 use mainstem_storage::{Batch, GroupId, LogStore, StateStore, StorageError};
+use parking_lot::{Mutex, MutexGuard};
 
 pub use crate::keys::passage::Passage;
 pub use consumer::{Activity, ConsumerState};
@@ -149,7 +150,7 @@ impl GroupMachine {
     #[inline]
     fn lock(&self) -> MutexGuard<'_, View> {
         // A panic leaves a state that is marked as broken, so it is safe to look at.
-        let view = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = self.state.lock();
         view.cx.rows.patience.set(false);
         view
     }

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mainstem_topics::groups::InstanceTable;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
@@ -100,7 +101,7 @@ impl Account {
             Code::RETRIABLE.with("consumer instances are unavailable until all nodes are upgraded")
         })?;
         let account = {
-            let mut accounts = lock(&context.proxy.instances.0);
+            let mut accounts = context.proxy.instances.0.lock();
             if let Some(account) = accounts
                 .get(name)
                 .filter(|account| account.table.is_current(topics))
@@ -135,7 +136,8 @@ impl Account {
     }
 
     fn get(&self, group: &str, name: &str) -> Option<Arc<Instance>> {
-        lock(&self.instances)
+        self.instances
+            .lock()
             .get(&(group.to_owned(), name.to_owned()))
             .filter(|instance| !instance.is_gone())
             .cloned()
@@ -149,7 +151,7 @@ impl Account {
     ) -> Result<Arc<Instance>> {
         let (key, mut instances) = (
             (definition.group.clone(), definition.name.clone()),
-            lock(&self.instances),
+            self.instances.lock(),
         );
         if instances.get(&key).is_some_and(|instance| !instance.is_gone()) {
             return Err(
@@ -169,7 +171,7 @@ impl Account {
         instances.insert(key, Arc::clone(&instance));
         let (account, running) = (Arc::downgrade(self), Arc::clone(&instance));
         let idle = Duration::from_millis(context.caller.config().instance_timeout_ms);
-        let mut tasks = lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(async move {
             tokio::select! {
@@ -180,13 +182,9 @@ impl Account {
             // Covers a join that was under way when the instance was deleted.
             running.leave().await;
             if let Some(account) = account.upgrade() {
-                lock(&account.instances).retain(|_, instance| !instance.is_gone());
+                account.instances.lock().retain(|_, instance| !instance.is_gone());
             }
         });
         Ok(instance)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use front_common::address;
@@ -18,6 +18,7 @@ use mainstem_core::{Conn, subject};
 use mainstem_mqtt_store::message::Message;
 use mainstem_mqtt_store::subscription::{Options, Subjects};
 use mainstem_streams::StoredMessage;
+use parking_lot::Mutex;
 use wire_mqtt::QoS;
 
 use self::values::Loads;
@@ -56,7 +57,7 @@ impl Default for Sys {
 
 impl Sys {
     fn loads<R>(&self, look: impl FnOnce(&mut Loads) -> R) -> R {
-        look(&mut self.loads.lock().unwrap_or_else(PoisonError::into_inner))
+        look(&mut self.loads.lock())
     }
 }
 

@@ -1,8 +1,8 @@
 //! Sends what is seen of a client to whoever asked, for as long as that one listens.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use front_common::address;
@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use mainstem_core::account::Account;
 use mainstem_core::{Injection, Node};
 use mainstem_mqtt_store::admin::Order;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -38,7 +39,7 @@ pub(crate) struct Traces {
 
 impl Traces {
     fn open(&self) -> MutexGuard<'_, HashMap<Box<[u8]>, Instant>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 
     fn is_wanted(&self, to: &[u8]) -> bool {

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use mainstem_streams::{
     Error, FrontId, InfoOptions, Options, Outlet, Parts, PublishBatch, Published, PullRequest, QueuePolicy,
     Room, Said, Sleep, Status, Stored, StreamInfo, StreamRef, Streams, Target,
 };
+use parking_lot::Mutex;
 
 pub const ACCOUNT: &str = "A";
 
@@ -68,7 +69,7 @@ struct Recorded {
 
 impl Recorder {
     fn change(&self, change: impl FnOnce(&mut Recorded)) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         change(&mut state);
         for waker in state.wakers.drain(..) {
             waker.wake();
@@ -77,7 +78,7 @@ impl Recorder {
 
     async fn wait<R>(&self, what: &str, mut look: impl FnMut(&mut Recorded) -> Option<R>) -> R {
         let waiting = std::future::poll_fn(|cx| {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             match look(&mut state) {
                 Some(found) => Poll::Ready(found),
                 None => {
@@ -116,7 +117,7 @@ impl Recorder {
 
     /// The front that was told of a publish.
     pub fn told(&self, number: u64) -> Option<FrontId> {
-        self.state.lock().unwrap().told.get(&number).copied()
+        self.state.lock().told.get(&number).copied()
     }
 
     pub async fn confirmation(&self) -> String {
@@ -139,21 +140,21 @@ impl Recorder {
 
     /// Advisories so far that were not taken.
     pub fn advisories(&self) -> Vec<Advisory> {
-        self.state.lock().unwrap().advisories.clone()
+        self.state.lock().advisories.clone()
     }
 
     /// Nothing was delivered that was not taken.
     pub fn is_quiet(&self) -> bool {
-        self.state.lock().unwrap().got.is_empty()
+        self.state.lock().got.is_empty()
     }
 
     pub fn captured(&self, stream: &str) -> Option<Vec<String>> {
-        self.state.lock().unwrap().captures.get(stream).cloned()
+        self.state.lock().captures.get(stream).cloned()
     }
 
     /// Dead letters so far that were not taken, whether they were settled or not.
     pub fn letters(&self) -> Vec<(u64, Cause)> {
-        std::mem::take(&mut self.state.lock().unwrap().letters)
+        std::mem::take(&mut self.state.lock().letters)
     }
 
     /// The same, as soon as there are some.
@@ -166,7 +167,7 @@ impl Recorder {
 
     /// Messages that died.
     pub fn died(&self) -> u64 {
-        self.state.lock().unwrap().died
+        self.state.lock().died
     }
 
     /// Dead letters are not settled from now on, or they are again.
@@ -214,7 +215,7 @@ impl Outlet for Recorder {
     }
 
     fn has_interest(&self, _account: &str, subject: &[u8]) -> bool {
-        !self.state.lock().unwrap().deaf.contains(&text(subject))
+        !self.state.lock().deaf.contains(&text(subject))
     }
 
     fn published(&self, front: FrontId, _account: &str, outcomes: &mut dyn Iterator<Item = Published<'_>>) {
@@ -325,7 +326,7 @@ impl ManualClock {
     }
 
     pub fn advance(&self, by: Duration) {
-        let mut time = self.state.lock().unwrap();
+        let mut time = self.state.lock();
         time.steady_ns += by.as_nanos() as u64;
         for (_, waker) in time.sleepers.drain(..) {
             waker.wake();
@@ -339,7 +340,7 @@ impl Clock for ManualClock {
     }
 
     fn steady_ns(&self) -> u64 {
-        self.state.lock().unwrap().steady_ns
+        self.state.lock().steady_ns
     }
 
     /// Moments pass by themselves: an entry waits for one for those who publish again.
@@ -352,7 +353,7 @@ impl Clock for ManualClock {
     fn sleep_until(&self, until_ns: u64) -> Sleep {
         let state = Arc::clone(&self.state);
         Box::pin(std::future::poll_fn(move |cx| {
-            let mut time = state.lock().unwrap();
+            let mut time = state.lock();
             if time.steady_ns >= until_ns {
                 return Poll::Ready(());
             }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use mainstem_storage::state::Op;
@@ -11,6 +11,7 @@ use mainstem_storage::{
     Batch, Bounds, Cleaned, Done, Entry, GroupId, Kept, Liveness, LogStore, Note, Rows, StateStore,
     StorageError,
 };
+use parking_lot::Mutex;
 
 /// What Raft writes behind the data of an entry: node, term, kind (1: proposed), version.
 const TRAILER: [u8; 18] = [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1];
@@ -52,11 +53,11 @@ impl Log {
     }
 
     pub(super) fn set(&self, index: u64, stored: Bytes) {
-        self.0.lock().unwrap().insert(index, stored);
+        self.0.lock().insert(index, stored);
     }
 
     pub(super) fn forget(&self, index: u64) {
-        self.0.lock().unwrap().remove(&index);
+        self.0.lock().remove(&index);
     }
 }
 
@@ -113,7 +114,7 @@ impl LogStore for Log {
             group: group.0,
             index,
         };
-        self.0.lock().unwrap().get(&index).cloned().ok_or(missing)
+        self.0.lock().get(&index).cloned().ok_or(missing)
     }
 
     fn get_held(&self, group: GroupId, index: u64) -> Result<Bytes, StorageError> {
@@ -133,22 +134,17 @@ pub(super) struct State(Mutex<BTreeMap<Vec<u8>, Vec<u8>>>, pub(super) Misses);
 
 impl State {
     pub(super) fn len(&self) -> usize {
-        self.0.lock().unwrap().len()
+        self.0.lock().len()
     }
 }
 
 impl StateStore for State {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        Ok(self
-            .0
-            .lock()
-            .unwrap()
-            .get(key)
-            .map(|value| Bytes::copy_from_slice(value)))
+        Ok(self.0.lock().get(key).map(|value| Bytes::copy_from_slice(value)))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StorageError> {
-        let mut rows = self.0.lock().unwrap();
+        let mut rows = self.0.lock();
         for op in batch.ops {
             match op {
                 Op::Put(key, value) => drop(rows.insert(key, value)),
@@ -163,7 +159,6 @@ impl StateStore for State {
         let rows = self
             .0
             .lock()
-            .unwrap()
             .range(keys.start.to_vec()..keys.end.to_vec())
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();
@@ -183,7 +178,6 @@ impl StateStore for State {
         let rows = self
             .0
             .lock()
-            .unwrap()
             .range(keys.start.to_vec()..keys.end.to_vec())
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect();

@@ -3,11 +3,12 @@
 pub(super) mod restore;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mainstem_raft::{Machine, Reply};
 use mainstem_storage::{Batch, GroupId, StateStore, StorageError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::command::{Changed, MetaCommand, MetaOutcome};
@@ -87,7 +88,7 @@ impl MetaMachine {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
