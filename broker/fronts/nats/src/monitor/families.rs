@@ -113,7 +113,10 @@ fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
             |account| account.traffic.in_messages.into(),
         ),
         family(
-            Family::counter("mainstem_account_in_bytes_total", "Bytes stored in a stream."),
+            Family::counter(
+                "mainstem_account_in_bytes_total",
+                "Bytes received from an account's clients.",
+            ),
             |account| account.traffic.in_bytes.into(),
         ),
         family(
@@ -124,7 +127,10 @@ fn of_accounts(accounts: &[AccountSnapshot]) -> Vec<Family> {
             |account| account.traffic.out_messages.into(),
         ),
         family(
-            Family::counter("mainstem_account_out_bytes_total", "Bytes stored in a stream."),
+            Family::counter(
+                "mainstem_account_out_bytes_total",
+                "Bytes delivered to an account's clients.",
+            ),
             |account| account.traffic.out_bytes.into(),
         ),
     ]
@@ -172,7 +178,7 @@ fn of_peers(cluster: &ClusterSnapshot) -> Vec<Family> {
             |route| route.traffic.in_messages,
         ),
         family(
-            Family::counter("mainstem_peer_in_bytes_total", "Bytes stored in a stream."),
+            Family::counter("mainstem_peer_in_bytes_total", "Bytes received from a peer node."),
             |route| route.traffic.in_bytes,
         ),
         family(
@@ -183,7 +189,7 @@ fn of_peers(cluster: &ClusterSnapshot) -> Vec<Family> {
             |route| route.traffic.out_messages,
         ),
         family(
-            Family::counter("mainstem_peer_out_bytes_total", "Bytes stored in a stream."),
+            Family::counter("mainstem_peer_out_bytes_total", "Bytes sent to a peer node."),
             |route| route.traffic.out_bytes,
         ),
         family(
